@@ -5,7 +5,7 @@
 import { existsSync } from 'node:fs';
 import { dirname, join, resolve } from 'node:path';
 import { Command, InvalidArgumentError } from 'commander';
-import { buildCommit } from '../scripts/build-commit.js';
+import { buildCommit } from './build-commit.js';
 import type { RequiredEffects } from './coverage.js';
 import { nemeses } from './nemesis/all.js';
 import { determineConclusion, writeReport } from './report/report.js';

@@ -13,7 +13,7 @@ import { Command, InvalidArgumentError } from 'commander';
 import { LocalCluster } from '../src/testing/local-cluster.js';
 import { printTable } from '../src/cli/output.js';
 import { QuorateClient } from '../src/client/index.js';
-import { buildCommit } from './build-commit.js';
+import { buildCommit } from '../jepsen/build-commit.js';
 import { projectRoot } from './project-root.js';
 import { measureBackups } from './bench/scenarios/backups.js';
 import { measureCatchUp } from './bench/scenarios/catch-up.js';

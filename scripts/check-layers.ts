@@ -1,6 +1,6 @@
 /**
  * Checks the import rules: layering, and no use in `raft/` of banned globals that the
- * compiler cannot exclude. Part of `npm test`.
+ * compiler cannot exclude. Part of `npm run check`.
  */
 import { existsSync, readdirSync, readFileSync } from 'node:fs';
 import { dirname, join, normalize, relative } from 'node:path';
@@ -8,24 +8,17 @@ import { projectRoot } from './project-root.js';
 
 /** The layers, lowest first. A file may import from its own directory and from lower layers. */
 const layers: readonly (readonly string[])[] = [
-  [
-    'src/errors.ts',
-    'src/command-errors.ts',
-    'src/bytes.ts',
-    'src/parallel.ts',
-    'src/transient-map.ts',
-    'proto',
-  ],
+  ['src/runtime', 'proto'],
   ['raft', 'src/slots', 'src/observe', 'src/config'],
   ['src/auth', 'src/overview', 'src/rdb'],
   ['storage', 'src/wire', 'src/api/http2'],
   ['src/transport'],
   ['src/group'],
   ['src/shard/migration', 'src/shard/values'],
-  ['src/shard/watch'],
+  ['src/shard/history'],
   ['src/shard/apply'],
   ['src/shard/base'],
-  ['src/shard/locks'],
+  ['src/shard/slot-waits'],
   ['src/shard/reads'],
   ['src/shard/writes'],
   ['src/shard/executor'],
@@ -35,6 +28,11 @@ const layers: readonly (readonly string[])[] = [
   ['src/shard', 'src/meta'],
   ['src/cluster/migration'],
   ['src/cluster'],
+  ['src/router/memory', 'src/router/messages'],
+  ['src/router/admission'],
+  ['src/router/calls'],
+  ['src/router/forwarding'],
+  ['src/router/admin', 'src/router/transactions', 'src/router/views'],
   ['src/router'],
   ['src/watch'],
   ['src/locks'],
@@ -63,15 +61,7 @@ const importRules: readonly ImportRule[] = [
   { from: 'storage', may: ['raft'] },
   {
     from: 'src/client',
-    may: [
-      'src/errors.ts',
-      'src/transient-map.ts',
-      'src/config/address.ts',
-      'proto',
-      'src/auth',
-      'src/wire',
-      'src/slots',
-    ],
+    may: ['src/runtime', 'src/config/address.ts', 'proto', 'src/auth', 'src/wire', 'src/slots'],
   },
   // The dashboard's page runs in a browser.
   { from: 'src/dashboard/web', may: ['src/dashboard/protocol.ts', 'src/slots'] },
@@ -82,7 +72,7 @@ const importRules: readonly ImportRule[] = [
   {
     from: 'src/cli/cluster/recovery.ts',
     may: [
-      'src/errors.ts',
+      'src/runtime',
       'src/cli',
       'src/config',
       'src/group/stopped-node.ts',
@@ -94,17 +84,13 @@ const importRules: readonly ImportRule[] = [
   {
     from: 'src/backup',
     may: [
-      'src/command-errors.ts',
-      'src/errors.ts',
-      'src/bytes.ts',
-      'src/parallel.ts',
+      'src/runtime',
       'src/client',
       'src/config',
       'src/slots',
       'src/wire',
       'proto',
       'storage',
-      'src/observe/clock.ts',
       'src/overview/backup-report.ts',
       'src/shard/base/time-scale.ts',
       'src/shard/export/backup-records.ts',
@@ -113,19 +99,25 @@ const importRules: readonly ImportRule[] = [
       'src/shard/apply',
     ],
   },
-  { from: 'src/command-errors.ts', may: [] },
   {
     from: 'src/cli/backup',
-    may: ['src/backup', 'src/cli', 'src/client', 'src/config', 'src/slots', 'src/wire'],
+    may: [
+      'src/runtime',
+      'src/backup',
+      'src/cli',
+      'src/client',
+      'src/config',
+      'src/slots',
+      'src/wire',
+    ],
   },
   {
     from: 'src/cli/redis/export',
     may: [
+      'src/runtime',
       'src/backup',
-      'src/bytes.ts',
       'src/cli',
       'src/client',
-      'src/errors.ts',
       'src/config',
       'src/rdb',
       'src/shard/values/named-elements.ts',
@@ -136,13 +128,10 @@ const importRules: readonly ImportRule[] = [
   {
     from: 'src/cli',
     may: [
-      'src/command-errors.ts',
+      'src/runtime',
       'src/backup/dump-item.ts',
-      'src/bytes.ts',
       'src/rdb',
       'src/resp/protocol/glob.ts',
-      'src/errors.ts',
-      'src/parallel.ts',
       'src/overview',
       'src/testing',
       'src/client',
@@ -156,20 +145,13 @@ const importRules: readonly ImportRule[] = [
   // `quorate/testing` runs nodes as processes, so it needs no server code.
   {
     from: 'src/testing',
-    may: ['src/errors.ts', 'src/client', 'proto', 'src/slots', 'src/config'],
+    may: ['src/runtime', 'src/client', 'proto', 'src/slots', 'src/config'],
   },
   { from: 'jepsen/checkers', may: ['src/testing/history'] },
   { from: 'jepsen/report', may: ['src/testing/history'] },
   {
     from: 'jepsen',
-    may: [
-      'src/client',
-      'src/errors.ts',
-      'src/config/find-up.ts',
-      'src/testing',
-      'src/wire/rpc.ts',
-      'scripts/build-commit.ts',
-    ],
+    may: ['src/runtime', 'src/client', 'src/config/find-up.ts', 'src/testing', 'src/wire/rpc.ts'],
   },
 ];
 

@@ -9,7 +9,7 @@ import { generateCases, type Case } from '../test/resp/differential/cases.js';
 import { findFailures } from '../test/resp/differential/reproduction.js';
 import { startServers } from '../test/resp/differential/servers.js';
 import { findServer } from '../test/resp/support/real-redis.js';
-import { buildCommit } from './build-commit.js';
+import { buildCommit } from '../jepsen/build-commit.js';
 
 const usage =
   'usage: npm run differential -- [--minutes NUMBER] [--seed INTEGER [--case NUMBER]] [--nodes NUMBER] [--commit REVISION]';

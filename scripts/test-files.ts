@@ -94,6 +94,7 @@ const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
       'proto/',
       'rdb/',
       'router/',
+      'runtime/',
       'scripts/',
       'slots/',
       'soak/',

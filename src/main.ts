@@ -16,13 +16,13 @@ import {
 import { CertificateError } from './auth/credentials.js';
 import { readRocksDbVersion, requireBinding, UnsupportedPlatform } from './config/host-platform.js';
 import { IdentityMismatch } from './config/identity.js';
-import { KvError, messageOf } from './errors.js';
+import { KvError, messageOf } from './runtime/errors.js';
 import { serveSupervisor, exitWithSupervisor, readSupervisorOptions } from './instances/channel.js';
 import { planInstances } from './instances/plan.js';
 import { openLog, type Log } from './observe/log.js';
-import { systemClock } from './observe/clock.js';
+import { systemClock } from './runtime/clock.js';
 import { limitGarbage } from './observe/garbage-limit.js';
-import { MiB } from './bytes.js';
+import { MiB } from './runtime/bytes.js';
 import { loadNodeClass } from './node/load.js';
 import type { QuorateNode } from './node/node.js';
 import { detectResources, listMemoryWarnings } from './config/resources.js';

@@ -1,4 +1,4 @@
-/** Byte strings for this package, which cannot import `src/bytes.ts`. */
+/** Byte strings for this package, which cannot import `src/runtime/bytes.ts`. */
 
 /** The empty byte string. It is shared, so never transfer it to another thread. */
 export const noBytes: Buffer = Buffer.alloc(0);

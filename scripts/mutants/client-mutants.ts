@@ -9,7 +9,7 @@ export const clientMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/sessions/sessions.ts',
     find: 'succeeded: applied, hasWritten: applied',
     replace: 'succeeded: true, hasWritten: true',
-    checks: [tests('shard/sessions', 'D62')],
+    checks: [tests('shard/apply/sessions/sessions', 'D62')],
   },
   {
     name: 'writer-sees-the-key',
@@ -86,9 +86,9 @@ export const clientMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'slow-attempt-gets-no-retry',
     breaks: 'A slow command fails after a leadership transfer, although the next leader is ready',
-    file: 'src/router/retry-window.ts',
+    file: 'src/router/calls/retry-window.ts',
     find: 'const graceMsMax = 1500;',
     replace: 'const graceMsMax = 0;',
-    checks: [tests('router/forwarding')],
+    checks: [tests('router/forwarding/forwarding')],
   },
 ];

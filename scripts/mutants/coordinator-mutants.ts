@@ -66,7 +66,7 @@ export const coordinatorMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'merged-batch-waits-for-a-lock',
     breaks: 'A locked key delays the other callers of its batch (D243)',
-    file: 'src/shard/locks/slot-turns.ts',
+    file: 'src/shard/slot-waits/slot-turns.ts',
     find: 'isMerged ? mergedWaitMsMax : slotWaitMsMax',
     replace: 'slotWaitMsMax',
     checks: [tests('router/merged-requests', 'D243')],

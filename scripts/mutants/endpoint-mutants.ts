@@ -13,10 +13,10 @@ export const endpointMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'lost-forward-called-not-applied',
     breaks: 'A forwarded write counts as not applied when its peer connection is lost (D79)',
-    file: 'src/router/peer-forwarder.ts',
+    file: 'src/router/forwarding/peer-forwarder.ts',
     find: 'connectionLostError(call.request.address, connectionClosed)',
     replace: 'unreachableError(call.request.address, connectionClosed)',
-    checks: [tests('router/peer-forwarding')],
+    checks: [tests('router/forwarding/peer-forwarding')],
   },
   {
     name: 'request-outlives-its-peer-connection',
@@ -24,7 +24,7 @@ export const endpointMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/api/grpc/peer-endpoint.ts',
     find: 'this.isAnswered || this.server.isClosed',
     replace: 'this.isAnswered',
-    checks: [tests('router/peer-forwarding')],
+    checks: [tests('router/forwarding/peer-forwarding')],
   },
   {
     name: 'congested-peer-repeats-write',
@@ -32,15 +32,15 @@ export const endpointMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/api/grpc/peer-endpoint.ts',
     find: 'this.isReadOnly &&',
     replace: '',
-    checks: [tests('router/peer-forwarding')],
+    checks: [tests('router/forwarding/peer-forwarding')],
   },
   {
     name: 'large-replies-without-limit',
     breaks: 'Large Redis replies are built although the node has no memory for them (D480)',
-    file: 'src/router/reply-memory.ts',
+    file: 'src/router/memory/reply-memory.ts',
     find: 'return otherBytes === 0 || otherBytes + bytes <= this.bytesMax;',
     replace: 'return otherBytes + bytes >= 0;',
-    checks: [tests('router/reply-memory')],
+    checks: [tests('router/memory/reply-memory')],
   },
   {
     name: 'generated-reply-not-reserved',
@@ -53,7 +53,7 @@ export const endpointMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'forwarded-job-keeps-reply-memory',
     breaks: "Two nodes wait for each other's memory for large replies (D480)",
-    file: 'src/router/dispatch.ts',
+    file: 'src/router/router.ts',
     find: 'routed.reservation?.release();',
     replace: '',
     checks: [tests('resp/execution/large-replies')],
@@ -72,7 +72,7 @@ export const endpointMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/api/grpc/reply-flow.ts',
     find: 'this.isFromNode || this.connection === undefined;',
     replace: 'this.isFromNode;',
-    checks: [tests('router/peer-forwarding')],
+    checks: [tests('router/forwarding/peer-forwarding')],
   },
   {
     name: 'unfinished-requests-without-limit',

@@ -1,7 +1,7 @@
 /** Mutants of the events that replicas keep, and of the order in which watches deliver them. */
 import { tests, type Mutant } from './mutant.js';
 
-const eventTests = tests('shard/watch/events');
+const eventTests = tests('shard/history/events');
 const serviceTests = tests('watch/watch-service');
 
 export const eventMutants: readonly Omit<Mutant, 'section'>[] = [
@@ -11,12 +11,12 @@ export const eventMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/shard-machine.ts',
     find: '    overlay.writeTo(batch);',
     replace: 'overlay.writeTo(batch); this.history.publish(state.events, this.lastCommandIndex);',
-    checks: [tests('shard/watch/events', 'invisible')],
+    checks: [tests('shard/history/events', 'invisible')],
   },
   {
     name: 'history-survives-load',
     breaks: 'A history reports no gap for the entries that a restart or a snapshot skipped (W2)',
-    file: 'src/shard/watch/event-history.ts',
+    file: 'src/shard/history/event-history.ts',
     find: 'this.dropThrough(floor);',
     replace: 'void floor;',
     checks: [eventTests],

@@ -7,7 +7,7 @@ export const historyMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'history-skips-missing-record',
     breaks: 'A read of the stored history passes a missing record without a gap (H1)',
-    file: 'src/shard/watch/stored/history-tasks.ts',
+    file: 'src/shard/history/stored/history-tasks.ts',
     find: 'record.previousIndex > through',
     replace: 'record.previousIndex > until',
     checks: [tests(testFile, 'H1')],
@@ -15,7 +15,7 @@ export const historyMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'history-continues-after-snapshot',
     breaks: 'The stored history continues across the entries that a snapshot skipped (H2)',
-    file: 'src/shard/watch/stored/stored-history.ts',
+    file: 'src/shard/history/stored/stored-history.ts',
     find: 'after: state.appliedIndex,',
     replace: 'after: appliedIndex,',
     checks: [tests(testFile, 'H2')],
@@ -23,7 +23,7 @@ export const historyMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'history-deleted-by-snapshot',
     breaks: 'A snapshot install deletes the stored history (D572)',
-    file: 'src/shard/watch/stored/stored-history.ts',
+    file: 'src/shard/history/stored/stored-history.ts',
     find: 'state.appliedIndex <= appliedIndex',
     replace: 'state.appliedIndex === appliedIndex',
     checks: [tests('watch/history-backfill', 'D572')],
@@ -31,7 +31,7 @@ export const historyMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'history-copied-from-lagging-replica',
     breaks: 'A replica reports no events for entries that it has not applied (H1)',
-    file: 'src/shard/watch/stored/stored-history.ts',
+    file: 'src/shard/history/stored/stored-history.ts',
     find: 'this.appliedIndex < request.through',
     replace: 'this.appliedIndex < request.after',
     checks: [tests('watch/history-backfill', 'H1')],
@@ -79,7 +79,7 @@ export const historyMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'history-survives-forced-recovery',
     breaks: 'The stored history hides a forced recovery (D416)',
-    file: 'src/shard/watch/stored/stored-history.ts',
+    file: 'src/shard/history/stored/stored-history.ts',
     find: 'state.generation === generation',
     replace: 'state.generation <= generation',
     checks: [tests(testFile, 'D416')],
@@ -87,7 +87,7 @@ export const historyMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'history-drops-all-rules',
     breaks: 'One low sample of free space deletes the history of all rules (D417)',
-    file: 'src/shard/watch/stored/history-retention.ts',
+    file: 'src/shard/history/stored/history-retention.ts',
     find: 'suspendLargestRules(1)',
     replace: 'suspendLargestRules(16)',
     checks: [tests(testFile, 'D417')],

@@ -5,18 +5,18 @@ export const overloadMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'long-attempt-uses-retry-window',
     breaks: 'A command that has waited behind a large commit gets no retry window (D300)',
-    file: 'src/router/retry-window.ts',
+    file: 'src/router/calls/retry-window.ts',
     find: 'slotWaitMsMax + 2000',
     replace: 'slotWaitMsMax + 60_000',
-    checks: [tests('router/slow-commands')],
+    checks: [tests('router/calls/slow-commands')],
   },
   {
     name: 'slow-command-is-clusterdown',
     breaks: 'A slow command fails as if its shard had no leader (D301)',
-    file: 'src/router/command-deadline.ts',
+    file: 'src/router/calls/command-deadline.ts',
     find: 'const hasLeader = this.wait.hasLeader();',
     replace: 'const hasLeader = false;',
-    checks: [tests('router/slow-commands')],
+    checks: [tests('router/calls/slow-commands')],
   },
   {
     name: 'tick-starts-all-requests',
@@ -24,7 +24,7 @@ export const overloadMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/router/admission/admission-queue.ts',
     find: 'if (this.tickCost >= tickCostMax) return false;',
     replace: '',
-    checks: [tests('router/admission-queue')],
+    checks: [tests('router/admission/admission-queue')],
   },
   {
     name: 'burst-is-shed',
@@ -32,7 +32,7 @@ export const overloadMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/router/admission/admission-queue.ts',
     find: 'standingMsMin = 1000',
     replace: 'standingMsMin = 0',
-    checks: [tests('router/admission-queue')],
+    checks: [tests('router/admission/admission-queue')],
   },
   {
     name: 'renewal-is-shed',

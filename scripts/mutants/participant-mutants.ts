@@ -6,7 +6,7 @@ export const participantMutants: readonly Mutant[] = [
     name: 'txn-grant-during-work',
     section: 'service',
     breaks: 'A round reads a slot while a job is running there (D170)',
-    file: 'src/shard/locks/slot-turns.ts',
+    file: 'src/shard/slot-waits/slot-turns.ts',
     find: '!this.workCounts.has(slot) && ',
     replace: '',
     checks: [tests('shard/transactions/slot-turns', 'D170')],

@@ -3,7 +3,7 @@ import { tests, type Mutant } from './mutant.js';
 
 const pipelineTests = tests('resp/connection/ordered-pipelines');
 const snapshotTests = tests('router/snapshot-read');
-const onePhaseTests = tests('shard/one-phase-commit');
+const onePhaseTests = tests('shard/apply/one-phase-commit');
 
 export const plainPortMutants: readonly Omit<Mutant, 'section'>[] = [
   {

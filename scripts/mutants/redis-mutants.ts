@@ -103,7 +103,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/group/apply-batches.ts',
     find: '      endBatchBefore(at, false);\n',
     replace: '',
-    checks: [tests('shard/flush', 'earlier writes')],
+    checks: [tests('shard/apply/flush', 'earlier writes')],
   },
   {
     name: 'flush-of-a-migrating-slot',
@@ -111,7 +111,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/commands/apply-flush.ts',
     find: 'slotState.ownership !== SlotOwnership.owned',
     replace: 'slotState.ownership === SlotOwnership.absent',
-    checks: [tests('shard/flush', 'D88')],
+    checks: [tests('shard/apply/flush', 'D88')],
   },
   {
     name: 'user-sees-all-clients',

@@ -50,6 +50,6 @@ export const retryMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/writes/shard-writes.ts',
     find: 'first.session.firstUnacknowledged === 0',
     replace: 'first.session.firstUnacknowledged < 0',
-    checks: [tests('shard/session-buffer')],
+    checks: [tests('shard/apply/sessions/session-buffer')],
   },
 ];

@@ -1,7 +1,7 @@
 /** Mutants of the log commands of two-phase commit, and of the locks that `apply` respects. */
 import { tests, type Mutant } from './mutant.js';
 
-const checks = [tests('shard/rounds/round-applier')];
+const checks = [tests('shard/apply/transactions/round-applier')];
 
 export const roundLogMutants: readonly Omit<Mutant, 'section'>[] = [
   {

@@ -3,7 +3,7 @@ import { tests, type Mutant } from './mutant.js';
 
 const writeOutcomeTests = tests('group/outcomes');
 const groupReadTests = tests('group/reads');
-const sessionTests = tests('shard/sessions');
+const sessionTests = tests('shard/apply/sessions/sessions');
 const migrationStepTests = tests('shard/migration/migration');
 const sessionCopyTests = tests('shard/migration/migration-content', 'R76|R70');
 const slotCopyTests = tests('shard/migration/migration-content', 'copy of a migrating slot');
@@ -54,7 +54,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/commands/apply-mutation.ts',
     find: '{ ...old, ...change, expiresAtMs,',
     replace: '{ ...old, expiresAtMs,',
-    checks: [tests('shard/machine.property')],
+    checks: [tests('shard/apply/machine.property')],
   },
   {
     name: 'retry-under-a-new-sequence',
@@ -78,7 +78,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/commands/command-applier.ts',
     find: 'this.state.logTimeMs = Math.max(this.state.logTimeMs, command.logTimeMs);',
     replace: 'this.state.logTimeMs = command.logTimeMs;',
-    checks: [tests('shard/expiry')],
+    checks: [tests('shard/expiry/expiry')],
   },
 
   // ---- reads
@@ -185,9 +185,9 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'forwarded-twice',
     breaks: 'A node forwards a request that another node has forwarded (D41)',
-    file: 'src/router/dispatch.ts',
+    file: 'src/router/router.ts',
     find: 'address === undefined || redirect || forwarded) {',
     replace: 'address === undefined || redirect) {',
-    checks: [tests('router/forwarding')],
+    checks: [tests('router/forwarding/forwarding')],
   },
 ];

@@ -1,7 +1,7 @@
 /** Mutants of the session buffer, which keeps the results of busy clients out of the slots. */
 import { tests, type Mutant } from './mutant.js';
 
-const checks = [tests('shard/session-buffer')];
+const checks = [tests('shard/apply/sessions/session-buffer')];
 const sessions = 'src/shard/apply/sessions/stored-sessions.ts';
 
 export const sessionBufferMutants: readonly Omit<Mutant, 'section'>[] = [
@@ -19,7 +19,7 @@ export const sessionBufferMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/state/working-state.ts',
     find: 'this.changedSessions.set(record, { slot, clientId, session });',
     replace: '',
-    checks: [tests('shard/session-bursts', 'D590')],
+    checks: [tests('shard/apply/sessions/session-bursts', 'D590')],
   },
   {
     name: 'buffer-expires-early',

@@ -271,7 +271,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/state/overlay.ts',
     find: 'await this.options.nextTick();',
     replace: '',
-    checks: [tests('shard/large-values')],
+    checks: [tests('shard/apply/large-values')],
   },
   {
     name: 'old-values-never-released',
@@ -279,7 +279,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/state/overlay.ts',
     find: 'if (this.bytesSinceEviction < this.options.keptBytesMax) return;',
     replace: 'if (this.bytesSinceEviction >= 0) return;',
-    checks: [tests('shard/large-values')],
+    checks: [tests('shard/apply/large-values')],
   },
   {
     name: 'untested-rocksdb-accepted',

@@ -4,7 +4,7 @@
  */
 import { tests, type Mutant } from './mutant.js';
 
-const logTimeTests = tests('shard/log-time');
+const logTimeTests = tests('shard/base/log-time');
 const executorTimeTests = tests('shard/executor/planned-time');
 
 export const timeMutants: readonly Omit<Mutant, 'section'>[] = [
@@ -36,7 +36,7 @@ export const timeMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'slot-brings-a-later-time',
     breaks: 'A slot from a shard whose log time is ahead expires the keys of its target (D73)',
-    file: 'src/router/migration-steps.ts',
+    file: 'src/router/admin/migration-steps.ts',
     find: 'gapMs > 0 ? shard.hasExpiring : hasExpiring',
     replace: 'hasExpiring',
     checks: [tests('api/migration-steps')],

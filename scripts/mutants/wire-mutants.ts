@@ -23,7 +23,7 @@ export const wireMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'deletes-of-batches-refused-when-full',
     breaks: 'A nearly full disk refuses deletes in a batch (R46)',
-    file: 'src/router/dispatch.ts',
+    file: 'src/router/router.ts',
     find: 'writes.some(({ operation }) => growsData(operation))',
     replace: 'writes.length > 0',
     checks: [batchReplyTests],

@@ -1,5 +1,5 @@
 /** Generates docs/reference/errors.md. The compiler requires a description of every error code. */
-import type { ErrorCode, Outcome } from '../../src/errors.js';
+import type { ErrorCode, Outcome } from '../../src/runtime/errors.js';
 import { GrpcStatus, grpcStatusByCode } from '../../src/wire/status.js';
 import { formatCode, renderPage, renderTable } from './markdown.js';
 

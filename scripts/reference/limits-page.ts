@@ -5,12 +5,12 @@
 import { rangePageBytesMax } from '../../src/api/services/range-calls.js';
 import { deletionStepKeysMax } from '../../src/api/services/range-deletion.js';
 import { extraHealthWatchesMax } from '../../src/api/grpc/grpc-js/health-watches.js';
-import { KiB, MiB } from '../../src/bytes.js';
+import { KiB, MiB } from '../../src/runtime/bytes.js';
 import { keysPerPageMax, pageBytesMax } from '../../src/api/services/scan-service.js';
 import { anonymousConnectionsMax } from '../../src/auth/connection-budget.js';
 import { pendingBytesMax, pendingOperationsMax } from '../../src/client/batching/batcher.js';
 import { timeoutMsMax as clientTimeoutMsMax } from '../../src/client/client-options.js';
-import { commandTimeoutMs } from '../../src/router/command-deadline.js';
+import { commandTimeoutMs } from '../../src/router/calls/command-deadline.js';
 import { pausedChangesMax } from '../../src/cluster/migration/drivers.js';
 import { buildApiLimits } from '../../src/config/api-limits.js';
 import { instancesMax, loadConfig } from '../../src/config/config.js';
@@ -58,9 +58,13 @@ import {
 } from '../../src/resp/scripts/lua-interpreter.js';
 import { memoryBytesMax } from '../../src/resp/scripts/lua-values.js';
 import { prefixesMax } from '../../src/resp/tracking/tracking-commands.js';
-import { leasesPerTransactionMax, leaseTtlMsMax, leaseTtlMsMin } from '../../src/router/convert.js';
+import {
+  leasesPerTransactionMax,
+  leaseTtlMsMax,
+  leaseTtlMsMin,
+} from '../../src/router/messages/convert.js';
 import { permitsMax, waitingCallsMax } from '../../src/router/views/view-permits.js';
-import { tokenPositionsMax } from '../../src/router/session-token.js';
+import { tokenPositionsMax } from '../../src/router/messages/session-token.js';
 import { refusedBatchLengthMax } from '../../src/api/grpc/stream-handlers.js';
 import { leaseKeyBytesMax, leaseKeysMax } from '../../src/shard/apply/leases/lease-codec.js';
 import { largeResultsBytesMax, resultBytesMax } from '../../src/shard/apply/sessions/sessions.js';

@@ -1,6 +1,6 @@
 /** Generates docs/reference/metrics.md from the metrics that a node registers. */
 import { z } from 'zod';
-import { systemClock } from '../../src/observe/clock.js';
+import { systemClock } from '../../src/runtime/clock.js';
 import { Meters } from '../../src/observe/meters.js';
 import { Metrics, nodeGaugeHelp, type MetricsSource } from '../../src/observe/metrics.js';
 import { emptyHistorySample } from '../../src/observe/history-metrics.js';

@@ -4,7 +4,7 @@
  */
 import { readdirSync, statSync } from 'node:fs';
 import { join } from 'node:path';
-import { MiB } from '../../src/bytes.js';
+import { MiB } from '../../src/runtime/bytes.js';
 import type { LocalNode } from '../../src/testing/local-cluster.js';
 import type { LoadReport } from './load-worker.js';
 import { computeTrend, type GrowthTolerance } from './trend.js';

@@ -6,7 +6,7 @@
 import { constants } from 'node:crypto';
 import { Server, type ServerOpts, type Socket } from 'node:net';
 import { createServer, type TLSSocket, type Server as TlsServer } from 'node:tls';
-import type { Cancel, Clock } from '../observe/clock.js';
+import type { Cancel, Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
 import type { Credentials } from './credentials.js';
 import type { TlsMode } from './dial.js';

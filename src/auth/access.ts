@@ -5,7 +5,7 @@
  */
 import { createHash, timingSafeEqual } from 'node:crypto';
 import type { Duplex } from 'node:stream';
-import { KvError } from '../errors.js';
+import { KvError } from '../runtime/errors.js';
 import type { ConnectionBudget } from './connection-budget.js';
 import type { Identity } from './identity.js';
 import { PrefixSet } from './prefix-set.js';

@@ -1,5 +1,5 @@
 /** Logs denied requests with a per-user rate limit, so that repeated attempts cannot fill the disk. */
-import type { Clock } from '../observe/clock.js';
+import type { Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
 
 const linesPerUserMax = 10;

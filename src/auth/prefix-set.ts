@@ -1,5 +1,5 @@
 /** A set of key prefixes. */
-import { startsWith } from '../bytes.js';
+import { startsWith } from '../runtime/bytes.js';
 
 export class PrefixSet {
   /** The prefixes in byte order. None of them starts with another. */

@@ -5,7 +5,7 @@
  */
 import { Duplex } from 'node:stream';
 import { connect, createServer, type SecureContextOptions, type TLSSocket } from 'node:tls';
-import { messageOf } from '../errors.js';
+import { messageOf } from '../runtime/errors.js';
 import { explainRejection } from './identity.js';
 
 /**

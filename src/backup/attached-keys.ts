@@ -5,10 +5,10 @@
  * upgrade. Only its lease lists it, and that lease may be in any slot, also in one that is read later.
  */
 import { KeyKind } from '../../storage/index.js';
+import { toMapKey } from '../runtime/bytes.js';
 import { decodeBucket, decodeLease, type Member } from '../shard/apply/leases/lease-codec.js';
 import { decodeValue, isLeaseRecord, type StoredValue } from '../shard/apply/codecs/value-codec.js';
 import { collectionIdBytes } from '../shard/values/element-codec.js';
-import { toMapKey } from '../shard/values/packed.js';
 import type { BackupRecord } from './records.js';
 
 export class AttachedKeys {

@@ -14,9 +14,9 @@
  * lets `prune` recognise the attempt's packs in a repository without any manifest (D566).
  */
 import { randomBytes } from 'node:crypto';
-import { Unhealthy } from '../command-errors.js';
-import { messageOf } from '../errors.js';
-import type { Cancel } from '../observe/clock.js';
+import { Unhealthy } from '../runtime/command-errors.js';
+import { messageOf } from '../runtime/errors.js';
+import type { Cancel } from '../runtime/clock.js';
 import type { Manifest } from './manifest.js';
 import { computeSaltPrefix, packDirectory } from './packs.js';
 import {

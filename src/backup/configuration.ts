@@ -6,8 +6,8 @@
 import { isDeepStrictEqual } from 'node:util';
 import { z } from 'zod';
 import type { QuorateClient } from '../client/index.js';
-import { KvError } from '../errors.js';
-import { runWorkers } from '../parallel.js';
+import { KvError } from '../runtime/errors.js';
+import { runWorkers } from '../runtime/parallel.js';
 
 const stringList = z.array(z.string()).readonly();
 

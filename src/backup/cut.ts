@@ -11,9 +11,9 @@ import type { RpcMethod } from '../../proto/definitions.js';
 import type { ReadViewReply, ReadViewRequest } from '../../proto/messages.js';
 import { hasFeature } from '../config/level.js';
 import { heavyRoundWaitMsMax } from '../config/job-budget.js';
-import { KvError, messageOf } from '../errors.js';
+import { KvError, messageOf } from '../runtime/errors.js';
 import { rpc } from '../wire/rpc.js';
-import { Unhealthy } from '../command-errors.js';
+import { Unhealthy } from '../runtime/command-errors.js';
 import {
   chooseSnapshotPerSlot,
   countMissingSlots,

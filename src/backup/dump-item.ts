@@ -1,6 +1,6 @@
 /** The items of a logical dump, which both `quorate kv dump` and `quorate backup cat` produce. */
 
-import { UsageError } from '../command-errors.js';
+import { UsageError } from '../runtime/command-errors.js';
 import type { CollectionType } from '../shard/values/collection-type.js';
 
 export type { CollectionType };

@@ -8,7 +8,7 @@
  * of the slot on the node (D89). Change numbers alone prove nothing: a forced recovery repeats
  * them, and a key that moves to or from a pin keeps its old one.
  */
-import { ByteWriter } from '../bytes.js';
+import { ByteWriter } from '../runtime/bytes.js';
 import { decodeChangeList, RecordCounter, RecordCursor } from '../shard/export/backup-records.js';
 import { addTotals, areTotalsEqual, emptyTotals } from './records.js';
 import { mergedBlockBytes, RecordStream } from './slot-chain-reader.js';

@@ -11,7 +11,7 @@ import { createHash } from 'node:crypto';
 import { gunzipSync, gzipSync } from 'node:zlib';
 import { z } from 'zod';
 import { slotOf } from '../slots/slot.js';
-import { Unhealthy, UsageError } from '../command-errors.js';
+import { Unhealthy, UsageError } from '../runtime/command-errors.js';
 import { configurationSchema } from './configuration.js';
 
 /**

@@ -12,10 +12,10 @@
 import { createHash, randomBytes } from 'node:crypto';
 import { promisify } from 'node:util';
 import { constants, gunzip, gunzipSync, gzip, gzipSync } from 'node:zlib';
-import { ByteWriter, KiB, MiB } from '../bytes.js';
-import { Unhealthy } from '../command-errors.js';
+import { ByteWriter, KiB, MiB } from '../runtime/bytes.js';
+import { Unhealthy } from '../runtime/command-errors.js';
 import type { Pack, Extent } from './manifest.js';
-import { runWorkers } from '../parallel.js';
+import { runWorkers } from '../runtime/parallel.js';
 import type { BackupStore } from './stores/store.js';
 
 export const packDirectory = 'data';

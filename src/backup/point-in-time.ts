@@ -1,5 +1,5 @@
 /** Chooses the backup for `--at TIME`. */
-import { Unhealthy, UsageError } from '../command-errors.js';
+import { Unhealthy, UsageError } from '../runtime/command-errors.js';
 import { cutMsMax } from './cut.js';
 import type { Manifest } from './manifest.js';
 import type { BackupRepository } from './repository.js';

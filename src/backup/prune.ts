@@ -15,7 +15,7 @@
  * Step 4: Read the manifests that have appeared since, and delete the packs of step 1 that no
  * manifest references.
  */
-import { Unhealthy } from '../command-errors.js';
+import { Unhealthy } from '../runtime/command-errors.js';
 import { readLeaseState } from './attempt.js';
 import {
   damageMarkerPath,

@@ -2,7 +2,7 @@
  * Converts the values of a backup to the dump items that `quorate backup cat` prints and `quorate
  * kv load` reads.
  */
-import { noBytes } from '../bytes.js';
+import { noBytes } from '../runtime/bytes.js';
 import { slotOf } from '../slots/slot.js';
 import { AttachedKeys } from './attached-keys.js';
 import { addFieldExpiries, encodeBulkStrings, type DumpItem } from './dump-item.js';

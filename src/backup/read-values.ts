@@ -8,8 +8,8 @@
  * each pass over the run joins only as many collections as fit, as in a block nested loop join.
  */
 import { KeyKind } from '../../storage/index.js';
-import { asBuffer, KiB, MiB, noBytes, startsWith } from '../bytes.js';
-import { Unhealthy } from '../command-errors.js';
+import { asBuffer, KiB, MiB, noBytes, startsWith } from '../runtime/bytes.js';
+import { Unhealthy } from '../runtime/command-errors.js';
 import { decodeValue, type StoredValue } from '../shard/apply/codecs/value-codec.js';
 import { TimeScale } from '../shard/base/time-scale.js';
 import { readElementCount } from '../shard/values/collections.js';

@@ -3,7 +3,7 @@
  * that migrations use.
  */
 import { KeyKind } from '../../storage/index.js';
-import { ByteReader } from '../bytes.js';
+import { ByteReader } from '../runtime/bytes.js';
 import { addChecksum } from '../shard/apply/codecs/content-checksum.js';
 import { RecordCounter, RecordCursor, type RecordTotals } from '../shard/export/backup-records.js';
 import { decodeRecord, type MigrationRecord } from '../shard/migration/migration-step.js';

@@ -13,9 +13,9 @@
  * and never counts as the latest backup.
  */
 import { randomBytes } from 'node:crypto';
-import { messageOf } from '../errors.js';
-import { Unhealthy, UsageError } from '../command-errors.js';
-import { systemClock, type Clock } from '../observe/clock.js';
+import { messageOf } from '../runtime/errors.js';
+import { Unhealthy, UsageError } from '../runtime/command-errors.js';
+import { systemClock, type Clock } from '../runtime/clock.js';
 import { decodeManifest, encodeManifest, type Manifest } from './manifest.js';
 import { isPackName, packDirectory } from './packs.js';
 import { stripTemporarySuffix, type BackupStore } from './stores/store.js';

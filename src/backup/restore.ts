@@ -8,10 +8,10 @@ import type { InitClusterRequest, TopologyReply } from '../../proto/messages.js'
 import { KvError, type QuorateClient } from '../client/index.js';
 import { decodeClusterLevel, features } from '../config/level.js';
 import { slotCount, type Slot } from '../slots/slot.js';
-import { UsageError } from '../command-errors.js';
+import { UsageError } from '../runtime/command-errors.js';
 import type { BackupRepository } from './repository.js';
 import { groupBy, findHashSlot, type Manifest, type ManifestSlot } from './manifest.js';
-import { runWorkers } from '../parallel.js';
+import { runWorkers } from '../runtime/parallel.js';
 import { ShardImport, type HashSlotData } from './shard-import.js';
 import { addTotals, emptyTotals } from './records.js';
 

@@ -4,8 +4,8 @@
  * is the only durable state, so the process can be killed at any point.
  */
 import type { RecordBackupRequest } from '../../proto/messages.js';
-import { UsageError } from '../command-errors.js';
-import { messageOf } from '../errors.js';
+import { UsageError } from '../runtime/command-errors.js';
+import { messageOf } from '../runtime/errors.js';
 import { encodeBackupFailure } from '../overview/backup-report.js';
 import { attemptLeaseMs, readLeaseState } from './attempt.js';
 import type { Manifest } from './manifest.js';

@@ -4,7 +4,7 @@
  * time of the week, and each scrub reads the packs whose time has come since the previous one.
  * The next manifest stores how far the scrub got, so restarts and outages skip no pack (D362).
  */
-import { messageOf } from '../errors.js';
+import { messageOf } from '../runtime/errors.js';
 import type { Manifest } from './manifest.js';
 import { packDirectory, readAndVerifyPack, UnreadablePack } from './packs.js';
 import { damageMarkerPath, type BackupRepository } from './repository.js';

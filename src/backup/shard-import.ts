@@ -2,7 +2,7 @@
  * Imports slots from a backup into one shard of a new cluster. It sends the same steps as the
  * source of a migration: `importBegin`, chunks of records, `seal` and `activate`.
  */
-import { ByteReader, ByteWriter, KiB, MiB } from '../bytes.js';
+import { ByteReader, ByteWriter, KiB, MiB } from '../runtime/bytes.js';
 import type { QuorateClient } from '../client/index.js';
 import { hasFeature } from '../config/level.js';
 import {
@@ -23,7 +23,7 @@ import {
 import { changeNumberGap } from '../shard/apply/commands/apply-advance.js';
 import { RecordCursor } from '../shard/export/backup-records.js';
 import type { Slot } from '../slots/slot.js';
-import { Unhealthy, UsageError } from '../command-errors.js';
+import { Unhealthy, UsageError } from '../runtime/command-errors.js';
 import type { BackupRepository } from './repository.js';
 import type { Manifest, SlotChain } from './manifest.js';
 import { decodeRecords, type RecordTotals } from './records.js';

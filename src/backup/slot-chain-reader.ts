@@ -4,7 +4,7 @@
  * merged like the runs of an LSM tree: the newest version of a record wins, and a tombstone deletes
  * it.
  */
-import { ByteWriter, MiB } from '../bytes.js';
+import { ByteWriter, MiB } from '../runtime/bytes.js';
 import { RecordCursor } from '../shard/export/backup-records.js';
 import { listExtents, type Pack, type SlotChain } from './manifest.js';
 import { PackReader } from './packs.js';

@@ -1,5 +1,5 @@
 /** Converts the records of a stream in a backup to the rows of a dump (dump-item.ts). */
-import { startsWith } from '../bytes.js';
+import { startsWith } from '../runtime/bytes.js';
 import { readStreamHead } from '../shard/values/collections.js';
 import {
   consumerPrefix,

@@ -3,7 +3,7 @@
  * manifest.
  */
 import { crc32 } from 'node:zlib';
-import { Unhealthy } from '../command-errors.js';
+import { Unhealthy } from '../runtime/command-errors.js';
 import type { BackupRepository } from './repository.js';
 import { groupBy, type Extent, type Manifest, type ManifestSlot, type Pack } from './manifest.js';
 import { decompressBlocks, packDirectory, readAndVerifyPack, requirePacks } from './packs.js';

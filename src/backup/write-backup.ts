@@ -6,8 +6,8 @@ import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { crc32 } from 'node:zlib';
-import { messageOf } from '../errors.js';
-import { Unhealthy, UsageError } from '../command-errors.js';
+import { messageOf } from '../runtime/errors.js';
+import { Unhealthy, UsageError } from '../runtime/command-errors.js';
 import { decodeChangeList } from '../shard/export/backup-records.js';
 import { BackupAttempt } from './attempt.js';
 import { canExtendChain, choosePacksToRewrite, needsCleaning } from './compaction.js';
@@ -26,7 +26,7 @@ import {
   type ManifestSlot,
 } from './manifest.js';
 import { isSameCluster } from './origin.js';
-import { runWorkers } from '../parallel.js';
+import { runWorkers } from '../runtime/parallel.js';
 import {
   defaultPackSizes,
   packDirectory,

@@ -8,14 +8,14 @@ import { mkdirSync, mkdtempSync, renameSync, rmSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { dirname, join } from 'node:path';
 import { Command } from 'commander';
-import { UsageError } from '../command-errors.js';
+import { UsageError } from '../runtime/command-errors.js';
 import {
   compiledBindingPath,
   findBindingPackage,
   findVersionProblem,
   reinstallRemedy,
 } from '../config/host-platform.js';
-import { messageOf } from '../errors.js';
+import { messageOf } from '../runtime/errors.js';
 
 /**
  * C++ source that is only preprocessed. The resulting macros show which headers the compiler finds,

@@ -2,9 +2,9 @@
 import { createRequire } from 'node:module';
 import type CliTable from 'cli-table3';
 import type { KeyValueMessage } from '../../proto/messages.js';
-import { Unhealthy, UsageError } from '../command-errors.js';
+import { Unhealthy, UsageError } from '../runtime/command-errors.js';
 import { UnsupportedPlatform } from '../config/host-platform.js';
-import { KvError, messageOf } from '../errors.js';
+import { KvError, messageOf } from '../runtime/errors.js';
 import { paint, escapeControls, escapeExceptColours, escapeJsonControls } from './terminal.js';
 
 export { formatBytes, formatCount, formatDuration } from '../overview/format.js';

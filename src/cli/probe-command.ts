@@ -10,7 +10,7 @@ import { defaultPorts, formatAddress, isWildcardHost, parseAddress } from '../co
 import { parseHost, portOffsetPerInstance, resolveHttpListenAddress } from '../config/address.js';
 import type { Address } from '../config/address.js';
 import { detectResources, resolveInstanceCount } from '../config/resources.js';
-import { messageOf } from '../errors.js';
+import { messageOf } from '../runtime/errors.js';
 import { parseDurationMs } from './duration.js';
 
 interface ProbeFlags {

@@ -26,7 +26,7 @@ import type {
 } from '../../proto/messages.js';
 import type { RpcMethod } from '../../proto/rpc-method.js';
 import type { Permissions } from '../auth/permissions.js';
-import { KvError } from '../errors.js';
+import { KvError } from '../runtime/errors.js';
 import { rpc } from '../wire/rpc.js';
 import {
   completeEndpoints,

@@ -9,7 +9,7 @@ import {
   type ErrorCode,
   type FailedAttempt,
   type Outcome,
-} from '../errors.js';
+} from '../runtime/errors.js';
 import { findGiveUpMs } from '../wire/give-up-time.js';
 import type { Clock } from './clock.js';
 

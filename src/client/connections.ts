@@ -2,7 +2,7 @@
  * Manages one client's connections to the nodes, and the headers that identify its user and
  * cluster.
  */
-import { KvError, type Outcome, messageOf } from '../errors.js';
+import { KvError, type Outcome, messageOf } from '../runtime/errors.js';
 import type { Dial } from '../../proto/dial.js';
 import { systemClock, type Clock } from './clock.js';
 import { createDial, type ClientTlsOptions } from './tls.js';

@@ -37,7 +37,7 @@ export { QuorateLevel, type QuorateLevelOptions } from './level/quorate-level.js
 export type { Range, RangeBounds } from './range.js';
 export type { RangeDeletion, RangeDeletionResult } from './range-calls.js';
 export { SessionToken } from './session-token.js';
-export { KvError, type ErrorCode, type FailedAttempt, type Outcome } from '../errors.js';
+export { KvError, type ErrorCode, type FailedAttempt, type Outcome } from '../runtime/errors.js';
 export { ReadLevel } from '../../proto/messages.js';
 export { slotOf } from '../slots/slot.js';
 export type * from '../../proto/messages.js';

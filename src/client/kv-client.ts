@@ -27,7 +27,7 @@ import type {
   TxnReply,
   TxnRequest,
 } from '../../proto/messages.js';
-import { invalid, type ErrorCode, type KvError } from '../errors.js';
+import { invalid, type ErrorCode, type KvError } from '../runtime/errors.js';
 import { AdminClient } from './admin-client.js';
 import type { ClientOptions, CommandOptions, OperationOptions } from './client-options.js';
 import { checkLingerMs, lingerMsDefault } from './batching/write-linger.js';

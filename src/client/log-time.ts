@@ -3,7 +3,7 @@
  * log time is the clock that a shard's leader stamps on Raft log entries. Concurrent writes share
  * one request.
  */
-import { KvError } from '../errors.js';
+import { KvError } from '../runtime/errors.js';
 import { unwatchAbort, watchAbort } from './abort-watch.js';
 import { firstAttemptMs, isTransientError } from './attempts.js';
 import type { Clock } from './clock.js';

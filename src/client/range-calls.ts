@@ -4,7 +4,7 @@
  */
 import type { RangePageReply } from '../../proto/messages.js';
 import type { RpcMethod } from '../../proto/rpc-method.js';
-import { invalid, KvError } from '../errors.js';
+import { invalid, KvError } from '../runtime/errors.js';
 import { findIntervalSlot, toKeyInterval } from '../slots/key-interval.js';
 import { rpc } from '../wire/rpc.js';
 import type { RequestContext } from './log-time.js';

@@ -11,7 +11,7 @@ import {
   type SessionMessage,
   type TxnRequest,
 } from '../../proto/messages.js';
-import { invalid, KvError } from '../errors.js';
+import { invalid, KvError } from '../runtime/errors.js';
 import { slotOf } from '../slots/slot.js';
 import { unwrapOperation, isWrite } from '../wire/operations.js';
 import { SessionToken } from './session-token.js';

@@ -1,6 +1,6 @@
 /** Routes and retries unary RPCs. Every request that is not batched goes through this module. */
 import type { ReplyHeader, RequestHeader } from '../../proto/messages.js';
-import type { KvError } from '../errors.js';
+import type { KvError } from '../runtime/errors.js';
 import { pinSlotOr, type Slot } from '../slots/slot.js';
 import { unwatchAbort, watchAbort } from './abort-watch.js';
 import { Attempts } from './attempts.js';

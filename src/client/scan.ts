@@ -4,7 +4,7 @@
  * then owns the next slot.
  */
 import { ReadLevel, type ScanReply, type ScanRequest } from '../../proto/messages.js';
-import { KvError } from '../errors.js';
+import { KvError } from '../runtime/errors.js';
 import { isPin } from '../slots/pins.js';
 import { findOnlySlot } from '../slots/scan-slot.js';
 import { toSlotOrPin, slot as slotNumber, slotOf, type Slot } from '../slots/slot.js';

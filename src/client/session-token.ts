@@ -10,7 +10,7 @@ import type {
   SessionTokenMessage,
   SlotPositionMessage,
 } from '../../proto/messages.js';
-import { KvError, type Outcome, messageOf } from '../errors.js';
+import { KvError, type Outcome, messageOf } from '../runtime/errors.js';
 import { slotCount, type Slot } from '../slots/slot.js';
 
 const codec = createCodec<SessionTokenMessage>('quorate.v1.SessionToken');

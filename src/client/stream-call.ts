@@ -1,6 +1,6 @@
 /** Runs one server-streaming RPC as an async generator. The node sends only as fast as the caller reads. */
 import type { RpcMethod } from '../../proto/rpc-method.js';
-import type { KvError } from '../errors.js';
+import type { KvError } from '../runtime/errors.js';
 import { GrpcCall } from '../wire/grpc-call.js';
 import { fillDefaults } from '../wire/own-fields.js';
 import { unwatchAbort, watchAbort } from './abort-watch.js';

@@ -1,7 +1,7 @@
 /** Sends one unary RPC as a promise, and converts the ways in which it can fail into KvErrors. */
 import type { RpcMethod } from '../../proto/rpc-method.js';
 import { formatTimeout } from '../wire/grpc-frame.js';
-import { KvError, type Outcome, messageOf } from '../errors.js';
+import { KvError, type Outcome, messageOf } from '../runtime/errors.js';
 import { GrpcCall, type CallEnd } from '../wire/grpc-call.js';
 import { fillDefaults } from '../wire/own-fields.js';
 import { statusToError } from '../wire/status.js';

@@ -5,9 +5,9 @@
 import { checkClusterLevel, features } from '../config/level.js';
 import type { CommandOf } from '../meta/commands/schema.js';
 import type { Topology } from '../meta/topology/topology.js';
-import type { Cancel, Clock } from '../observe/clock.js';
+import type { Cancel, Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
-import { messageOf } from '../errors.js';
+import { messageOf } from '../runtime/errors.js';
 
 const checkIntervalMs = 1000;
 

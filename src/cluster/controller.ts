@@ -6,9 +6,9 @@
  */
 import type { AutopilotStatus } from '../../proto/messages.js';
 import type { GroupId, NodeId } from '../../raft/index.js';
-import { KvError, messageOf } from '../errors.js';
+import { KvError, messageOf } from '../runtime/errors.js';
 import type { CommandOf, MetaCommand } from '../meta/commands/schema.js';
-import type { Cancel, Clock } from '../observe/clock.js';
+import type { Cancel, Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
 import type { ClusterFigures } from './autopilot/figures.js';
 import { Sampler, type FigureSource } from './autopilot/sampler.js';

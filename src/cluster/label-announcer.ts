@@ -4,11 +4,11 @@
  * causes a warning, because an operator may have set the topology's value later than the option.
  * Once the two agree, later changes by operators are no longer compared.
  */
-import { messageOf } from '../errors.js';
+import { messageOf } from '../runtime/errors.js';
 import { applyCommand } from '../meta/commands/apply-command.js';
 import type { CommandOf } from '../meta/commands/schema.js';
 import { findNode, type NodeRecord, type Topology } from '../meta/topology/topology.js';
-import type { Cancel, Clock } from '../observe/clock.js';
+import type { Cancel, Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
 
 const checkIntervalMs = 1000;

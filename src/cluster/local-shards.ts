@@ -27,7 +27,7 @@ import {
   type ShardRecord,
   type Topology,
 } from '../meta/topology/topology.js';
-import type { Clock } from '../observe/clock.js';
+import type { Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
 import type { Slot } from '../slots/slot.js';
 import type { CommandResult } from '../shard/apply/command.js';
@@ -39,8 +39,8 @@ import { findNewOwner, isServing, type SlotState } from '../shard/migration/slot
 import type { TransactionLink } from '../shard/transactions/calls.js';
 import type { RoundLimits } from '../shard/transactions/round-limits.js';
 import { getSetting } from '../meta/topology/settings.js';
-import type { HistoryRing } from '../shard/watch/history-ring.js';
-import type { HistoryRetention } from '../shard/watch/stored/history-retention.js';
+import type { HistoryRing } from '../shard/history/history-ring.js';
+import type { HistoryRetention } from '../shard/history/stored/history-retention.js';
 import type { SlotOwner } from './cluster-view.js';
 import { listShardsMovingWithinHost } from './instance-balancing.js';
 import { isMembershipReconciled, nextMembershipStep } from './membership-reconciler.js';

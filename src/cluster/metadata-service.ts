@@ -8,7 +8,7 @@ import type { Generation, LogIndex, NodeId, ReplicaId } from '../../raft/index.j
 import type { Engine } from '../../storage/index.js';
 import type { Permissions } from '../auth/permissions.js';
 import { hasFeature, type Feature } from '../config/level.js';
-import { invalid, KvError, messageOf } from '../errors.js';
+import { invalid, KvError, messageOf } from '../runtime/errors.js';
 import type { CommandOf } from '../meta/commands/schema.js';
 import type { Group, ProposeOutcome } from '../group/group.js';
 import type { Host } from '../group/host.js';

@@ -8,7 +8,7 @@
  */
 import type { GroupStatusMessage, StatusReply } from '../../proto/messages.js';
 import { features, hasFeature } from '../config/level.js';
-import { invalid, KvError } from '../errors.js';
+import { invalid, KvError } from '../runtime/errors.js';
 import { checkAddressesFree, validateNode } from '../meta/commands/node-commands.js';
 import type { CommandOf } from '../meta/commands/schema.js';
 import {

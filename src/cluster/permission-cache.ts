@@ -8,8 +8,8 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { emptyPermissions, type Permissions } from '../auth/permissions.js';
 import { writeFileDurably } from '../config/durable-file.js';
-import { KvError, messageOf } from '../errors.js';
-import type { Clock } from '../observe/clock.js';
+import { KvError, messageOf } from '../runtime/errors.js';
+import type { Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
 
 const fetchRetryMs = 300;

@@ -4,7 +4,7 @@
  * D16).
  */
 import { isListenOnlyAddress } from '../config/address.js';
-import { invalid, KvError } from '../errors.js';
+import { invalid, KvError } from '../runtime/errors.js';
 import {
   baseClusterLevel,
   checkClusterLevel,

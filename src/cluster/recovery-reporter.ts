@@ -8,7 +8,7 @@ import { isJoint, type GroupId, type RaftStatus } from '../../raft/index.js';
 import type { HostedGroup } from '../group/host.js';
 import type { CommandOf } from '../meta/commands/schema.js';
 import { getGroupGeneration } from '../meta/topology/topology.js';
-import type { Cancel, Clock } from '../observe/clock.js';
+import type { Cancel, Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
 import type { ClusterView } from './cluster-view.js';
 

@@ -7,7 +7,7 @@
  */
 import type { ShardUsage } from '../../proto/messages.js';
 import { hasFeature } from '../config/level.js';
-import { KvError } from '../errors.js';
+import { KvError } from '../runtime/errors.js';
 import { applyCommand } from '../meta/commands/apply-command.js';
 import type { CommandOf } from '../meta/commands/schema.js';
 import type { Topology } from '../meta/topology/topology.js';

@@ -6,7 +6,7 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { writeFileDurably } from '../config/durable-file.js';
 import { parseTopology, type Topology } from '../meta/topology/topology.js';
-import type { Cancel, Clock } from '../observe/clock.js';
+import type { Cancel, Clock } from '../runtime/clock.js';
 
 const topologyFileName = 'topology.json';
 

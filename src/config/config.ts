@@ -7,7 +7,7 @@ import { readFileSync } from 'node:fs';
 import { parse as parseToml, TomlError } from 'smol-toml';
 import { z } from 'zod';
 import { defaultWeight } from './labels.js';
-import { MiB } from '../bytes.js';
+import { MiB } from '../runtime/bytes.js';
 import { defaultPorts, formatAddress } from './address.js';
 import {
   detectResources,

@@ -11,7 +11,7 @@ import { existsSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { z } from 'zod';
 import { makeDirectoryDurably, renameDurably, writeFileDurably } from './durable-file.js';
-import { messageOf } from '../errors.js';
+import { messageOf } from '../runtime/errors.js';
 
 export const identityFile = 'identity.json';
 /** This suffix is appended to the name of an identity file that must never be used again. */

@@ -3,8 +3,8 @@
  * job commits atomically, in several log entries if necessary. Beyond it, the job is refused and
  * changes nothing.
  */
-import { MiB } from '../bytes.js';
-import { KvError } from '../errors.js';
+import { MiB } from '../runtime/bytes.js';
+import { KvError } from '../runtime/errors.js';
 
 export const jobBudget = {
   /** The keys that a job declares or finds, and the commands of a MULTI block. */

@@ -7,7 +7,7 @@
  * supports it. `apply` never reads the level, so an entry has the same effect on every node (R41,
  * D16).
  */
-import { KvError } from '../errors.js';
+import { KvError } from '../runtime/errors.js';
 
 /**
  * The cluster level (feature version) of a cluster that was never upgraded. It is also assumed for

@@ -1,4 +1,4 @@
-import { MiB, KiB } from '../bytes.js';
+import { MiB, KiB } from '../runtime/bytes.js';
 import { jobBudget } from './job-budget.js';
 import { hasFeature, supportedClusterLevel } from './level.js';
 

@@ -4,7 +4,7 @@
  * a quarter are left for the one heavy job that a node runs at a time, and for garbage. With 2,048 MiB,
  * a share is 64 MiB.
  */
-import { MiB } from '../bytes.js';
+import { MiB } from '../runtime/bytes.js';
 import { recordValueBytesMax } from './limits.js';
 
 /** The memory of a busy node's code, JavaScript heap and worker threads. */

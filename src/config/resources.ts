@@ -5,7 +5,7 @@
  */
 import { existsSync, readFileSync } from 'node:fs';
 import { availableParallelism, totalmem } from 'node:os';
-import { MiB } from '../bytes.js';
+import { MiB } from '../runtime/bytes.js';
 import { readCgroupMemoryLimit } from './cgroup.js';
 import { chooseCacheSizes, clamp, computeMemoryMibMin, type CacheSizes } from './memory-budget.js';
 

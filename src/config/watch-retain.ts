@@ -1,6 +1,6 @@
 /** Parses `--watch-retain`, whose rules say which changes a node keeps on disk for watches, and for how long. */
 import { z } from 'zod';
-import { MiB } from '../bytes.js';
+import { MiB } from '../runtime/bytes.js';
 import { sumDurationComponents } from './duration.js';
 
 export const retentionRulesMax = 16;

@@ -1,7 +1,7 @@
 /** The errors of the dashboard's JSON API, and their HTTP statuses. */
 import { ZodError } from 'zod';
-import { UsageError } from '../command-errors.js';
-import { KvError, messageOf, type ErrorCode } from '../errors.js';
+import { UsageError } from '../runtime/command-errors.js';
+import { KvError, messageOf, type ErrorCode } from '../runtime/errors.js';
 import type { ErrorKind } from './protocol.js';
 
 const statusByKind: Readonly<Record<ErrorKind, number>> = {

@@ -3,14 +3,14 @@
  * the histograms are added up first. A node is asked only for the samples that are new.
  */
 import type { StatsSample } from '../../proto/messages.js';
-import { KvError } from '../errors.js';
+import { KvError } from '../runtime/errors.js';
 import {
   estimatePercentileMs,
   historyMs,
   sampleIntervalMs,
   type ActivityKind,
 } from '../observe/activity.js';
-import type { Clock } from '../observe/clock.js';
+import type { Clock } from '../runtime/clock.js';
 import { rpc } from '../wire/rpc.js';
 import { ApiError } from './api-error.js';
 import type { ClusterSource } from './cluster-source.js';

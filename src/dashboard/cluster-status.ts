@@ -2,8 +2,8 @@
 import type { OperationInfo, ShardFiguresReply, StatusReply } from '../../proto/messages.js';
 import { buildOperatorReply } from '../api/services/admin-service.js';
 import { decodeClusterLevel } from '../config/level.js';
-import { KvError } from '../errors.js';
-import type { Clock } from '../observe/clock.js';
+import { KvError } from '../runtime/errors.js';
+import type { Clock } from '../runtime/clock.js';
 import { describePlan, findTarget, summarizeAutopilot } from '../overview/autopilot.js';
 import { describeBackups } from '../overview/backups.js';
 import { findLabel } from '../overview/failure-domains.js';
@@ -17,7 +17,7 @@ import {
 import { hasQuorum, listProblems, type Problem } from '../overview/problems.js';
 import { findDiskPercent, findShardBytes } from '../overview/sizes.js';
 import { isUnfinished } from '../overview/slot-moves.js';
-import { runWorkers } from '../parallel.js';
+import { runWorkers } from '../runtime/parallel.js';
 import { rpc } from '../wire/rpc.js';
 import type { ClusterSource } from './cluster-source.js';
 import type {

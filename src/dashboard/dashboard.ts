@@ -5,7 +5,7 @@
 import type { IncomingMessage, ServerResponse } from 'node:http';
 import { join } from 'node:path';
 import type { Config } from '../config/config.js';
-import { authorizeRpc } from '../router/rpc-permissions.js';
+import { authorizeRpc } from '../router/admission/rpc-permissions.js';
 import { ApiError, toApiError } from './api-error.js';
 import type { ClusterSource } from './cluster-source.js';
 import {

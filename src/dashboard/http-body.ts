@@ -4,7 +4,7 @@ import type { IncomingMessage, ServerResponse } from 'node:http';
 import { extname, join } from 'node:path';
 import { promisify } from 'node:util';
 import { gzip } from 'node:zlib';
-import { KiB } from '../bytes.js';
+import { KiB } from '../runtime/bytes.js';
 import { ApiError } from './api-error.js';
 
 /** A request can hold a prefix and a cursor of the largest possible key size, in base64. */

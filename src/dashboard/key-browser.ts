@@ -4,9 +4,9 @@
  */
 import type { KeyValueMessage, ReplyHeader, ScanReply } from '../../proto/messages.js';
 import type { UserPermissions } from '../auth/access.js';
-import { KiB, MiB } from '../bytes.js';
-import { KvError } from '../errors.js';
-import type { Clock } from '../observe/clock.js';
+import { KiB, MiB } from '../runtime/bytes.js';
+import { KvError } from '../runtime/errors.js';
+import type { Clock } from '../runtime/clock.js';
 import type { Reply } from '../resp/protocol/reply.js';
 import { decodeReply } from '../resp/protocol/reply-reader.js';
 import {

@@ -5,8 +5,8 @@
  */
 import { KeyEventKind } from '../../proto/messages.js';
 import type { UserPermissions } from '../auth/access.js';
-import { KvError } from '../errors.js';
-import type { Clock } from '../observe/clock.js';
+import { KvError } from '../runtime/errors.js';
+import type { Clock } from '../runtime/clock.js';
 import type { ScanPosition } from '../shard/reads/scan-cursor.js';
 import type { WatchReply } from '../watch/watch-types.js';
 import { ApiError } from './api-error.js';

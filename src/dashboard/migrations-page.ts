@@ -1,6 +1,6 @@
 /** Builds the reply for the page of migrations and long-running operations. */
 import type { ExportFigures, MigrationInfo } from '../../proto/messages.js';
-import type { Clock } from '../observe/clock.js';
+import type { Clock } from '../runtime/clock.js';
 import { formatSlotRanges } from '../overview/slot-list.js';
 import { estimateRemainingMs, isUnfinished } from '../overview/slot-moves.js';
 import { statusLifetimeMs, toOperation, type ClusterStatus } from './cluster-status.js';

@@ -4,7 +4,7 @@ import { buildRoutingReply } from '../api/services/admin-service.js';
 import { defaultNodeName } from '../auth/identity.js';
 import type { Config } from '../config/config.js';
 import { shellQuote } from '../config/shell-quote.js';
-import type { Clock } from '../observe/clock.js';
+import type { Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
 import { buildServerArgv, newNodeDefaults } from '../overview/new-node.js';
 import { decodeCursor } from '../shard/reads/scan-cursor.js';

@@ -1,5 +1,5 @@
 /** Shares the result of an expensive query among all viewers. It runs only when a viewer asks. */
-import type { Clock } from '../observe/clock.js';
+import type { Clock } from '../runtime/clock.js';
 
 export class SharedResult<T> {
   private readonly clock: Clock;

@@ -1,6 +1,6 @@
 /** Builds the reply for the slot map: the owner, size and load of every slot and pin. */
 import type { SlotFigures, TopologyReply } from '../../proto/messages.js';
-import type { Clock } from '../observe/clock.js';
+import type { Clock } from '../runtime/clock.js';
 import { isUnfinished } from '../overview/slot-moves.js';
 import { slotCount } from '../slots/slot.js';
 import { intersectRanges } from '../slots/slot-spans.js';

@@ -3,8 +3,8 @@
  * yields within a long batch, but 64 groups that each take one step would still block the loop.
  * Groups get their turns in order of arrival, and small batches never wait.
  */
-import { KiB } from '../bytes.js';
-import type { Clock } from '../observe/clock.js';
+import { KiB } from '../runtime/bytes.js';
+import type { Clock } from '../runtime/clock.js';
 
 export const smallBatchBytesMax = 4 * KiB;
 const tickBytesMax = 64 * KiB;

@@ -6,7 +6,7 @@
  * passed. Callers therefore take turns. For example, two transfers under a limit of 100 MiB/s each
  * move one chunk of 1 MiB every 20 ms.
  */
-import type { Clock } from '../observe/clock.js';
+import type { Clock } from '../runtime/clock.js';
 
 /** Up to this much unused time is saved up, so that a short transfer does not wait at all. */
 const burstMs = 100;

@@ -9,7 +9,7 @@
  * The leader gives up when the follower makes no progress, or when the disk is nearly full.
  */
 import type { GroupId, LogIndex, NodeId, RawNode, ReplicaId } from '../../raft/index.js';
-import type { Clock } from '../observe/clock.js';
+import type { Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
 
 /**

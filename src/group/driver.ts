@@ -27,7 +27,7 @@ import {
   type SnapshotMeta,
   type Term,
 } from '../../raft/index.js';
-import { copyIfShared } from '../bytes.js';
+import { copyIfShared } from '../runtime/bytes.js';
 import type { GroupMessage, IncomingSnapshot } from '../transport/transport.js';
 import { Applier } from './applier.js';
 import { CatchUpTracker } from './catch-ups.js';

@@ -13,7 +13,7 @@ import type {
   Term,
 } from '../../raft/index.js';
 import type { Engine, RaftLog } from '../../storage/index.js';
-import type { Clock } from '../observe/clock.js';
+import type { Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
 import type { Transport } from '../transport/transport.js';
 import type { BulkRateLimit } from './bulk-rate-limit.js';

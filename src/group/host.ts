@@ -20,7 +20,7 @@ import {
   type SnapshotMeta,
 } from '../../raft/index.js';
 import { replicaPrefix, replicaRange, type Engine, type RaftLog } from '../../storage/index.js';
-import type { Cancel, Clock } from '../observe/clock.js';
+import type { Cancel, Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
 import type { GroupMessage, IncomingSnapshot, Transport } from '../transport/transport.js';
 import { findClockRange, type ClockRange } from './clock-range.js';

@@ -6,7 +6,7 @@
  * At worst a pool holds twice its size, plus one entry per group.
  */
 import type { Message, RawNode } from '../../raft/index.js';
-import { KiB } from '../bytes.js';
+import { KiB } from '../runtime/bytes.js';
 import type { MemoryBudget } from '../config/memory-budget.js';
 import type { QueueSample } from '../observe/metrics.js';
 

@@ -7,7 +7,7 @@
  * the outcome is `unknown`.
  */
 import type { LogIndex, RawNode, Term } from '../../raft/index.js';
-import { TransientMap } from '../transient-map.js';
+import { TransientMap } from '../runtime/transient-map.js';
 import type { ProposeOutcome } from './group.js';
 import type { ResultBudget } from './state-machine.js';
 

@@ -6,7 +6,7 @@
  * reads in one event-loop tick share one context and one heartbeat round.
  */
 import type { LogIndex, RawNode } from '../../raft/index.js';
-import { TransientMap } from '../transient-map.js';
+import { TransientMap } from '../runtime/transient-map.js';
 import type { ReadOutcome } from './group.js';
 
 export type ReadCallback = (outcome: ReadOutcome) => void;

@@ -17,7 +17,7 @@ import {
   SnapshotDamaged,
   type SnapshotStream,
 } from '../../storage/index.js';
-import { timeSlice } from '../observe/time-slice.js';
+import { timeSlice } from '../runtime/time-slice.js';
 import {
   SnapshotInterrupted,
   type IncomingSnapshot,

@@ -8,7 +8,7 @@
  * sender's connection closes.
  */
 import type { NodeId } from '../../raft/index.js';
-import type { Clock } from '../observe/clock.js';
+import type { Clock } from '../runtime/clock.js';
 
 /** A tick that is this late counts as a stall. */
 export const stallMsMin = 40;

@@ -10,7 +10,7 @@
  */
 import type { LogIndex } from '../../raft/index.js';
 import { hashScan } from '../../storage/index.js';
-import { timeSlice } from '../observe/time-slice.js';
+import { timeSlice } from '../runtime/time-slice.js';
 import type { GroupContext } from './group-context.js';
 import type { HashAt, ReplicaHash } from './group.js';
 

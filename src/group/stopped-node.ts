@@ -20,7 +20,7 @@ import {
   type RecoveredGroup,
 } from '../../storage/index.js';
 import { requireBinding } from '../config/host-platform.js';
-import { MiB } from '../bytes.js';
+import { MiB } from '../runtime/bytes.js';
 import { recoverReplica, ReplicaDamaged, type Recovery } from './recover.js';
 import type { PlannedRecovery, ReplicaListing } from './recovery-plan.js';
 

@@ -9,8 +9,8 @@
  * near the speed of compaction, without measuring the disk.
  */
 import type { Engine } from '../../storage/index.js';
-import { MiB } from '../bytes.js';
-import type { Clock } from '../observe/clock.js';
+import { MiB } from '../runtime/bytes.js';
+import type { Clock } from '../runtime/clock.js';
 import { WriteBarrier } from './write-barrier.js';
 
 /**

@@ -4,9 +4,9 @@
  * connection or credentials of its own.
  */
 import type { Config } from '../config/config.js';
-import { messageOf } from '../errors.js';
+import { messageOf } from '../runtime/errors.js';
 import type { Topology } from '../meta/topology/topology.js';
-import type { Clock } from '../observe/clock.js';
+import type { Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
 import type { QuorateNode } from '../node/node.js';
 

@@ -2,7 +2,7 @@
 import { once } from 'node:events';
 import { createServer } from 'node:net';
 import { formatAddress } from '../config/address.js';
-import { invalid, messageOf } from '../errors.js';
+import { invalid, messageOf } from '../runtime/errors.js';
 import type { InstancePort } from './layout.js';
 
 /**

@@ -6,7 +6,7 @@ import { fork, type ChildProcess } from 'node:child_process';
 import type { Config } from '../config/config.js';
 import { allocatorVariables } from '../config/runtime.js';
 import type { Topology } from '../meta/topology/topology.js';
-import type { Cancel, Clock } from '../observe/clock.js';
+import type { Cancel, Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
 import {
   optionsVariable,

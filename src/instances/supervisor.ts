@@ -4,9 +4,9 @@
  */
 import { instanceLabel } from '../config/instance-label.js';
 import type { Config } from '../config/config.js';
-import { messageOf } from '../errors.js';
+import { messageOf } from '../runtime/errors.js';
 import { emptyTopology, type NodeRecord } from '../meta/topology/topology.js';
-import type { Clock } from '../observe/clock.js';
+import type { Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
 import * as folders from './directories.js';
 import { InstanceProcess } from './instance-process.js';

@@ -7,8 +7,8 @@
  * cancelled leaves its ticket in the queue, because its retry may already hold the lock through
  * another node.
  */
-import { KvError } from '../errors.js';
-import type { Clock } from '../observe/clock.js';
+import { KvError } from '../runtime/errors.js';
+import type { Clock } from '../runtime/clock.js';
 import type { LeaseId } from '../shard/apply/command.js';
 import { describePermanentHolder } from './holder-check.js';
 import type { JoinScheduler } from './join-scheduler.js';

@@ -4,9 +4,8 @@
  * otherwise delay the renewals of other clients until their leases expire (D384). The queues are
  * served round-robin, and each may use half of the node's limit.
  */
-import { MiB } from '../bytes.js';
-import type { Clock } from '../observe/clock.js';
-import { toMapKey } from '../shard/values/packed.js';
+import { MiB, toMapKey } from '../runtime/bytes.js';
+import type { Clock } from '../runtime/clock.js';
 import type { Waiter } from './waiter.js';
 
 const nodeBytesMax = 2 * MiB;

@@ -3,8 +3,8 @@
  * keys themselves, which is why they and the callers of the lock RPCs exclude each other.
  */
 import type { ApiLimits } from '../config/limits.js';
-import { invalid } from '../errors.js';
-import { checkKey } from '../router/convert.js';
+import { invalid } from '../runtime/errors.js';
+import { checkKey } from '../router/messages/convert.js';
 import {
   findPrefixSlot,
   pinContainsInterval,

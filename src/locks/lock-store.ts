@@ -3,20 +3,20 @@
  * `Dispatch` routes. A step whose outcome is unknown is repeated. That is safe without a session, because
  * a second renewal only extends the lease, and every other write requires a revision or an absent key.
  */
-import { KiB } from '../bytes.js';
-import { KvError } from '../errors.js';
-import type { Clock } from '../observe/clock.js';
-import { missingResultError } from '../router/convert.js';
-import { isReplyLost } from '../router/dispatch-errors.js';
+import { KiB } from '../runtime/bytes.js';
+import { KvError } from '../runtime/errors.js';
+import type { Clock } from '../runtime/clock.js';
+import { missingResultError } from '../router/messages/convert.js';
+import { isReplyLost } from '../router/forwarding/delivery-errors.js';
 import {
   isTransientError,
   type Dispatch,
   type Done,
   type RequestContext,
-} from '../router/dispatch.js';
-import { expectKind, type WriteOutcome, type WriteResults } from '../router/outcomes.js';
+} from '../router/router.js';
+import { expectKind, type WriteOutcome, type WriteResults } from '../router/messages/outcomes.js';
 import { routeWrite } from '../router/round-writes.js';
-import type { CallContext } from '../router/unary.js';
+import type { CallContext } from '../router/calls/unary.js';
 import type { KeyValue, LeaseId, Write } from '../shard/apply/command.js';
 import type { ReadResult, ScanPage } from '../shard/shard.js';
 import { slotOf } from '../slots/slot.js';

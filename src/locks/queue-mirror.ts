@@ -9,10 +9,9 @@
  * if a linearizable read still finds it.
  */
 import { KeyEventKind, type KeyEvent } from '../../proto/messages.js';
-import { copyBytes } from '../bytes.js';
-import type { Clock } from '../observe/clock.js';
+import { copyBytes, toMapKey } from '../runtime/bytes.js';
+import type { Clock } from '../runtime/clock.js';
 import type { KeyValue } from '../shard/apply/command.js';
-import { toMapKey } from '../shard/values/packed.js';
 import { isPermanentHolder } from './holder-check.js';
 import type { LockStore, Ticket } from './lock-store.js';
 import type { Waiter } from './waiter.js';

@@ -4,12 +4,11 @@
  * long-lived, so each may use only a fraction of that budget, which leaves room for other requests
  * (D380).
  */
-import { KiB } from '../bytes.js';
-import { KvError } from '../errors.js';
-import type { Cancel } from '../observe/clock.js';
+import { KiB, toMapKey } from '../runtime/bytes.js';
+import { KvError } from '../runtime/errors.js';
+import type { Cancel } from '../runtime/clock.js';
 import type { QueueSample } from '../observe/metrics.js';
-import { CallReservation, type CallMemory } from '../router/call-memory.js';
-import { toMapKey } from '../shard/values/packed.js';
+import { CallReservation, type CallMemory } from '../router/memory/call-memory.js';
 import { slotOf } from '../slots/slot.js';
 import type { WatchService } from '../watch/watch-service.js';
 import type { Watch, WatchReply } from '../watch/watch-types.js';

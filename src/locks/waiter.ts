@@ -1,7 +1,7 @@
 /** Lets a call of Lock, TryLock or GetLeader sleep until its queue changes, like a condition variable. */
-import { KvError } from '../errors.js';
-import type { Clock } from '../observe/clock.js';
-import type { CallContext } from '../router/unary.js';
+import { KvError } from '../runtime/errors.js';
+import type { Clock } from '../runtime/clock.js';
+import type { CallContext } from '../router/calls/unary.js';
 import { findGiveUpMs } from '../wire/give-up-time.js';
 
 export class Waiter {

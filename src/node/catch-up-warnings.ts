@@ -2,7 +2,7 @@
  * Builds the warnings of `quorate cluster status` about followers that are catching up, and about
  * writes slowed by compaction.
  */
-import { MiB } from '../bytes.js';
+import { MiB } from '../runtime/bytes.js';
 import type { CatchUpStatus } from '../group/catch-ups.js';
 import type { Host } from '../group/host.js';
 import { metadataGroup } from '../meta/topology/topology.js';

@@ -5,13 +5,13 @@
 import type { JoinRequest } from '../../proto/messages.js';
 import { admitNode } from '../cluster/node-replacement.js';
 import { formatAddress } from '../config/address.js';
-import { invalid, KvError, messageOf } from '../errors.js';
+import { invalid, KvError, messageOf } from '../runtime/errors.js';
 import { defaultWeight } from '../config/labels.js';
 import { decodeClusterLevel } from '../config/level.js';
 import { digestInitCommand } from '../meta/commands/init-command.js';
 import { findNode, type Topology } from '../meta/topology/topology.js';
-import { formatClusterIdentity } from '../router/cluster-guard.js';
-import type { MetadataCalls } from '../router/metadata-calls.js';
+import { formatClusterIdentity } from '../router/admission/cluster-guard.js';
+import type { MetadataCalls } from '../router/admin/metadata-calls.js';
 import type { IssuedIds } from '../../proto/issued-ids.js';
 import type { NodeComponents } from './components.js';
 import { buildInitCommand, buildReport, fetchReport, parseLabels } from './seeds/report.js';

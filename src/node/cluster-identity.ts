@@ -5,9 +5,9 @@
  */
 import { IdentityMismatch } from '../config/identity.js';
 import type { Topology } from '../meta/topology/topology.js';
-import type { Clock } from '../observe/clock.js';
+import type { Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
-import { formatClusterIdentity } from '../router/cluster-guard.js';
+import { formatClusterIdentity } from '../router/admission/cluster-guard.js';
 import type { ClusterCheck } from '../transport/handshake.js';
 
 /** A conflict is reported for this long after the last refusal. Peers retry every second. */

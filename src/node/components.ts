@@ -6,7 +6,7 @@ import { AccessControl } from '../auth/access.js';
 import { identifyPeer } from '../auth/identity.js';
 import { DenialLog } from '../auth/denial-log.js';
 import type { Permissions } from '../auth/permissions.js';
-import { MiB } from '../bytes.js';
+import { MiB } from '../runtime/bytes.js';
 import { nodeId, replicaId } from '../../raft/index.js';
 import { EngineClosed } from '../../storage/index.js';
 import { ClusterView } from '../cluster/cluster-view.js';
@@ -30,12 +30,12 @@ import { decodeClusterLevel, hasFeature, supportedClusterLevel } from '../config
 import { divideMemory } from '../config/memory-budget.js';
 import { parseRetentionRules } from '../config/watch-retain.js';
 import { getGroupGeneration, metadataGroup, type Topology } from '../meta/topology/topology.js';
-import type { Clock } from '../observe/clock.js';
+import type { Clock } from '../runtime/clock.js';
 import { DiskSpace } from '../observe/disk-space.js';
 import type { Log } from '../observe/log.js';
 import { NodeTransactionLink } from '../router/transactions/link.js';
-import { HistoryRing } from '../shard/watch/history-ring.js';
-import { HistoryRetention } from '../shard/watch/stored/history-retention.js';
+import { HistoryRing } from '../shard/history/history-ring.js';
+import { HistoryRetention } from '../shard/history/stored/history-retention.js';
 import { rpc } from '../wire/rpc.js';
 import { RankMemory } from '../shard/values/ranks/rank-cache.js';
 

@@ -10,7 +10,7 @@ import type { UserPermissions } from '../auth/access.js';
 import { formatAddress, isWildcardHost } from '../config/address.js';
 import type { ClusterSource } from '../dashboard/cluster-source.js';
 import { Dashboard } from '../dashboard/dashboard.js';
-import { parseJsonCommand } from '../router/metadata-calls.js';
+import { parseJsonCommand } from '../router/admin/metadata-calls.js';
 import { rpc } from '../wire/rpc.js';
 import type { ClientServices } from './client-services.js';
 import type { NodeComponents } from './components.js';

@@ -2,7 +2,7 @@
  * Watches the memory of RocksDB's indexes and filters. They stay in memory for every table, so they
  * grow with the data, and `--engine-memory-mib` does not limit them.
  */
-import { MiB } from '../bytes.js';
+import { MiB } from '../runtime/bytes.js';
 
 /** The part of a node's memory above which its indexes and filters cause a warning. */
 const indexMemoryFractionMax = 1 / 4;

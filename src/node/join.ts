@@ -6,11 +6,11 @@
 import { chooseServer } from '../api/grpc/grpc-port.js';
 import { parseAddress } from '../config/address.js';
 import type { ClusterMember, Config } from '../config/config.js';
-import { KvError } from '../errors.js';
+import { KvError } from '../runtime/errors.js';
 import { parseTopology, type Topology } from '../meta/topology/topology.js';
-import type { Clock } from '../observe/clock.js';
+import type { Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
-import type { NodeLink } from '../router/node-link.js';
+import type { NodeLink } from '../router/forwarding/node-link.js';
 import { toKvError } from '../wire/status.js';
 import type { NodeIdentity } from './platform.js';
 import { Discovery, requestJoin, type DiscoveryResult } from './seeds/discovery.js';

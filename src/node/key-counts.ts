@@ -1,8 +1,8 @@
 /** Counts the keys of each Redis database, for DBSIZE and INFO. */
-import { KvError } from '../errors.js';
+import { KvError } from '../runtime/errors.js';
 import { leaderWaitMs } from '../resp/execution/store.js';
-import type { LeaderCalls } from '../router/leader-calls.js';
-import { commandTimeoutMs } from '../router/command-deadline.js';
+import type { LeaderCalls } from '../router/admin/leader-calls.js';
+import { commandTimeoutMs } from '../router/calls/command-deadline.js';
 import { isSlotInUse } from '../shard/base/shard-errors.js';
 import type { ShardKeys } from '../shard/reads/key-counter.js';
 import { databaseCount, getDatabasePrefix, type DatabaseSize } from '../slots/databases.js';

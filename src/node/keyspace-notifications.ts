@@ -4,7 +4,7 @@ import { checkClusterLevel, decodeClusterLevel, features } from '../config/level
 import { getSetting } from '../meta/topology/settings.js';
 import type { PubSubBroker } from '../resp/pubsub/broker.js';
 import { KeyspaceNotifier } from '../resp/pubsub/keyspace-notifier.js';
-import type { MetadataCalls } from '../router/metadata-calls.js';
+import type { MetadataCalls } from '../router/admin/metadata-calls.js';
 import type { NodeComponents } from './components.js';
 
 const settingName = 'notifyKeyspaceEvents';

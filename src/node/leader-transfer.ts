@@ -1,10 +1,10 @@
 /** Serves Admin.TransferLeader at the leader of a group. */
 import { replicaId } from '../../raft/index.js';
 import type { GroupStatusMessage, TransferLeaderReply } from '../../proto/messages.js';
-import { KvError, invalid } from '../errors.js';
+import { KvError, invalid } from '../runtime/errors.js';
 import type { Group } from '../group/group.js';
-import type { Clock } from '../observe/clock.js';
-import { describeGroup } from '../router/leader-calls.js';
+import type { Clock } from '../runtime/clock.js';
+import { describeGroup } from '../router/admin/leader-calls.js';
 
 /** A leadership transfer fails if no new leader is known within this time. */
 const transferTimeoutMs = 1500;

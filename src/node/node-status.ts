@@ -6,7 +6,7 @@ import type { LocalShard } from '../cluster/local-shards.js';
 import { groupId, replicaId, type GroupId } from '../../raft/index.js';
 import type { GroupStatusMessage, StatusReply } from '../../proto/messages.js';
 import { replicaPrefix } from '../../storage/index.js';
-import { MiB } from '../bytes.js';
+import { MiB } from '../runtime/bytes.js';
 import { buildBackupStatus } from '../api/services/backup-metadata.js';
 import { decodeBackupHealth, type BackupHealth } from '../overview/backup-report.js';
 import type { KnownLeader } from '../api/services/topology-service.js';
@@ -24,7 +24,7 @@ import type { HostedGroup } from '../group/host.js';
 import { supportedClusterLevel } from '../config/level.js';
 import { getAutopilotMode } from '../meta/topology/settings.js';
 import { metadataGroup, findShard } from '../meta/topology/topology.js';
-import { runAsMicrotask } from '../observe/clock.js';
+import { runAsMicrotask } from '../runtime/clock.js';
 import type { LockSample } from '../observe/lock-gauges.js';
 import type { ShardTimeSample } from '../observe/metrics.js';
 import { skewWarningThresholdMs } from '../shard/base/log-time.js';
@@ -35,7 +35,7 @@ import { sampleLocks } from '../shard/transactions/lock-sample.js';
 import type { NodeComponents } from './components.js';
 import { ReplicaSizes, type StoredReplica } from './replica-sizes.js';
 import { packageVersion } from '../config/package-version.js';
-import { noClusterMessage } from '../errors.js';
+import { noClusterMessage } from '../runtime/errors.js';
 import { rpc } from '../wire/rpc.js';
 
 /**

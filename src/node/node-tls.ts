@@ -9,7 +9,7 @@ import { CertificateError, Credentials } from '../auth/credentials.js';
 import { createTlsDialer } from '../auth/dial.js';
 import { formatAddress } from '../config/address.js';
 import type { Config } from '../config/config.js';
-import type { Cancel, Clock } from '../observe/clock.js';
+import type { Cancel, Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
 
 const dayMs = 86_400_000;

@@ -14,12 +14,12 @@ import {
 import { createBackupMetadataMethods } from '../api/services/backup-metadata.js';
 import { BackupService } from '../api/services/backup-service.js';
 import { ClusterAdmission } from './cluster-admission.js';
-import { LeaderCalls } from '../router/leader-calls.js';
-import { createStepSender } from '../router/migration-steps.js';
+import { LeaderCalls } from '../router/admin/leader-calls.js';
+import { createStepSender } from '../router/admin/migration-steps.js';
 import type { AdminMethods } from '../api/grpc/method-table.js';
 import { HttpEndpoint } from '../api/grpc/http-endpoint.js';
 import { defaultLimits } from '../config/limits.js';
-import { MetadataCalls, parseJsonCommand } from '../router/metadata-calls.js';
+import { MetadataCalls, parseJsonCommand } from '../router/admin/metadata-calls.js';
 import { TopologyFeed } from '../api/services/topology-feed.js';
 import { TopologyService } from '../api/services/topology-service.js';
 import { ClientPort, type ClientPortOptions } from './client-port.js';

@@ -11,15 +11,15 @@ import { MemoryEngine, RocksEngine, defaultDependencies as realLog } from '../..
 import { lockWithSocket, type DirectoryLock } from '../../storage/index.js';
 import type { Engine, RaftLogDependencies } from '../../storage/index.js';
 import type { Permissions } from '../auth/permissions.js';
-import { MiB } from '../bytes.js';
-import { Forwarder, type RpcForwarder } from '../router/forwarder.js';
+import { MiB } from '../runtime/bytes.js';
+import { Forwarder, type RpcForwarder } from '../router/forwarding/forwarder.js';
 import { readPermissionsFile, writePermissionsFile } from '../cluster/permission-cache.js';
 import { readTopologyCache, writeTopologyCache } from '../cluster/topology-cache.js';
 import type { Config } from '../config/config.js';
 import { tryLoadBinding } from '../config/host-platform.js';
 import { Identity, makeDataDirectory } from '../config/identity.js';
 import type { Topology } from '../meta/topology/topology.js';
-import { readEventLoopBusyMs, type Clock } from '../observe/clock.js';
+import { readEventLoopBusyMs, type Clock } from '../runtime/clock.js';
 import type { DiskMeasurement } from '../observe/disk-space.js';
 import type { RoundLimits } from '../shard/transactions/round-limits.js';
 import { TcpTransport, type TcpTransportOptions } from '../transport/tcp-transport.js';

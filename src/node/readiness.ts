@@ -12,7 +12,7 @@
  */
 import type { HostedGroup } from '../group/host.js';
 import { metadataGroup } from '../meta/topology/topology.js';
-import type { Clock } from '../observe/clock.js';
+import type { Clock } from '../runtime/clock.js';
 import type { PeerState } from '../transport/transport.js';
 import type { NodeStatus } from './node-status.js';
 

@@ -3,7 +3,7 @@
  * Redis commands. The plain port, which forwards commands instead of redirecting clients, opens
  * only if the operator configures it.
  */
-import { KiB, MiB } from '../bytes.js';
+import { KiB, MiB } from '../runtime/bytes.js';
 import { formatAddress, parseAddress, redisPortOffset, type Address } from '../config/address.js';
 import { decodeClusterLevel, hasFeature } from '../config/level.js';
 import { divideMemory } from '../config/memory-budget.js';
@@ -11,7 +11,7 @@ import type { LocalShard } from '../cluster/local-shards.js';
 import type { ShardRecord } from '../meta/topology/topology.js';
 import { ClusterTopology } from '../resp/cluster/cluster-topology.js';
 import type { ConnectedClient } from '../resp/command.js';
-import { LatestValue } from '../observe/latest-value.js';
+import { LatestValue } from '../runtime/latest-value.js';
 import { BufferBudget } from '../resp/connection/buffers/buffer-budget.js';
 import { SlowLog } from '../resp/connection/slow-log.js';
 import { createClientIdSource } from '../resp/connection/client-ids.js';
@@ -32,8 +32,8 @@ import { resolveListenAddress } from './infrastructure.js';
 import { createSentinel, createSentinelGroup } from './node-sentinel.js';
 import type { NodeComponents } from './components.js';
 import { RedisReport } from './redis-report.js';
-import { messageOf } from '../errors.js';
-import type { Cancel } from '../observe/clock.js';
+import { messageOf } from '../runtime/errors.js';
+import type { Cancel } from '../runtime/clock.js';
 
 /**
  * The maximum number of concurrently executing commands per connection. It bounds memory, because

@@ -1,9 +1,9 @@
 /** Collects the figures of this node and its process for the INFO command of Redis. */
 import { randomBytes } from 'node:crypto';
 import { machine, release, totalmem, type } from 'node:os';
-import { KiB } from '../bytes.js';
+import { KiB } from '../runtime/bytes.js';
 import { packageVersion } from '../config/package-version.js';
-import type { Clock } from '../observe/clock.js';
+import type { Clock } from '../runtime/clock.js';
 import type { CommandCounts } from '../observe/command-counts.js';
 import { keyspaceCounts } from '../observe/keyspace-counts.js';
 import type { InfoSection } from '../resp/command.js';

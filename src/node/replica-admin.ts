@@ -2,12 +2,12 @@
  * The admin RPCs that act on one of this node's replicas. Each handler has the name of its row in
  * `wire/rpc.ts`.
  */
-import { invalid } from '../errors.js';
+import { invalid } from '../runtime/errors.js';
 import { groupId } from '../../raft/index.js';
 import type { NodeComponents } from './components.js';
 import type { MigrationStatsSource, NodeStatus } from './node-status.js';
 import { transferAndAwaitNewLeader } from './leader-transfer.js';
-import type { LeaderHandlers } from '../router/leader-calls.js';
+import type { LeaderHandlers } from '../router/admin/leader-calls.js';
 import { metadataGroup } from '../meta/topology/topology.js';
 import type {
   AdvanceRevisionsReply,
@@ -38,8 +38,8 @@ import type { ReplicaHash } from '../group/group.js';
 import type { HostedGroup } from '../group/host.js';
 import { readError } from '../shard/base/shard-errors.js';
 import type { CheckRuns } from '../shard/checking/check-runs.js';
-import { buildShardStats } from '../router/shard-stats.js';
-import { applyStepsAtTarget } from '../router/migration-steps.js';
+import { buildShardStats } from '../router/admin/shard-stats.js';
+import { applyStepsAtTarget } from '../router/admin/migration-steps.js';
 import { databaseCount } from '../slots/databases.js';
 import { pinSlotMax, slotCount } from '../slots/slot.js';
 import { mergeSpans, type SlotSpan } from '../slots/slot-spans.js';

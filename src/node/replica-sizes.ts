@@ -8,8 +8,8 @@
  * file, which gives all its replicas the same compression ratio.
  */
 import { replicaPrefixBytes, type Engine, type EngineFile } from '../../storage/index.js';
-import { KiB } from '../bytes.js';
-import type { Clock } from '../observe/clock.js';
+import { KiB } from '../runtime/bytes.js';
+import type { Clock } from '../runtime/clock.js';
 
 /** The shortest time for which a measurement is reused. */
 const reuseMsMin = 1000;

@@ -4,7 +4,7 @@
  * the cluster. The histograms of all nodes have the same buckets, so they can be added up.
  */
 import type { Activity, StatsReply, StatsSample } from '../../proto/messages.js';
-import type { Cancel, Clock } from './clock.js';
+import type { Cancel, Clock } from '../runtime/clock.js';
 
 export const sampleIntervalMs = 5000;
 export const historyMs = 15 * 60_000;

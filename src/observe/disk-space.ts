@@ -4,7 +4,7 @@
  * would stop the node. The monitor also reclaims space after large deletes, such as a flush, a
  * migration or the removal of a replica.
  */
-import type { Cancel, Clock } from './clock.js';
+import type { Cancel, Clock } from '../runtime/clock.js';
 
 /**
  * The polling interval. A fast disk writes about 50 MB in this time, so the reserve must be larger

@@ -4,7 +4,7 @@
  */
 import { getHeapStatistics, setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
-import type { Cancel, Clock } from './clock.js';
+import type { Cancel, Clock } from '../runtime/clock.js';
 
 export const garbageCheckIntervalMs = 200;
 /** Below this part of the limit, V8 alone decides when to collect. */

@@ -1,6 +1,6 @@
 /** Measures event loop delay, which shows whether something blocks the event loop. */
 import { monitorEventLoopDelay } from 'node:perf_hooks';
-import type { Cancel, Clock } from './clock.js';
+import type { Cancel, Clock } from '../runtime/clock.js';
 
 export interface LoopDelay {
   readonly p50Ms: number;

@@ -2,9 +2,9 @@
  * Counters and histograms that are updated on the hot path: request counts, latencies and sizes.
  */
 import { Counter } from 'prom-client';
-import { KiB } from '../bytes.js';
+import { KiB } from '../runtime/bytes.js';
 import { ActivityCounter, type ActivityCounters } from './activity.js';
-import type { Clock } from './clock.js';
+import type { Clock } from '../runtime/clock.js';
 import { CommandCounts } from './command-counts.js';
 import { FastHistogram } from './buckets.js';
 

@@ -3,7 +3,7 @@
  * therefore take effect twice (D401). The node still serves them, because a program may know that
  * its writes are idempotent.
  */
-import type { Clock } from './clock.js';
+import type { Clock } from '../runtime/clock.js';
 import type { Log } from './log.js';
 import type { Meters } from './meters.js';
 

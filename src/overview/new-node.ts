@@ -1,6 +1,6 @@
 /** Builds the command line that starts a new node, for `quorate node add` and the dashboard. */
 import type { TopologyReply } from '../../proto/messages.js';
-import { UsageError } from '../command-errors.js';
+import { UsageError } from '../runtime/command-errors.js';
 import { defaultPorts, formatAddress, isWildcardHost, parseHost } from '../config/address.js';
 import { isLabel } from '../config/labels.js';
 import { decodeClusterLevel, hasFeature } from '../config/level.js';

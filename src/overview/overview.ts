@@ -9,7 +9,7 @@ import type {
   StatusReply,
   TopologyReply,
 } from '../../proto/messages.js';
-import { KvError } from '../errors.js';
+import { KvError } from '../runtime/errors.js';
 import { formatNames } from './format.js';
 import { isUnfinished } from './slot-moves.js';
 

@@ -1,6 +1,6 @@
 /** Parses slot ranges from the command line and formats them for tables. */
 import { mergeSpans, validateSpans, formatSpans, type SlotSpan } from '../slots/slot-spans.js';
-import { UsageError } from '../command-errors.js';
+import { UsageError } from '../runtime/command-errors.js';
 
 /** The maximum number of ranges in one table cell. */
 const rangesShownMax = 6;

@@ -1,6 +1,6 @@
 /** Plans and measures slot migrations, for the operator commands and the dashboard. */
 import type { MigrationInfo, SlotFigures, TopologyReply } from '../../proto/messages.js';
-import { UsageError } from '../command-errors.js';
+import { UsageError } from '../runtime/command-errors.js';
 import { countSlots, intersectRanges, mergeSpans, type SlotSpan } from '../slots/slot-spans.js';
 
 /**

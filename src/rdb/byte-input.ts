@@ -2,7 +2,7 @@
  * Reads bytes from a sequence of chunks, such as a file or a socket. Memory is allocated only for
  * bytes that have arrived, so a damaged length field cannot cause a large allocation.
  */
-import { KiB, noBytes } from '../bytes.js';
+import { KiB, noBytes } from '../runtime/bytes.js';
 import type { Crc64 } from './crc64.js';
 import { RdbError } from './format.js';
 

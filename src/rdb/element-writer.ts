@@ -2,7 +2,7 @@
  * Encodes strings and the elements of lists, sets, sorted sets and hashes, for files and DUMP payloads. It
  * uses the plain encodings, which Redis converts to its compact ones when it loads them.
  */
-import { noBytes } from '../bytes.js';
+import { noBytes } from '../runtime/bytes.js';
 import { parseScore, type Element, type ValueType } from './format.js';
 import { encodeInteger, encodeScore, encodeTime } from './scalar-writer.js';
 

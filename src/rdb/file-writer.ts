@@ -4,7 +4,7 @@
  * regular file.
  */
 import { ftruncateSync, readSync, writeSync } from 'node:fs';
-import { MiB } from '../bytes.js';
+import { MiB } from '../runtime/bytes.js';
 import { Crc64 } from './crc64.js';
 import { emitElement, emitPreamble, type Emit, type PlainEncoding } from './element-writer.js';
 import {

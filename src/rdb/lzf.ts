@@ -2,7 +2,7 @@
  * Decompresses LZF, with which Redis compresses long strings. The input is a sequence of runs. Each
  * either has up to 32 literal bytes, or repeats up to 264 bytes of the recent output.
  */
-import { KiB } from '../bytes.js';
+import { KiB } from '../runtime/bytes.js';
 import { RdbError } from './format.js';
 
 /** The highest possible compression ratio: 3 bytes of input produce at most 264 bytes of output. */

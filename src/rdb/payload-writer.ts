@@ -2,7 +2,7 @@
  * Encodes a value as the reply of Redis' DUMP command. The payload gets the lowest version that holds the
  * whole value, because RESTORE refuses any version above that of its own server (D610).
  */
-import { ByteWriter, KiB } from '../bytes.js';
+import { ByteWriter, KiB } from '../runtime/bytes.js';
 import { Crc64 } from './crc64.js';
 import { emitElement, emitPreamble, type Emit, type PlainEncoding } from './element-writer.js';
 import { Encoding, type Element, type ValueType } from './format.js';

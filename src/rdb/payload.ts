@@ -1,5 +1,5 @@
 /** Decodes the reply of Redis' DUMP command, which holds one value. */
-import { KiB } from '../bytes.js';
+import { KiB } from '../runtime/bytes.js';
 import { ByteInput } from './byte-input.js';
 import { Crc64 } from './crc64.js';
 import { checksumBytes, isKnownVersion, KeyRejected } from './format.js';

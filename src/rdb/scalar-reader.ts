@@ -1,5 +1,5 @@
 /** Reads the lengths, strings and times of which RDB records consist. */
-import { MiB, noBytes } from '../bytes.js';
+import { MiB, noBytes } from '../runtime/bytes.js';
 import type { ByteInput } from './byte-input.js';
 import {
   createTooLargeError,

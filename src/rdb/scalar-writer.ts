@@ -1,5 +1,5 @@
 /** Encodes the lengths, strings and times of which RDB records consist. */
-import { noBytes } from '../bytes.js';
+import { noBytes } from '../runtime/bytes.js';
 
 /** Encodes an unsigned integer. A negative one wraps around, as -1 does in Redis. */
 export function encodeInteger(value: number | bigint): Buffer {

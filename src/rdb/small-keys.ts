@@ -5,7 +5,7 @@
  * where it ends. That costs a fraction of decoding its elements with `value-reader.ts`, which remains the
  * reader of all other keys: large ones, those in rare encodings, and those that lose data in Quorate.
  */
-import { KiB, noBytes } from '../bytes.js';
+import { KiB, noBytes } from '../runtime/bytes.js';
 import { Encoding, firstValkeyVersion, toBytes } from './format.js';
 import { decompressLzfAtOnce } from './lzf.js';
 

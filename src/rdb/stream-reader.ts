@@ -9,7 +9,7 @@
  * A *revision* is the N of Redis' RDB_TYPE_STREAM_LISTPACKS_N. Revision 2 adds the counters for a group's lag,
  * 3 the active times of consumers, 4 the records of idempotent producers, and 5 the entries released by XNACK.
  */
-import { noBytes } from '../bytes.js';
+import { noBytes } from '../runtime/bytes.js';
 import { EntryFlag, KeyRejected, RdbError, toBytes, type Element } from './format.js';
 import { readListpack, takeBytes, takeInteger, type PackedItems } from './packed-lists.js';
 import type { ScalarReader } from './scalar-reader.js';

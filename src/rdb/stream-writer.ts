@@ -5,7 +5,7 @@
  * Redis 7.0 could then load none of the file's keys. A payload gets the oldest encoding that loses nothing,
  * because DUMP and RESTORE also copy streams within Quorate.
  */
-import { ByteWriter, KiB, noBytes } from '../bytes.js';
+import { ByteWriter, KiB, noBytes } from '../runtime/bytes.js';
 import type { Emit } from './element-writer.js';
 import { EntryFlag, type Element } from './format.js';
 import { encodeListpack, hasAmbiguousBackLength, type PackedItem } from './packed-lists.js';

@@ -1,9 +1,9 @@
 /** Serves a read that asks for the shard's log time, which only the leader knows. */
 import type { ReadResult, Shard } from '../shard/shard.js';
-import type { KvError } from '../errors.js';
-import { notLeaderError } from './dispatch-errors.js';
-import type { Level } from './read-level.js';
-import type { CallContext } from './unary.js';
+import type { KvError } from '../runtime/errors.js';
+import { notLeaderError } from './forwarding/delivery-errors.js';
+import type { Level } from './messages/read-level.js';
+import type { CallContext } from './calls/unary.js';
 
 interface LogTimeRead {
   readonly keys: readonly Uint8Array[];

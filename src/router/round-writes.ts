@@ -7,9 +7,9 @@ import type { Write } from '../shard/apply/command.js';
 import { findLease, listChangedKeys, listWriteKeys } from '../shard/apply/commands/write-slot.js';
 import { writeInRound } from '../shard/transactions/grpc/txn-executor.js';
 import { slotOf, type Slot } from '../slots/slot.js';
-import type { Dispatch, Done, RoutedRequest, WriteRequest } from './dispatch.js';
-import { buildForwardedWrites } from './forwarded-request.js';
-import { roundNeeded, toWriteResults, type WriteResults } from './outcomes.js';
+import type { Dispatch, Done, RoutedRequest, WriteRequest } from './router.js';
+import { buildForwardedWrites } from './forwarding/forwarded-request.js';
+import { roundNeeded, toWriteResults, type WriteResults } from './messages/outcomes.js';
 
 /** Executes the only write of a request, as a distributed transaction if it needs one. */
 export function routeWrite(

@@ -9,8 +9,8 @@
 import type { KeyValue } from '../shard/apply/command.js';
 import type { KeyCheck } from '../shard/reads/key-check.js';
 import type { ReadResult } from '../shard/reads/shard-reads.js';
-import type { Route, ShardAccess } from './dispatch-types.js';
-import type { CallContext } from './unary.js';
+import type { Route, ShardAccess } from './router-types.js';
+import type { CallContext } from './calls/unary.js';
 
 export type SnapshotValues = readonly (KeyValue | undefined)[];
 type Done = (values: SnapshotValues | undefined) => void;

@@ -1,7 +1,7 @@
 /** Proposes the commands that manage a shard: bootstrap, migration and pin steps, flush and hash. */
 import type { LogIndex } from '../../raft/index.js';
 import { checkClusterLevel, features, hasFeature } from '../config/level.js';
-import type { KvError } from '../errors.js';
+import type { KvError } from '../runtime/errors.js';
 import type { Group } from '../group/group.js';
 import { slotCount, slotOf, type Slot } from '../slots/slot.js';
 import { iterateSlots, mergeSpans, slotsToSpans, type SlotSpan } from '../slots/slot-spans.js';
@@ -19,7 +19,7 @@ import type { MigrationStep } from './migration/migration-step.js';
 import type { PinStep } from './migration/pin-step.js';
 import { isServing } from './migration/slot-state.js';
 import { notBootstrappedError, writeError } from './base/shard-errors.js';
-import type { LockWaits } from './locks/lock-waits.js';
+import type { LockWaits } from './slot-waits/lock-waits.js';
 import type { Fences } from './transactions/participant/fences.js';
 import type { Reservations } from './transactions/participant/reservations.js';
 

@@ -3,7 +3,7 @@
  * most slots about the same weight, but a hash tag or a numbered database can make one slot heavier
  * than all others together, and a slot cannot be divided. The functions are pure.
  */
-import { KiB } from '../bytes.js';
+import { KiB } from '../runtime/bytes.js';
 import type { Slot } from './slot.js';
 import { iterateSlots, slotsToSpans, splitSlotsEvenly, type SlotSpan } from './slot-spans.js';
 

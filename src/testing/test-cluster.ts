@@ -1,7 +1,7 @@
 /** The cluster that `startCluster()` returns: the public, validated interface to the launcher. */
 import { z } from 'zod';
 import type { TopologyReply } from '../../proto/messages.js';
-import { KvError } from '../errors.js';
+import { KvError } from '../runtime/errors.js';
 import { pinCoversKey } from '../slots/pins.js';
 import { slotOf, type Slot } from '../slots/slot.js';
 import { keySchema, parseArgument } from './arguments.js';

@@ -9,7 +9,7 @@
  * - record: kind u8, id u32, method u8, timeout in ms u32, body length u32, body
  */
 import type { NodeId } from '../../raft/index.js';
-import { ByteReader, MiB, noBytes } from '../bytes.js';
+import { ByteReader, MiB, noBytes } from '../runtime/bytes.js';
 import { FrameKind, FrameWriter } from './frame.js';
 import { decodeOrReject, MalformedMessage } from './message-codec.js';
 

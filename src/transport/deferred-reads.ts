@@ -8,7 +8,7 @@
  * A deferred read holds no lock or snapshot. It waits only for the socket and for restarted reads,
  * each of which ends by its deadline, so it cannot deadlock.
  */
-import { MiB } from '../bytes.js';
+import { MiB } from '../runtime/bytes.js';
 import type { CallChannel } from './call-channel.js';
 
 /** A connection with this many unsent bytes is congested. */

@@ -11,7 +11,7 @@
  * reads the chunk. Damage inside such a chunk is therefore detected when it is installed.
  */
 import { crc32 } from 'node:zlib';
-import { asBuffer, ByteWriter } from '../bytes.js';
+import { asBuffer, ByteWriter } from '../runtime/bytes.js';
 import { combineCrc32 } from './crc-combine.js';
 import { MalformedMessage } from './message-codec.js';
 

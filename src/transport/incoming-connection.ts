@@ -5,10 +5,10 @@
 import type { Socket } from 'node:net';
 import { TLSSocket } from 'node:tls';
 import { groupId, nodeId, replicaId, type NodeId } from '../../raft/index.js';
-import type { Clock } from '../observe/clock.js';
+import type { Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
 import { decodeClusterLevel, hasFeature } from '../config/level.js';
-import { ByteReader, ByteWriter } from '../bytes.js';
+import { ByteReader, ByteWriter } from '../runtime/bytes.js';
 import { CallChannel, type CallHandlers } from './call-channel.js';
 import {
   FrameKind,

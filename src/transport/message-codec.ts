@@ -27,9 +27,9 @@ import {
   type MessageType,
   type SnapshotMeta,
 } from '../../raft/index.js';
-import { copyIfShared, type ByteReader, type ByteWriter } from '../bytes.js';
+import { copyIfShared, type ByteReader, type ByteWriter } from '../runtime/bytes.js';
 import type { GroupMessage } from './transport.js';
-import { messageOf } from '../errors.js';
+import { messageOf } from '../runtime/errors.js';
 
 const messageFormatVersion = 3;
 

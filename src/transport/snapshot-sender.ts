@@ -4,7 +4,7 @@
  */
 import type { Socket } from 'node:net';
 import { onceConnected } from '../auth/dial.js';
-import { ByteReader, ByteWriter } from '../bytes.js';
+import { ByteReader, ByteWriter } from '../runtime/bytes.js';
 import {
   FrameKind,
   FrameParser,

@@ -9,7 +9,7 @@ import type { NodeId } from '../../raft/index.js';
 import type { TlsPorts } from '../auth/accept.js';
 import type { ConnectionBudget } from '../auth/connection-budget.js';
 import { baseClusterLevel } from '../config/level.js';
-import { runAsMicrotask, type Cancel, type Clock } from '../observe/clock.js';
+import { runAsMicrotask, type Cancel, type Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
 import type { CallHandlers } from './call-channel.js';
 import type { ClusterCheck, DirectoryRegistry, OwnIdentity } from './handshake.js';

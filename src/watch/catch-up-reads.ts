@@ -9,8 +9,8 @@
  *
  * A watcher that prefers a reset to old events goes from the first queue to `recentSearch` instead.
  */
-import { KiB, startsWith } from '../bytes.js';
-import type { Clock } from '../observe/clock.js';
+import { KiB, startsWith } from '../runtime/bytes.js';
+import type { Clock } from '../runtime/clock.js';
 import { toKvError } from '../wire/status.js';
 import { yieldToEventLoop, type Gap } from './event-source.js';
 import { PageShares } from './page-shares.js';

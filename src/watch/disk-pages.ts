@@ -3,7 +3,7 @@
  * it follows (D415). It works like a semaphore: each track (the watcher's position in one shard)
  * holds a permit from the time it requests a page until that page is delivered or dropped.
  */
-import { pageBytesMax } from '../shard/watch/stored/history-tasks.js';
+import { pageBytesMax } from '../shard/history/stored/history-tasks.js';
 import type { TrackPage } from './page-shares.js';
 
 const permitsMax = 4;

@@ -4,15 +4,15 @@
  * events that no watcher wants.
  */
 import type { ReadEventsReply, ReadEventsRequest, SlotActivation } from '../../proto/messages.js';
-import { ByteWriter, copyBytes } from '../bytes.js';
+import { ByteWriter, copyBytes } from '../runtime/bytes.js';
 import type { LocalShard } from '../cluster/local-shards.js';
-import { KvError } from '../errors.js';
-import type { Clock } from '../observe/clock.js';
-import type { UnaryMethod } from '../router/unary.js';
+import { KvError } from '../runtime/errors.js';
+import type { Clock } from '../runtime/clock.js';
+import type { UnaryMethod } from '../router/calls/unary.js';
 import { readError } from '../shard/base/shard-errors.js';
-import type { EventHistory } from '../shard/watch/event-history.js';
-import { encodeEvent, type EntryEvents } from '../shard/watch/shard-event.js';
-import { pageBytesMax } from '../shard/watch/stored/history-tasks.js';
+import type { EventHistory } from '../shard/history/event-history.js';
+import { encodeEvent, type EntryEvents } from '../shard/history/shard-event.js';
+import { pageBytesMax } from '../shard/history/stored/history-tasks.js';
 import { toSlotOrPin } from '../slots/slot.js';
 import { decodeRequest } from '../wire/decode-request.js';
 import { rpc } from '../wire/rpc.js';

@@ -9,14 +9,14 @@
  * After 30 s without an answer it is postponed: the node keeps asking, but no longer waits for it.
  */
 import type { ReadHistoryReply, ReadHistoryRequest } from '../../proto/messages.js';
-import { copyBytes } from '../bytes.js';
-import type { KvError } from '../errors.js';
-import type { Cancel, Clock } from '../observe/clock.js';
+import { copyBytes } from '../runtime/bytes.js';
+import type { KvError } from '../runtime/errors.js';
+import type { Cancel, Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
-import type { UnaryMethod } from '../router/unary.js';
-import type { Chain, Hole } from '../shard/watch/stored/history-codec.js';
-import { parseCopy, type HistoryCopy } from '../shard/watch/stored/history-copy.js';
-import type { StoredHistory } from '../shard/watch/stored/stored-history.js';
+import type { UnaryMethod } from '../router/calls/unary.js';
+import type { Chain, Hole } from '../shard/history/stored/history-codec.js';
+import { parseCopy, type HistoryCopy } from '../shard/history/stored/history-copy.js';
+import type { StoredHistory } from '../shard/history/stored/stored-history.js';
 import { decodeRequest } from '../wire/decode-request.js';
 import { rpc } from '../wire/rpc.js';
 import { toKvError } from '../wire/status.js';

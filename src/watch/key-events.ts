@@ -1,7 +1,7 @@
 /** Builds and encodes the events of KV.Watch. */
 import { KeyEventKind, type KeyEvent } from '../../proto/messages.js';
-import { noBytes } from '../bytes.js';
-import type { KeyChange } from '../shard/watch/shard-event.js';
+import { noBytes } from '../runtime/bytes.js';
+import type { KeyChange } from '../shard/history/shard-event.js';
 import { rpc } from '../wire/rpc.js';
 import type { WatchReply } from './watch-types.js';
 import { readStringLength } from '../shard/values/string/chunk-codec.js';

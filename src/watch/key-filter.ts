@@ -6,8 +6,8 @@
  * Keys without a watcher stay until `compact` starts a new list.
  */
 import type { FilterUpdate } from '../../proto/messages.js';
-import { asBuffer } from '../bytes.js';
-import { PrefixTree } from '../shard/watch/prefix-tree.js';
+import { asBuffer } from '../runtime/bytes.js';
+import { PrefixTree } from '../shard/history/prefix-tree.js';
 import type { WatchedKeys } from './watch-types.js';
 
 /** A longer key is sent as a prefix of this length, which keeps a full filter below 1.5 MiB. */

@@ -3,10 +3,10 @@
  * number of events, and not on the number of watchers.
  */
 import type { KeyEvent } from '../../proto/messages.js';
-import { isKeyChange, isMark, type Mark, type PieceMark } from '../shard/watch/shard-event.js';
+import { isKeyChange, isMark, type Mark, type PieceMark } from '../shard/history/shard-event.js';
 import type { EventPage } from './event-source.js';
 import { measureEvent, toKeyEvent } from './key-events.js';
-import type { PrefixTree } from '../shard/watch/prefix-tree.js';
+import type { PrefixTree } from '../shard/history/prefix-tree.js';
 import type { Subscription } from './subscriptions.js';
 
 /** One subscription's events of one log entry, with the entry's marks (slot moves, pins and flushes). */

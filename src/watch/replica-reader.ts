@@ -3,11 +3,11 @@
  * derive the same events at the same log index, so each read may use a different replica. A gap (events
  * missing from a replica's history) is final only after the other replicas were asked too.
  */
-import { noBytes } from '../bytes.js';
-import { messageOf } from '../errors.js';
+import { noBytes } from '../runtime/bytes.js';
+import { messageOf } from '../runtime/errors.js';
 import { findShard, type Topology } from '../meta/topology/topology.js';
-import type { PeerForwarder } from '../router/peer-forwarder.js';
-import { decodeEvents } from '../shard/watch/shard-event.js';
+import type { PeerForwarder } from '../router/forwarding/peer-forwarder.js';
+import { decodeEvents } from '../shard/history/shard-event.js';
 import { rpc } from '../wire/rpc.js';
 import {
   totalGap,

@@ -10,8 +10,8 @@
  * listing token has version 2, and the length-prefixed last key before its CRC.
  */
 import { crc32 } from 'node:zlib';
-import { asBuffer, ByteReader, ByteWriter } from '../bytes.js';
-import { invalid, KvError } from '../errors.js';
+import { asBuffer, ByteReader, ByteWriter } from '../runtime/bytes.js';
+import { invalid, KvError } from '../runtime/errors.js';
 import type { Topology } from '../meta/topology/topology.js';
 import { pinSlotMax, toSlotOrPin, type Slot } from '../slots/slot.js';
 import { unavailableError } from './event-source.js';

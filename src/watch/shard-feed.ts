@@ -5,7 +5,7 @@
  * does not want costs it nothing. A watcher whose client is too slow keeps only its log index (rule
  * W4). It later catches up from the shard's history (catch-up-reads.ts), and then becomes live again.
  */
-import type { Pause } from '../observe/time-slice.js';
+import type { Pause } from '../runtime/time-slice.js';
 import { toKvError } from '../wire/status.js';
 import { CatchUpReads, type CatchUpOptions } from './catch-up-reads.js';
 import { yieldToEventLoop, type EventPage } from './event-source.js';

@@ -8,8 +8,8 @@
  * from the `handover` to the `activate`.
  */
 import type { KeyEvent } from '../../proto/messages.js';
-import { KiB } from '../bytes.js';
-import type { Mark, TransferMark } from '../shard/watch/shard-event.js';
+import { KiB } from '../runtime/bytes.js';
+import type { Mark, TransferMark } from '../shard/history/shard-event.js';
 import type { Slot } from '../slots/slot.js';
 import { toKvError } from '../wire/status.js';
 import { measureEvent } from './key-events.js';

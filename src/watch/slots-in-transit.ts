@@ -6,7 +6,7 @@
  * from the source before the first one from the target. Waiting cannot deadlock, because every
  * handover happened before its activation.
  */
-import type { Mark } from '../shard/watch/shard-event.js';
+import type { Mark } from '../shard/history/shard-event.js';
 
 /** Consecutive slots on their way to one shard. */
 export interface TransitRun {

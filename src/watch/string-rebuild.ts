@@ -6,7 +6,7 @@
  * Invariant (D435): a value is returned only if an unbroken chain of deltas links the two versions.
  * For example, the value of the first of three SETBITs is the stored bitmap without the other two.
  */
-import type { Clock } from '../observe/clock.js';
+import type { Clock } from '../runtime/clock.js';
 import { collectionIdBytes, metadataBytes } from '../shard/values/element-codec.js';
 import { readStringLength } from '../shard/values/string/chunk-codec.js';
 import {
@@ -14,8 +14,8 @@ import {
   decodeDelta,
   readStringVersion,
 } from '../shard/values/string/string-delta.js';
-import { isKeyChange, isMark, type ShardEvent } from '../shard/watch/shard-event.js';
-import { startsWith } from '../bytes.js';
+import { isKeyChange, isMark, type ShardEvent } from '../shard/history/shard-event.js';
+import { startsWith } from '../runtime/bytes.js';
 import { yieldToEventLoop } from './event-source.js';
 import type { StringChange } from './key-events.js';
 import type { ReplicaReader } from './replica-reader.js';

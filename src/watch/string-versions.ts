@@ -8,8 +8,8 @@
  * Invariant (D435): an event has exactly the value of its revision, or else its watcher is reset.
  */
 import type { KeyEvent } from '../../proto/messages.js';
+import { toMapKey } from '../runtime/bytes.js';
 import { collectionIdBytes } from '../shard/values/element-codec.js';
-import { toMapKey } from '../shard/values/packed.js';
 import { readStringLength } from '../shard/values/string/chunk-codec.js';
 import {
   applyRanges,

@@ -1,6 +1,6 @@
 /** Groups the watchers of a node by the keys that they follow, and indexes the groups. */
 import { formatKeys, KeyFilter } from './key-filter.js';
-import { PrefixTree } from '../shard/watch/prefix-tree.js';
+import { PrefixTree } from '../shard/history/prefix-tree.js';
 import type { WatchedKeys } from './watch-types.js';
 
 /** All watchers of the same key or prefix. They share its events. */

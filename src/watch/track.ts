@@ -1,5 +1,5 @@
 /** A track connects one watcher with the feed of one shard, and holds the watcher's position there. */
-import type { KvError } from '../errors.js';
+import type { KvError } from '../runtime/errors.js';
 import type { DiskPages } from './disk-pages.js';
 import type { TrackPage } from './page-shares.js';
 import type { Subscription } from './subscriptions.js';

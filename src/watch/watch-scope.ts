@@ -1,5 +1,5 @@
 /** Decides how the marks in a shard's history (slot moves, pins and flushes) affect the keys of one watch. */
-import type { FlushMark, Mark, TransferMark } from '../shard/watch/shard-event.js';
+import type { FlushMark, Mark, TransferMark } from '../shard/history/shard-event.js';
 import { getDatabasePrefix } from '../slots/databases.js';
 import { pinCoversKey, pinsOverlap, type PinRule } from '../slots/pins.js';
 import { slotOf, type Slot } from '../slots/slot.js';

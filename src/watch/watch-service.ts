@@ -3,15 +3,15 @@
  * feed per shard among them, and sends their heartbeats.
  */
 import type { KeyWatchRequest } from '../../proto/messages.js';
-import { MiB } from '../bytes.js';
+import { MiB } from '../runtime/bytes.js';
 import { checkClusterLevel, decodeClusterLevel, features, hasFeature } from '../config/level.js';
-import { KvError, noClusterMessage } from '../errors.js';
+import { KvError, noClusterMessage } from '../runtime/errors.js';
 import { findShard, type Topology } from '../meta/topology/topology.js';
-import type { Cancel } from '../observe/clock.js';
-import { timeSlice, type Pause } from '../observe/time-slice.js';
-import { formatClusterIdentity } from '../router/cluster-guard.js';
-import { checkKey } from '../router/convert.js';
-import type { UnaryMethod } from '../router/unary.js';
+import type { Cancel } from '../runtime/clock.js';
+import { timeSlice, type Pause } from '../runtime/time-slice.js';
+import { formatClusterIdentity } from '../router/admission/cluster-guard.js';
+import { checkKey } from '../router/messages/convert.js';
+import type { UnaryMethod } from '../router/calls/unary.js';
 import type { ApiLimits } from '../config/limits.js';
 import { EventSource, unavailableError } from './event-source.js';
 import { ReplicaReader, type ReplicaReaderOptions } from './replica-reader.js';

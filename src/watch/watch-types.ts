@@ -1,9 +1,9 @@
 /** The interface between a watch and its consumer: a gRPC stream, or code inside the node. */
 import type { KeyEvent } from '../../proto/messages.js';
 import type { UserPermissions } from '../auth/access.js';
-import type { KvError } from '../errors.js';
+import type { KvError } from '../runtime/errors.js';
 
-export type { WatchedKeys } from '../shard/watch/prefix-tree.js';
+export type { WatchedKeys } from '../shard/history/prefix-tree.js';
 
 /** A reply as kv.proto describes it. Its events are shared between watchers, and never modified. */
 export interface WatchReply {

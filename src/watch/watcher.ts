@@ -6,8 +6,8 @@
  * keys, or fails with KV_COMPACTED if it is strict.
  */
 import { KeyEventKind, type KeyEvent } from '../../proto/messages.js';
-import { KvError } from '../errors.js';
-import type { Clock } from '../observe/clock.js';
+import { KvError } from '../runtime/errors.js';
+import type { Clock } from '../runtime/clock.js';
 import type { Slot } from '../slots/slot.js';
 import { toKvError } from '../wire/status.js';
 import { DiskPages } from './disk-pages.js';

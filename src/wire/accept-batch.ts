@@ -8,7 +8,7 @@
  * connection waits for just one more tick.
  */
 import type { Readable } from 'node:stream';
-import type { Clock } from '../observe/clock.js';
+import type { Clock } from '../runtime/clock.js';
 
 /** The longest time for which a connection stays paused while others keep arriving. */
 export const acceptBatchMsMax = 250;

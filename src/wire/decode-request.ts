@@ -1,6 +1,6 @@
 /** Decodes the protobuf message of a request, so that all RPCs reject a malformed one in the same way. */
 import type { Codec } from '../../proto/definitions.js';
-import { messageOf } from '../errors.js';
+import { messageOf } from '../runtime/errors.js';
 import { ProtocolError } from './protocol-errors.js';
 
 /**

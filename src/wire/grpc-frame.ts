@@ -2,7 +2,7 @@
  * gRPC message framing, and the `grpc-timeout` and `grpc-message` headers. Each message is prefixed
  * with a compression flag (one byte, 0 for uncompressed) and its length as a big-endian u32.
  */
-import { invalid } from '../errors.js';
+import { invalid } from '../runtime/errors.js';
 import { ProtocolError } from './protocol-errors.js';
 
 export const framePrefixBytes = 5;

@@ -5,8 +5,8 @@
  */
 import type { Codec } from '../../proto/definitions.js';
 import type { OperationResultMessage } from '../../proto/messages.js';
-import { MiB } from '../bytes.js';
-import { timeSlice, type SliceClock } from '../observe/time-slice.js';
+import { MiB } from '../runtime/bytes.js';
+import { timeSlice, type SliceClock } from '../runtime/time-slice.js';
 import { sumValueBytes } from './operations.js';
 
 const valueBytesPerTurnMax = 8 * MiB;

@@ -1,5 +1,5 @@
 /** The error for a request that violates the gRPC protocol. The gRPC specification prescribes its status. */
-import { KvError, type Outcome } from '../errors.js';
+import { KvError, type Outcome } from '../runtime/errors.js';
 
 /** A KV_INVALID whose gRPC status is not INVALID_ARGUMENT. */
 export class ProtocolError extends KvError {

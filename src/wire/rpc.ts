@@ -21,10 +21,10 @@ export interface RpcOptions<GroupField = string> {
   readonly audited?: boolean;
   /**
    * The request field with the id of the Raft group whose leader executes the RPC. Any other node
-   * forwards the request there (`router/leader-calls.ts`).
+   * forwards the request there (`router/admin/leader-calls.ts`).
    */
   readonly leaderOf?: GroupField;
-  /** How long a node waits for another node's reply, if not for the default of `router/node-link.ts`. */
+  /** How long a node waits for another node's reply, if not for the default of `router/forwarding/node-link.ts`. */
   readonly timeoutMs?: number;
   /** If true, a node sends the RPC as a client would, so that the receiver may forward it. */
   readonly asOrigin?: boolean;

@@ -9,7 +9,7 @@
 import { Socket } from 'node:net';
 import { Duplex } from 'node:stream';
 import { TLSSocket } from 'node:tls';
-import { KiB } from '../bytes.js';
+import { KiB } from '../runtime/bytes.js';
 
 const sharedReadMemory = new ArrayBuffer(64 * KiB);
 const buffer = new Uint8Array(sharedReadMemory);

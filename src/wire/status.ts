@@ -6,7 +6,7 @@
 import type { IncomingHttpHeaders } from 'node:http2';
 import { createCodec } from '../../proto/definitions.js';
 import { OutcomeCode, type ErrorDetail } from '../../proto/messages.js';
-import { isRedirect, KvError, type ErrorCode, messageOf } from '../errors.js';
+import { isRedirect, KvError, type ErrorCode, messageOf } from '../runtime/errors.js';
 import { decodeGrpcMessage } from './grpc-frame.js';
 import { ProtocolError } from './protocol-errors.js';
 

@@ -10,13 +10,13 @@ import {
 } from '../../proto/messages.js';
 import { BatchService } from '../../src/api/services/batch-service.js';
 import { getReplyBytesMax } from '../../src/api/services/reply-size.js';
-import { Deadlines } from '../../src/router/deadlines.js';
-import { Dispatch, type ShardAccess } from '../../src/router/dispatch.js';
-import { Forwarder } from '../../src/router/forwarder.js';
+import { Deadlines } from '../../src/router/calls/deadlines.js';
+import { Dispatch, type ShardAccess } from '../../src/router/router.js';
+import { Forwarder } from '../../src/router/forwarding/forwarder.js';
 import { defaultLimits } from '../../src/config/limits.js';
-import { systemClock } from '../../src/observe/clock.js';
+import { systemClock } from '../../src/runtime/clock.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
-import type { KvError } from '../../src/errors.js';
+import type { KvError } from '../../src/runtime/errors.js';
 import type { KeyValue, WriteResult } from '../../src/shard/apply/command.js';
 import { replyFullError } from '../../src/shard/base/shard-errors.js';
 import { noWork } from './no-work.js';

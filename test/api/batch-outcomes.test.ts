@@ -1,11 +1,11 @@
 import { expect } from 'chai';
 import { BatchService } from '../../src/api/services/batch-service.js';
-import { Deadlines } from '../../src/router/deadlines.js';
-import { Dispatch, type Route, type ShardAccess } from '../../src/router/dispatch.js';
-import { Forwarder } from '../../src/router/forwarder.js';
+import { Deadlines } from '../../src/router/calls/deadlines.js';
+import { Dispatch, type Route, type ShardAccess } from '../../src/router/router.js';
+import { Forwarder } from '../../src/router/forwarding/forwarder.js';
 import { defaultLimits } from '../../src/config/limits.js';
-import type { CallContext } from '../../src/router/unary.js';
-import { systemClock } from '../../src/observe/clock.js';
+import type { CallContext } from '../../src/router/calls/unary.js';
+import { systemClock } from '../../src/runtime/clock.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { createCodec } from '../../proto/definitions.js';
 import type { BatchRequest } from '../../proto/messages.js';

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import type { BatchReply, BatchRequest } from '../../proto/messages.js';
 import { BatchPipeline } from '../../src/api/services/batch-pipeline.js';
-import { Deadlines } from '../../src/router/deadlines.js';
+import { Deadlines } from '../../src/router/calls/deadlines.js';
 import { defaultLimits } from '../../src/config/limits.js';
 import { ManualClock } from '../support/manual-clock.js';
 

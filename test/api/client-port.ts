@@ -12,13 +12,13 @@ import type { AccessControl } from '../../src/auth/access.js';
 import { GrpcPort } from '../../src/api/grpc/grpc-port.js';
 import { createMethodTable, type AdminMethods } from '../../src/api/grpc/method-table.js';
 import type { AdmissionQueue } from '../../src/router/admission/admission-queue.js';
-import type { CallMemory } from '../../src/router/call-memory.js';
-import { Deadlines } from '../../src/router/deadlines.js';
+import type { CallMemory } from '../../src/router/memory/call-memory.js';
+import { Deadlines } from '../../src/router/calls/deadlines.js';
 import type { StreamMethods } from '../../src/api/grpc/stream-methods.js';
 import type { RequestBudget } from '../../src/api/grpc/request-budget.js';
 import { defaultLimits, type ApiLimits } from '../../src/config/limits.js';
-import type { UnaryMethods } from '../../src/router/unary.js';
-import { systemClock, type Clock } from '../../src/observe/clock.js';
+import type { UnaryMethods } from '../../src/router/calls/unary.js';
+import { systemClock, type Clock } from '../../src/runtime/clock.js';
 
 export const endpointKinds = ['grpc-js', 'lean'] as const;
 

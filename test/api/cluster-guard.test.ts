@@ -1,14 +1,14 @@
 import { expect } from 'chai';
-import { Forwarder } from '../../src/router/forwarder.js';
-import { NodeLink } from '../../src/router/node-link.js';
+import { Forwarder } from '../../src/router/forwarding/forwarder.js';
+import { NodeLink } from '../../src/router/forwarding/node-link.js';
 import { toKvError } from '../../src/wire/status.js';
-import type { UnaryMethod } from '../../src/router/unary.js';
+import type { UnaryMethod } from '../../src/router/calls/unary.js';
 import { Connections } from '../../src/client/connections.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { PipelineSender } from '../../src/client/batching/senders.js';
 import { callUnary } from '../../src/client/unary-call.js';
-import type { KvError } from '../../src/errors.js';
-import { systemClock } from '../../src/observe/clock.js';
+import type { KvError } from '../../src/runtime/errors.js';
+import { systemClock } from '../../src/runtime/clock.js';
 import { endpointKinds, openPort } from './client-port.js';
 
 const key = Buffer.from('k');

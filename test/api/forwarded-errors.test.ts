@@ -1,11 +1,11 @@
 import { createServer, type Http2Server } from 'node:http2';
 import type { AddressInfo } from 'node:net';
 import { expect } from 'chai';
-import { Dispatch, type OwnerHint } from '../../src/router/dispatch.js';
-import { Forwarder } from '../../src/router/forwarder.js';
+import { Dispatch, type OwnerHint } from '../../src/router/router.js';
+import { Forwarder } from '../../src/router/forwarding/forwarder.js';
 import { toStatusTrailers } from '../../src/wire/status.js';
-import { KvError, type KvErrorFields } from '../../src/errors.js';
-import { systemClock } from '../../src/observe/clock.js';
+import { KvError, type KvErrorFields } from '../../src/runtime/errors.js';
+import { systemClock } from '../../src/runtime/clock.js';
 import { toSlotOrPin, slotOf, type Slot } from '../../src/slots/slot.js';
 
 const key = Buffer.from('k');

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
-import { Dispatch, type ReadResult, type ShardAccess } from '../../src/router/dispatch.js';
-import { Forwarder } from '../../src/router/forwarder.js';
-import type { KvError } from '../../src/errors.js';
+import { Dispatch, type ReadResult, type ShardAccess } from '../../src/router/router.js';
+import { Forwarder } from '../../src/router/forwarding/forwarder.js';
+import type { KvError } from '../../src/runtime/errors.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { noWork } from './no-work.js';

@@ -5,17 +5,21 @@ import { BatchService } from '../../src/api/services/batch-service.js';
 import { KvService } from '../../src/api/services/kv-service.js';
 import { LeaseService } from '../../src/api/services/lease-service.js';
 import { sendResults } from '../../src/api/services/reply-size.js';
-import { MiB } from '../../src/bytes.js';
-import { timeSliceMs } from '../../src/observe/time-slice.js';
+import { MiB } from '../../src/runtime/bytes.js';
+import { timeSliceMs } from '../../src/runtime/time-slice.js';
 import { batchWaves, renewalWaves } from '../../src/api/services/waves.js';
 import { defaultLimits as limits } from '../../src/config/limits.js';
-import type { KvError } from '../../src/errors.js';
-import { Deadlines } from '../../src/router/deadlines.js';
-import { Dispatch, type ShardAccess } from '../../src/router/dispatch.js';
-import { Forwarder } from '../../src/router/forwarder.js';
-import type { Level } from '../../src/router/read-level.js';
-import { decodeToken, encodeToken, tokenPositionsMax } from '../../src/router/session-token.js';
-import type { UnaryMethods } from '../../src/router/unary.js';
+import type { KvError } from '../../src/runtime/errors.js';
+import { Deadlines } from '../../src/router/calls/deadlines.js';
+import { Dispatch, type ShardAccess } from '../../src/router/router.js';
+import { Forwarder } from '../../src/router/forwarding/forwarder.js';
+import type { Level } from '../../src/router/messages/read-level.js';
+import {
+  decodeToken,
+  encodeToken,
+  tokenPositionsMax,
+} from '../../src/router/messages/session-token.js';
+import type { UnaryMethods } from '../../src/router/calls/unary.js';
 import type { WriteResult } from '../../src/shard/apply/command.js';
 import { slotCount, slotOf, toSlotOrPin } from '../../src/slots/slot.js';
 import { rpc } from '../../src/wire/rpc.js';

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { createMethodTable } from '../../src/api/grpc/method-table.js';
 import type { StreamMethods } from '../../src/api/grpc/stream-methods.js';
-import { KiB } from '../../src/bytes.js';
+import { KiB } from '../../src/runtime/bytes.js';
 import { defaultLimits } from '../../src/config/limits.js';
 import { sharedScriptBytesMax } from '../../src/resp/peers/script-replicator.js';
 import { rpc } from '../../src/wire/rpc.js';

@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import { KeyKind } from '../../storage/index.js';
-import { applyStepsAtTarget } from '../../src/router/migration-steps.js';
-import { ByteWriter } from '../../src/bytes.js';
-import { KvError } from '../../src/errors.js';
+import { applyStepsAtTarget } from '../../src/router/admin/migration-steps.js';
+import { ByteWriter } from '../../src/runtime/bytes.js';
+import { KvError } from '../../src/runtime/errors.js';
 import type { Slot } from '../../src/slots/slot.js';
 import {
   toEmptyStepArgs,

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
-import type { RpcForwarder } from '../../src/router/forwarder.js';
-import { NodeLink } from '../../src/router/node-link.js';
+import type { RpcForwarder } from '../../src/router/forwarding/forwarder.js';
+import { NodeLink } from '../../src/router/forwarding/node-link.js';
 import { toKvError } from '../../src/wire/status.js';
 import { ManualClock } from '../support/manual-clock.js';
 

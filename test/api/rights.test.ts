@@ -1,7 +1,7 @@
 import { once } from 'node:events';
 import { expect } from 'chai';
 import type { Identity } from '../../src/auth/identity.js';
-import { forwardedHeader, type UnaryMethod } from '../../src/router/unary.js';
+import { forwardedHeader, type UnaryMethod } from '../../src/router/calls/unary.js';
 import { callHeader } from '../../src/api/grpc/grpc-js/grpc-js-server.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { rightsOf, TestControl, tokenOf } from '../auth/sample-permissions.js';

@@ -1,10 +1,10 @@
 import { expect } from 'chai';
 import type { ScanRequest } from '../../proto/messages.js';
 import { ScanService } from '../../src/api/services/scan-service.js';
-import { noBytes } from '../../src/bytes.js';
+import { noBytes } from '../../src/runtime/bytes.js';
 import { defaultLimits as limits } from '../../src/config/limits.js';
-import { Deadlines } from '../../src/router/deadlines.js';
-import type { Dispatch } from '../../src/router/dispatch.js';
+import { Deadlines } from '../../src/router/calls/deadlines.js';
+import type { Dispatch } from '../../src/router/router.js';
 import { encodeCursor } from '../../src/shard/reads/scan-cursor.js';
 import { slot, slotOf, type Slot } from '../../src/slots/slot.js';
 import { ManualClock } from '../support/manual-clock.js';

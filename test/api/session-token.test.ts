@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import { createCodec } from '../../proto/definitions.js';
 import type { SessionTokenMessage, SlotPositionMessage } from '../../proto/messages.js';
-import { decodeToken, buildReplyToken } from '../../src/router/session-token.js';
-import { KvError } from '../../src/errors.js';
+import { decodeToken, buildReplyToken } from '../../src/router/messages/session-token.js';
+import { KvError } from '../../src/runtime/errors.js';
 import { slot } from '../../src/slots/slot.js';
 import type { SlotPosition } from '../../src/shard/reads/slot-position.js';
 

@@ -4,7 +4,7 @@ import { Caller, type UserPermissions } from '../../src/auth/access.js';
 import type { Identity } from '../../src/auth/identity.js';
 import { PrefixSet } from '../../src/auth/prefix-set.js';
 import { emptyPermissions, type Permissions } from '../../src/auth/permissions.js';
-import type { KvError } from '../../src/errors.js';
+import type { KvError } from '../../src/runtime/errors.js';
 import { toKvError } from '../../src/wire/status.js';
 import { rightsOf, TestControl, tokenOf } from './sample-permissions.js';
 

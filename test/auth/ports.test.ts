@@ -11,7 +11,7 @@ import { loadConfig } from '../../src/config/config.js';
 import { supportedClusterLevel } from '../../src/config/level.js';
 import { nodeId } from '../../raft/index.js';
 import { QuorateNode } from '../../src/node/node.js';
-import { systemClock } from '../../src/observe/clock.js';
+import { systemClock } from '../../src/runtime/clock.js';
 import { silentLog } from '../../src/observe/log.js';
 import { encodeHelloFrame } from '../../src/transport/outgoing-connection.js';
 import { Certificates, pemOf } from './certificates.js';

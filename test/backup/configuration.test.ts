@@ -8,7 +8,7 @@ import {
   type Configuration,
   type RestoreTarget,
 } from '../../src/backup/configuration.js';
-import { invalid } from '../../src/errors.js';
+import { invalid } from '../../src/runtime/errors.js';
 import { applyCommand } from '../../src/meta/commands/apply-command.js';
 import { parseMetaCommand } from '../../src/meta/commands/schema.js';
 import { createTopology } from '../overview/fake-cluster.js';

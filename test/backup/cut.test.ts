@@ -7,7 +7,7 @@ import {
 } from '../../src/backup/cut.js';
 import { chooseSnapshotPerSlot, type ShardSnapshot } from '../../src/backup/cut-slots.js';
 import { Unhealthy } from '../../src/cli/output.js';
-import { KvError, type ErrorCode } from '../../src/errors.js';
+import { KvError, type ErrorCode } from '../../src/runtime/errors.js';
 
 type State = Partial<SlotInView>;
 

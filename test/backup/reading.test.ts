@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { rejects } from 'node:assert/strict';
 import { setImmediate as nextTurn } from 'node:timers/promises';
-import { MiB } from '../../src/bytes.js';
+import { MiB } from '../../src/runtime/bytes.js';
 import { BackupRepository } from '../../src/backup/repository.js';
 import type { Manifest } from '../../src/backup/manifest.js';
 import { PackReader } from '../../src/backup/packs.js';

@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { mock } from 'node:test';
 import { pathToFileURL } from 'node:url';
 import { S3Store } from '../../src/backup/stores/s3-store.js';
-import { UsageError } from '../../src/command-errors.js';
+import { UsageError } from '../../src/runtime/command-errors.js';
 import { resetAwsEnvironment } from '../support/aws-environment.js';
 import { BucketServer } from './support/bucket-server.js';
 import { credentialLifetimeMs, roleKinds, RoleServer } from './support/role-server.js';

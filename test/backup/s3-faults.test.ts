@@ -9,7 +9,7 @@ import { parseS3Settings } from '../../src/backup/stores/s3-settings.js';
 import { signRequest } from '../../src/backup/stores/s3-signature.js';
 import { S3Store } from '../../src/backup/stores/s3-store.js';
 import { writeBackup } from '../../src/backup/write-backup.js';
-import { UsageError } from '../../src/command-errors.js';
+import { UsageError } from '../../src/runtime/command-errors.js';
 import { BucketServer, formatErrorXml, type Fault } from './support/bucket-server.js';
 import { createFakeCut, createStringRecord } from './support/fake-cut.js';
 

@@ -3,7 +3,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { StepMigrationReply, StepMigrationRequest } from '../../proto/messages.js';
-import { ByteReader } from '../../src/bytes.js';
+import { ByteReader } from '../../src/runtime/bytes.js';
 import { BackupRepository } from '../../src/backup/repository.js';
 import { ShardImport, type HashSlotData } from '../../src/backup/shard-import.js';
 import { DirectoryStore } from '../../src/backup/stores/store.js';

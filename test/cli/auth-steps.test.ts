@@ -5,7 +5,7 @@ import {
   bootstrapPermissionsIfEmpty,
   bootstrapPermissions,
 } from '../../src/cli/security/auth-steps.js';
-import { invalid } from '../../src/errors.js';
+import { invalid } from '../../src/runtime/errors.js';
 import { applyCommand } from '../../src/meta/commands/apply-command.js';
 import { changePermissions } from '../../src/meta/commands/permission-commands.js';
 import type { PermissionCommand } from '../../src/meta/commands/permission-schema.js';

@@ -10,7 +10,7 @@ import {
   describeFinding,
   type DeepCheckResult,
 } from '../../src/cli/cluster/deep-check.js';
-import { KvError } from '../../src/errors.js';
+import { KvError } from '../../src/runtime/errors.js';
 import { formatSpans } from '../../src/slots/slot-spans.js';
 
 const finding: CollectionFinding = {

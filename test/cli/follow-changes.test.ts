@@ -5,7 +5,7 @@ import { followOperation, isDrained } from '../../src/cli/cluster/metadata-chang
 import type { ClientFlags } from '../../src/cli/options.js';
 import { followMigrations } from '../../src/cli/resharding/migration-progress.js';
 import type { QuorateClient } from '../../src/client/index.js';
-import { messageOf } from '../../src/errors.js';
+import { messageOf } from '../../src/runtime/errors.js';
 import type { MetaCommand } from '../../src/meta/commands/schema.js';
 import type { Topology } from '../../src/meta/topology/topology.js';
 import { drain, spareCluster } from '../cluster/controller/decision-cases.js';

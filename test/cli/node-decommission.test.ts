@@ -6,7 +6,7 @@ import {
   removeIfDrained,
 } from '../../src/cli/cluster/node-decommission.js';
 import type { QuorateClient } from '../../src/client/index.js';
-import { messageOf } from '../../src/errors.js';
+import { messageOf } from '../../src/runtime/errors.js';
 import type { Topology } from '../../src/meta/topology/topology.js';
 import { gatherOverview } from '../../src/overview/overview.js';
 import { down, drain, metadataOn, spareCluster } from '../cluster/controller/decision-cases.js';

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { setImmediate } from 'node:timers/promises';
-import { KiB, MiB } from '../../src/bytes.js';
+import { KiB, MiB } from '../../src/runtime/bytes.js';
 import { AdaptiveWindow, latencyTargetMs } from '../../src/cli/redis/adaptive-window.js';
 
 /**

@@ -6,7 +6,7 @@ import { connectToServer } from '../../src/cli/redis/clients.js';
 import { RedisConnection } from '../../src/cli/redis/connection.js';
 import { buildTargetOptions, parseRedisUrl } from '../../src/cli/redis/redis-commands.js';
 import { CommandReader } from '../../src/resp/protocol/command-reader.js';
-import { commandTimeoutMs } from '../../src/router/command-deadline.js';
+import { commandTimeoutMs } from '../../src/router/calls/command-deadline.js';
 
 const [timeoutMs, commandDeadlineMs] = [50, 450];
 

@@ -9,7 +9,7 @@ import { openTemporaryFile } from '../../src/cli/redis/follow/spool.js';
 import { KeySelection } from '../../src/cli/redis/key-selection.js';
 import { parseRedisUrl } from '../../src/cli/redis/redis-commands.js';
 import { RedisStore } from '../../src/cli/redis/store.js';
-import { messageOf } from '../../src/errors.js';
+import { messageOf } from '../../src/runtime/errors.js';
 import { sampleServers } from '../rdb/samples.js';
 import {
   describeServer,

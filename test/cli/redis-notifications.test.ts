@@ -8,7 +8,7 @@ import { Subscriber } from '../../src/cli/redis/follow/notifications/subscriber.
 import { KeySelection } from '../../src/cli/redis/key-selection.js';
 import { parseRedisUrl } from '../../src/cli/redis/redis-commands.js';
 import { RedisStore } from '../../src/cli/redis/store.js';
-import { messageOf } from '../../src/errors.js';
+import { messageOf } from '../../src/runtime/errors.js';
 import {
   describeServer,
   repeatCall,

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { KiB } from '../../src/bytes.js';
+import { KiB } from '../../src/runtime/bytes.js';
 import { batchKeysMax, SlotSpool, type SpooledKey } from '../../src/cli/redis/slot-spool.js';
 import { Encoding } from '../../src/rdb/format.js';
 import { lightJob } from '../../src/shard/executor/job-size.js';

@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import type { StatusReply } from '../../proto/messages.js';
 import { transferLeadership } from '../../src/cli/resharding/transfer-leader.js';
 import type { QuorateClient } from '../../src/client/index.js';
-import { messageOf } from '../../src/errors.js';
+import { messageOf } from '../../src/runtime/errors.js';
 import { createStatus, createTopologyReply } from '../overview/fake-cluster.js';
 
 const topology = createTopologyReply(3, 1);

@@ -2,7 +2,7 @@
  * A program that uses the client at `endpoint` and must exit on its own. closing.test.ts runs it.
  */
 import { QuorateClient } from '../../src/client/index.js';
-import { KvError } from '../../src/errors.js';
+import { KvError } from '../../src/runtime/errors.js';
 
 const [mode, endpoint = ''] = process.argv.slice(2);
 const key = Buffer.from('k');

@@ -4,7 +4,7 @@ import { once } from 'node:events';
 import { connect } from 'node:net';
 import { join } from 'node:path';
 import type { QuorateClient } from '../../src/client/index.js';
-import type { KvError } from '../../src/errors.js';
+import type { KvError } from '../../src/runtime/errors.js';
 import { bytes, errorOf, until, withNodes } from './support/fake-cluster.js';
 import { itAtFullSize } from '../support/cases.js';
 

@@ -1,6 +1,6 @@
 import { createRequire } from 'node:module';
 import { expect } from 'chai';
-import { invalid, KvError } from '../../src/errors.js';
+import { invalid, KvError } from '../../src/runtime/errors.js';
 
 describe('instanceof KvError', () => {
   it('holds for the errors of another bundle', () => {

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { OutcomeCode } from '../../proto/messages.js';
 import { getLockCalls, LockCalls } from '../../src/client/coordination/lock-calls.js';
-import { KvError } from '../../src/errors.js';
+import { KvError } from '../../src/runtime/errors.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { bytes, errorOf, withNodes } from './support/fake-cluster.js';
 

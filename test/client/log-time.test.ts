@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { LogTimeFetcher } from '../../src/client/log-time.js';
 import { SessionTracker } from '../../src/client/session-tracker.js';
-import { KvError, type ErrorCode } from '../../src/errors.js';
+import { KvError, type ErrorCode } from '../../src/runtime/errors.js';
 import { ClientClock } from './support/client-clock.js';
 import { bytes, errorOf, until, withNodes } from './support/fake-cluster.js';
 import { refusal, text } from './support/fake-node.js';

@@ -8,7 +8,7 @@ import type { RetryingRpcCaller } from '../../src/client/retried-calls.js';
 import { textCodec } from '../../src/client/store/codecs.js';
 import { KvStore } from '../../src/client/store/kv-store.js';
 import type { KvTransaction } from '../../src/client/store/transaction.js';
-import { invalid, KvError } from '../../src/errors.js';
+import { invalid, KvError } from '../../src/runtime/errors.js';
 import { bytes, errorOf, withNodes } from './support/fake-cluster.js';
 import { refusal } from './support/fake-node.js';
 

@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import fc from 'fast-check';
 import { slotCount, slot, slotOf } from '../../src/slots/slot.js';
 import { Routes } from '../../src/client/routing/routes.js';
-import { KvError } from '../../src/errors.js';
+import { KvError } from '../../src/runtime/errors.js';
 import type { SlotRangeInfo } from '../../proto/messages.js';
 import type { FakeNode } from './support/fake-node.js';
 import { refusal, type BatchCall } from './support/fake-node.js';

@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { assignClock } from '../../src/client/clock.js';
 import { QuorateClient } from '../../src/client/index.js';
 import { Routes } from '../../src/client/routing/routes.js';
-import { KvError } from '../../src/errors.js';
+import { KvError } from '../../src/runtime/errors.js';
 import { slot, slotCount } from '../../src/slots/slot.js';
 import { ClientClock } from './support/client-clock.js';
 import { FakeNode, FakeStore, refusal } from './support/fake-node.js';

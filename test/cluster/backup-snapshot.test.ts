@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { ByteReader } from '../../src/bytes.js';
+import { ByteReader } from '../../src/runtime/bytes.js';
 import type { BackupSnapshot } from '../../src/shard/export/backup-snapshot.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { bytes, put, write } from '../shard/support/command-texts.js';

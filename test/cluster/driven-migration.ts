@@ -6,7 +6,7 @@ import { MigrationDriver } from '../../src/cluster/migration/driver.js';
 import type { LeaseCheckpoint } from '../../src/shard/migration/lease-checkpoint.js';
 import type { MigrationSpec, SourceShard } from '../../src/cluster/migration/spec.js';
 import { supportedClusterLevel } from '../../src/config/level.js';
-import { KvError } from '../../src/errors.js';
+import { KvError } from '../../src/runtime/errors.js';
 import type { MetaCommand } from '../../src/meta/commands/schema.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
 import type { MigrationStep } from '../../src/shard/migration/migration-step.js';

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { admitNode, describeRemoval, type NodeReport } from '../../src/cluster/node-replacement.js';
 import { describeRebuild } from '../../src/cluster/node-replacement.js';
-import { invalid, KvError } from '../../src/errors.js';
+import { invalid, KvError } from '../../src/runtime/errors.js';
 import { nodesMax } from '../../src/meta/commands/node-commands.js';
 import { parseMetaCommand, type CommandOf } from '../../src/meta/commands/schema.js';
 import { findNode, type Topology } from '../../src/meta/topology/topology.js';

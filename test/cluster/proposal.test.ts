@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { prepareProposal, type Proposal } from '../../src/cluster/proposal.js';
-import { KvError } from '../../src/errors.js';
+import { KvError } from '../../src/runtime/errors.js';
 import type { MetaCommand } from '../../src/meta/commands/schema.js';
 import { emptyTopology, type Topology } from '../../src/meta/topology/topology.js';
 import {

@@ -14,7 +14,7 @@ import { MemoryEngine, RaftLog } from '../../storage/index.js';
 import { baseClusterLevel } from '../../src/config/level.js';
 import { MetadataService } from '../../src/cluster/metadata-service.js';
 import { RecoveryReporter } from '../../src/cluster/recovery-reporter.js';
-import { KvError } from '../../src/errors.js';
+import { KvError } from '../../src/runtime/errors.js';
 import { Host, type HostedGroup } from '../../src/group/host.js';
 import { applyCommand } from '../../src/meta/commands/apply-command.js';
 import { parseMetaCommand } from '../../src/meta/commands/schema.js';

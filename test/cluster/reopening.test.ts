@@ -11,7 +11,7 @@ import { quickRaft, tickMs } from '../group/cluster.js';
 import { clusterOf } from '../meta/clusters.js';
 import { SimulatedDisk } from '../storage/raft-log/simulated-disk.js';
 import { ManualClock } from '../support/manual-clock.js';
-import { HistoryRing } from '../../src/shard/watch/history-ring.js';
+import { HistoryRing } from '../../src/shard/history/history-ring.js';
 
 class CountingHost extends Host {
   readonly opened: GroupId[] = [];

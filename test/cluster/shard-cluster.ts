@@ -3,7 +3,7 @@
  * on simulated disks, engines and network, without a metadata group or endpoints.
  */
 import { groupId, nodeId, replicaId, type NodeId } from '../../raft/index.js';
-import { KiB } from '../../src/bytes.js';
+import { KiB } from '../../src/runtime/bytes.js';
 import {
   MemoryEngine,
   RaftLog,
@@ -28,7 +28,7 @@ import { after, clusterOf } from '../meta/clusters.js';
 import { bytes, put, text } from '../shard/support/command-texts.js';
 import { randomFrom, SimulatedDisk } from '../storage/raft-log/simulated-disk.js';
 import { ManualClock } from '../support/manual-clock.js';
-import { HistoryRing } from '../../src/shard/watch/history-ring.js';
+import { HistoryRing } from '../../src/shard/history/history-ring.js';
 import { readAllPairs } from '../support/engine-pairs.js';
 
 const noMetadata: MetadataReplica = {

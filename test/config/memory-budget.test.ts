@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { MiB } from '../../src/bytes.js';
+import { MiB } from '../../src/runtime/bytes.js';
 import { loadConfig, type Config } from '../../src/config/config.js';
 import { computeMemoryMibMin, divideMemory } from '../../src/config/memory-budget.js';
 import {

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { MiB } from '../../src/bytes.js';
+import { MiB } from '../../src/runtime/bytes.js';
 import { resolveValueLimits, type SizeOptions } from '../../src/config/limits.js';
 
 /** Returns the limits of a value, a Redis string and a Redis request in MiB, and whether strings expand. */

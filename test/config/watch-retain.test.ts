@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { MiB } from '../../src/bytes.js';
+import { MiB } from '../../src/runtime/bytes.js';
 import { ConfigInvalid, loadConfig } from '../../src/config/config.js';
 import { parseRetentionRules } from '../../src/config/watch-retain.js';
 

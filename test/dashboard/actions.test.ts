@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import type { Action } from '../../src/dashboard/protocol.js';
-import { KvError } from '../../src/errors.js';
+import { KvError } from '../../src/runtime/errors.js';
 import { unreachable, withFakeNode, type FakeNode } from './fake-node.js';
 
 const full = { mode: 'full' } as const;

@@ -17,7 +17,7 @@ import { previewChange } from '../../src/api/services/change-preview.js';
 import { emptyPermissions, type Permissions } from '../../src/auth/permissions.js';
 import type { ClusterSource } from '../../src/dashboard/cluster-source.js';
 import { Dashboard, type DashboardOptions } from '../../src/dashboard/dashboard.js';
-import { invalid, KvError } from '../../src/errors.js';
+import { invalid, KvError } from '../../src/runtime/errors.js';
 import { applyCommand } from '../../src/meta/commands/apply-command.js';
 import { parseMetaCommand } from '../../src/meta/commands/schema.js';
 import type { Topology } from '../../src/meta/topology/topology.js';

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import type { RpcMethod } from '../../proto/definitions.js';
 import { KeyBrowser } from '../../src/dashboard/key-browser.js';
-import { KvError } from '../../src/errors.js';
+import { KvError } from '../../src/runtime/errors.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { FakeNode } from './fake-node.js';
 

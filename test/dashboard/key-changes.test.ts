@@ -9,7 +9,7 @@ import {
   waitMsMax,
 } from '../../src/dashboard/key-changes.js';
 import type { KeyChanges } from '../../src/dashboard/protocol.js';
-import { KvError } from '../../src/errors.js';
+import { KvError } from '../../src/runtime/errors.js';
 import { encodeCursor } from '../../src/shard/reads/scan-cursor.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { rightsOf, tokenOf } from '../auth/sample-permissions.js';

@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import type { StatsSample } from '../../proto/messages.js';
-import { KiB } from '../../src/bytes.js';
+import { KiB } from '../../src/runtime/bytes.js';
 import type { KeyPage } from '../../src/dashboard/protocol.js';
-import { invalid, KvError } from '../../src/errors.js';
+import { invalid, KvError } from '../../src/runtime/errors.js';
 import { ActivityCounter } from '../../src/observe/activity.js';
 import { base64 } from '../support/dashboard-client.js';
 import { unreachable, withFakeNode } from './fake-node.js';

@@ -1,8 +1,8 @@
 import { expect } from 'chai';
-import { KiB } from '../../src/bytes.js';
+import { KiB } from '../../src/runtime/bytes.js';
 import { catchUpStallTimeoutMs, type CatchUpPhase } from '../../src/group/catch-ups.js';
 import { hashPollTimeoutMs } from '../../src/group/state-hashes.js';
-import { timeSliceMs } from '../../src/observe/time-slice.js';
+import { timeSliceMs } from '../../src/runtime/time-slice.js';
 import { delayScans, longestStall, SlowEngine } from '../support/slow-engine.js';
 import { propose, withCluster, type Cluster, type ClusterNode } from './cluster.js';
 

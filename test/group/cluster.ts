@@ -3,7 +3,7 @@
  * The test advances time in ticks.
  */
 import { groupId, nodeId, replicaId, type GroupId, type NodeId } from '../../raft/index.js';
-import { KiB } from '../../src/bytes.js';
+import { KiB } from '../../src/runtime/bytes.js';
 import { MemoryEngine, RaftLog, type RecoveredGroup } from '../../storage/index.js';
 import type { GroupLimits } from '../../src/group/group-context.js';
 import type { Group, ProposeOutcome, ReadOutcome } from '../../src/group/group.js';

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { groupId } from '../../raft/index.js';
-import { KiB, MiB } from '../../src/bytes.js';
+import { KiB, MiB } from '../../src/runtime/bytes.js';
 import { LogMemory } from '../../src/group/log-memory.js';
 import { propose, withCluster, type ClusterNode, type ClusterOptions } from './cluster.js';
 

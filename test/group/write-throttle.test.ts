@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { KiB, MiB } from '../../src/bytes.js';
+import { KiB, MiB } from '../../src/runtime/bytes.js';
 import { WriteThrottle } from '../../src/group/write-throttle.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { propose, withCluster, type ClusterNode } from './cluster.js';

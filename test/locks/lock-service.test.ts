@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import type { LockRequest } from '../../proto/messages.js';
 import { Caller } from '../../src/auth/access.js';
-import { KiB, MiB } from '../../src/bytes.js';
+import { KiB, MiB } from '../../src/runtime/bytes.js';
 import { runningJoinsPerLockMax, stalledJoinMs } from '../../src/locks/join-scheduler.js';
 import { holderCheckMs, idleMirrorMs, lockWaitersMax } from '../../src/locks/queue-mirrors.js';
 import { toSlotOrPin } from '../../src/slots/slot.js';

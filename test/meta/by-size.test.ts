@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { MiB } from '../../src/bytes.js';
+import { MiB } from '../../src/runtime/bytes.js';
 import type { MetaCommand } from '../../src/meta/commands/schema.js';
 import { planRebalance, type RebalanceOptions } from '../../src/meta/rebalance.js';
 import type { Topology } from '../../src/meta/topology/topology.js';

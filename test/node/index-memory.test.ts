@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { MiB } from '../../src/bytes.js';
+import { MiB } from '../../src/runtime/bytes.js';
 import { listIndexMemoryWarnings } from '../../src/node/index-memory.js';
 
 describe("the warning about the memory of the engine's indexes", () => {

@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout } from 'node:timers/promises';
 import { groupId, replicaId } from '../../raft/index.js';
-import { KiB, MiB } from '../../src/bytes.js';
+import { KiB, MiB } from '../../src/runtime/bytes.js';
 import { ReplicaSizes, type StoredReplica } from '../../src/node/replica-sizes.js';
 import { replicaPrefix, RocksEngine, type Engine, type EngineFile } from '../../storage/index.js';
 import { ManualClock } from '../support/manual-clock.js';

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { MiB } from '../../src/bytes.js';
+import { MiB } from '../../src/runtime/bytes.js';
 import { DiskSpace } from '../../src/observe/disk-space.js';
 import { ManualClock } from '../support/manual-clock.js';
 

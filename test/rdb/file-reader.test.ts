@@ -3,7 +3,7 @@ import { rejects } from 'node:assert/strict';
 import { execFile } from 'node:child_process';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
-import { MiB } from '../../src/bytes.js';
+import { MiB } from '../../src/runtime/bytes.js';
 import { readRdbFile } from '../../src/rdb/file-reader.js';
 import { KeyRejected } from '../../src/rdb/format.js';
 import { encodeListpack } from '../../src/rdb/packed-lists.js';

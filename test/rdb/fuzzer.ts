@@ -3,7 +3,7 @@
  * reader's own error. It runs as a process of its own, so that its memory can be capped and measured.
  */
 import { Random } from '../../raft/random.js';
-import { MiB } from '../../src/bytes.js';
+import { MiB } from '../../src/runtime/bytes.js';
 import { KeyRejected, RdbError } from '../../src/rdb/format.js';
 import { decodeFile, readSample, sampleServers } from './samples.js';
 

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { MiB } from '../../src/bytes.js';
+import { MiB } from '../../src/runtime/bytes.js';
 import { wrapPayload } from '../../src/cli/redis/restore-payload.js';
 import { readRdbFile } from '../../src/rdb/file-reader.js';
 import { Encoding } from '../../src/rdb/format.js';

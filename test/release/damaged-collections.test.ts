@@ -1,6 +1,6 @@
 /** Release 0.4.0 damages collections that have an element above 1 MiB, and today's program repairs them. */
 import { expect } from 'chai';
-import { buildCommit } from '../../scripts/build-commit.js';
+import { buildCommit } from '../../jepsen/build-commit.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { defaultServerEntryPoint } from '../../src/testing/local-cluster.js';
 import { bytes, startCluster, type RunningCluster } from '../processes/support/fixture.js';

@@ -4,7 +4,7 @@
  * writer, which talks to one node.
  */
 import type { QuorateClient } from '../../src/client/index.js';
-import { KvError, type Outcome } from '../../src/errors.js';
+import { KvError, type Outcome } from '../../src/runtime/errors.js';
 import type { LocalCluster } from '../../src/testing/local-cluster.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { bytes } from '../processes/support/fixture.js';

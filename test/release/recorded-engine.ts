@@ -1,6 +1,6 @@
 /** Reads the engine of a recorded node directly, to show which stored forms the recording holds. */
 import { join } from 'node:path';
-import { MiB } from '../../src/bytes.js';
+import { MiB } from '../../src/runtime/bytes.js';
 import { decodeElement } from '../../src/shard/values/element-codec.js';
 import { decodeSlotKey, KeyKind, RocksEngine, type Pair } from '../../storage/index.js';
 

@@ -1,6 +1,6 @@
 /** Lists the releases, and builds them for the tests that run their servers and client libraries. */
 import { pathToFileURL } from 'node:url';
-import { buildCommit } from '../../scripts/build-commit.js';
+import { buildCommit } from '../../jepsen/build-commit.js';
 import type * as client from '../../src/client/index.js';
 
 export const releaseCommits = {

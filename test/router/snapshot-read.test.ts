@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import type { Route } from '../../src/router/dispatch.js';
+import type { Route } from '../../src/router/router.js';
 import { readSnapshot, type SnapshotValues } from '../../src/router/snapshot-read.js';
 import { slotCount } from '../../src/slots/slot.js';
 import { encodeMigrationStep } from '../../src/shard/apply/codecs/command-codec.js';

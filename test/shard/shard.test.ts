@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import type { ErrorCode, Outcome } from '../../src/errors.js';
+import type { ErrorCode, Outcome } from '../../src/runtime/errors.js';
 import type { ProposeOutcome, ReadOutcome } from '../../src/group/group.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { decodeCommand, encodeTimeCommand } from '../../src/shard/apply/codecs/command-codec.js';

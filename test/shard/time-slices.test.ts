@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import type { Engine } from '../../storage/index.js';
 import { defaultLimits } from '../../src/config/limits.js';
-import { timeSliceMs } from '../../src/observe/time-slice.js';
+import { timeSliceMs } from '../../src/runtime/time-slice.js';
 import { buildJobRequest } from '../../src/resp/execution/slot-job.js';
 import type { Job, JobCall } from '../../src/shard/executor/optimistic-executor.js';
 import { lingerMsMax } from '../../src/shard/writes/linger-policy.js';

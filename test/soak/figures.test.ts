@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { evaluateMetrics, sampleClients } from '../../scripts/soak/figures.js';
-import { MiB } from '../../src/bytes.js';
+import { MiB } from '../../src/runtime/bytes.js';
 
 interface MemoryMib {
   readonly oldGeneration: number;

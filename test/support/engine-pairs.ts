@@ -1,5 +1,5 @@
 /** Reads whole ranges of an engine, whose pages may end early. */
-import { MiB } from '../../src/bytes.js';
+import { MiB } from '../../src/runtime/bytes.js';
 import {
   getNextKey,
   type Engine,

@@ -3,7 +3,7 @@
  * silently drop connections.
  */
 import { connect, createServer, type AddressInfo, type Server, type Socket } from 'node:net';
-import { systemClock, type Clock } from '../../src/observe/clock.js';
+import { systemClock, type Clock } from '../../src/runtime/clock.js';
 
 export interface LineOptions {
   /** The address to forward to, as host:port. */

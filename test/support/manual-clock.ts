@@ -1,5 +1,5 @@
 /** A fake clock that advances only when a test tells it to. Event-loop ticks remain real. */
-import type { Cancel, Clock } from '../../src/observe/clock.js';
+import type { Cancel, Clock } from '../../src/runtime/clock.js';
 
 interface Timer {
   readonly fire: () => void;

@@ -1,6 +1,6 @@
 /** Converts a grpc-js error to a `KvError`, as the client library does. */
 import type { ServiceError } from '@grpc/grpc-js';
-import type { KvError } from '../../src/errors.js';
+import type { KvError } from '../../src/runtime/errors.js';
 import { statusToError } from '../../src/wire/status.js';
 
 export function kvErrorOf({ code, details, metadata }: ServiceError): KvError {

@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { KvError, type Outcome } from '../../src/errors.js';
+import { KvError, type Outcome } from '../../src/runtime/errors.js';
 import {
   checkLinearizable,
   HistoryRecorder,

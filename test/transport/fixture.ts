@@ -7,7 +7,7 @@ import type { Dial } from '../../proto/dial.js';
 import { groupId, nodeId, replicaId, type Message, type NodeId } from '../../raft/index.js';
 import type { TlsPorts } from '../../src/auth/accept.js';
 import { supportedClusterLevel } from '../../src/config/level.js';
-import { systemClock, type Clock } from '../../src/observe/clock.js';
+import { systemClock, type Clock } from '../../src/runtime/clock.js';
 import type { CallHandlers } from '../../src/transport/call-channel.js';
 import { FrameKind, FrameParser, encodeFrame, type Frame } from '../../src/transport/frame.js';
 import {

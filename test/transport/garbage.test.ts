@@ -1,7 +1,7 @@
 import { once } from 'node:events';
 import { connect } from 'node:net';
 import { expect } from 'chai';
-import { MiB } from '../../src/bytes.js';
+import { MiB } from '../../src/runtime/bytes.js';
 import { FrameKind, encodeFrame } from '../../src/transport/frame.js';
 import { SimRandom } from '../sim/random.js';
 import { cases } from '../support/cases.js';

@@ -4,7 +4,7 @@
  */
 import type { NodeId } from '../../raft/index.js';
 import { supportedClusterLevel } from '../../src/config/level.js';
-import type { Clock } from '../../src/observe/clock.js';
+import type { Clock } from '../../src/runtime/clock.js';
 import { incomingSnapshotsMax } from '../../src/transport/tcp-transport.js';
 import {
   SnapshotInterrupted,

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { ByteReader, ByteWriter } from '../../src/bytes.js';
+import { ByteReader, ByteWriter } from '../../src/runtime/bytes.js';
 import {
   decodeMessage,
   decodeSnapshotMeta,

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { crc32 } from 'node:zlib';
 import { groupId, replicaId, type SnapshotMeta } from '../../raft/index.js';
-import { KiB, MiB, ByteWriter } from '../../src/bytes.js';
+import { KiB, MiB, ByteWriter } from '../../src/runtime/bytes.js';
 import { FrameKind } from '../../src/transport/frame.js';
 import { encodeSnapshotMeta } from '../../src/transport/message-codec.js';
 import {

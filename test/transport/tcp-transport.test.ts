@@ -1,7 +1,7 @@
 import { createServer } from 'node:net';
 import { expect } from 'chai';
-import { KiB, MiB } from '../../src/bytes.js';
-import { systemClock, type Clock } from '../../src/observe/clock.js';
+import { KiB, MiB } from '../../src/runtime/bytes.js';
+import { systemClock, type Clock } from '../../src/runtime/clock.js';
 import { FrameKind, encodeFrame } from '../../src/transport/frame.js';
 import { ManualClock } from '../support/manual-clock.js';
 import {

@@ -3,7 +3,7 @@ import { createSecureContext } from 'node:tls';
 import { TlsPorts } from '../../src/auth/accept.js';
 import { Credentials } from '../../src/auth/credentials.js';
 import { createTlsDialer } from '../../src/auth/dial.js';
-import { systemClock } from '../../src/observe/clock.js';
+import { systemClock } from '../../src/runtime/clock.js';
 import { silentLog } from '../../src/observe/log.js';
 import { Certificates, pemOf } from '../auth/certificates.js';
 import { TestNode, until, type NodeOptions } from './fixture.js';

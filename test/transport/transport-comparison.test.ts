@@ -2,8 +2,8 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { createMembership, groupId, nodeId, replicaId } from '../../raft/index.js';
-import { KiB } from '../../src/bytes.js';
-import { systemClock } from '../../src/observe/clock.js';
+import { KiB } from '../../src/runtime/bytes.js';
+import { systemClock } from '../../src/runtime/clock.js';
 import { incomingSnapshotsMax } from '../../src/transport/tcp-transport.js';
 import type { GroupMessage, SnapshotHeader, Transport } from '../../src/transport/transport.js';
 import { cases } from '../support/cases.js';

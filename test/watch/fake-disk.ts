@@ -1,8 +1,8 @@
 /** The engine and the history retention of one node of a `FakeCluster`. */
-import { MiB } from '../../src/bytes.js';
+import { MiB } from '../../src/runtime/bytes.js';
 import { parseRetentionRules } from '../../src/config/watch-retain.js';
-import type { Clock } from '../../src/observe/clock.js';
-import { HistoryRetention } from '../../src/shard/watch/stored/history-retention.js';
+import type { Clock } from '../../src/runtime/clock.js';
+import { HistoryRetention } from '../../src/shard/history/stored/history-retention.js';
 import { MemoryEngine, type Pair } from '../../storage/index.js';
 import { readSnapshotPairs } from '../support/engine-pairs.js';
 

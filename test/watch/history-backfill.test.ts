@@ -2,8 +2,8 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
 import type { KeyWatchRequest } from '../../proto/messages.js';
-import { KiB, MiB, noBytes } from '../../src/bytes.js';
-import { parseCopy } from '../../src/shard/watch/stored/history-copy.js';
+import { KiB, MiB, noBytes } from '../../src/runtime/bytes.js';
+import { parseCopy } from '../../src/shard/history/stored/history-copy.js';
 import { cases } from '../support/cases.js';
 import { FakeCluster, migrate, type FakeShard } from './fake-shards.js';
 

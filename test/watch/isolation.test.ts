@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { crc32 } from 'node:zlib';
-import { ByteWriter } from '../../src/bytes.js';
-import { KvError } from '../../src/errors.js';
+import { ByteWriter } from '../../src/runtime/bytes.js';
+import { KvError } from '../../src/runtime/errors.js';
 import { yieldToEventLoop } from '../../src/watch/event-source.js';
 import { FakeCluster, type FakeShard, type RecordingSink } from './fake-shards.js';
 

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { KvError } from '../../src/errors.js';
+import { KvError } from '../../src/runtime/errors.js';
 import { slot } from '../../src/slots/slot.js';
 import { TokenCodec, type WatchPosition } from '../../src/watch/resume-token.js';
 

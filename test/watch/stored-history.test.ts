@@ -2,8 +2,8 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
 import type { KeyWatchRequest } from '../../proto/messages.js';
-import { KiB, MiB } from '../../src/bytes.js';
-import { ReadTurns } from '../../src/shard/watch/stored/read-turns.js';
+import { KiB, MiB } from '../../src/runtime/bytes.js';
+import { ReadTurns } from '../../src/shard/history/stored/read-turns.js';
 import { cases } from '../support/cases.js';
 import type { FakeDisk } from './fake-disk.js';
 import { FakeCluster, migrate, RecordingSink, type FakeShard } from './fake-shards.js';

@@ -1,21 +1,21 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { KeyEventKind, type KeyEvent } from '../../proto/messages.js';
-import { ByteWriter, KiB, MiB, noBytes } from '../../src/bytes.js';
+import { ByteWriter, KiB, MiB, noBytes } from '../../src/runtime/bytes.js';
 import type { KeyValue } from '../../src/shard/apply/command.js';
 import { RangeView } from '../../src/router/views/range-view.js';
 import { encodeMigrationStep } from '../../src/shard/apply/codecs/command-codec.js';
 import { toEmptyStepArgs } from '../../src/shard/migration/migration-step.js';
 import type { ViewQuery } from '../../src/shard/reads/views/shard-view.js';
 import { metadataBytes } from '../../src/shard/values/element-codec.js';
-import { HistoryRing } from '../../src/shard/watch/history-ring.js';
-import { chunkRetentionMs } from '../../src/shard/watch/recent-strings.js';
+import { HistoryRing } from '../../src/shard/history/history-ring.js';
+import { chunkRetentionMs } from '../../src/shard/history/recent-strings.js';
 import {
   copyWantedEvents,
   encodeEvent,
   isKeyChange,
   selectEventsByPrefix,
-} from '../../src/shard/watch/shard-event.js';
+} from '../../src/shard/history/shard-event.js';
 import { prefixInterval, singleKeyInterval } from '../../src/slots/key-interval.js';
 import { slotOf, toSlotOrPin } from '../../src/slots/slot.js';
 import { totalGap } from '../../src/watch/event-source.js';

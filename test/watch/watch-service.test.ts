@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { KvError } from '../../src/errors.js';
+import { KvError } from '../../src/runtime/errors.js';
 import { getDatabaseSlot } from '../../src/slots/databases.js';
 import { slotOf, toSlotOrPin } from '../../src/slots/slot.js';
 import { encodeWatchReply } from '../../src/watch/key-events.js';

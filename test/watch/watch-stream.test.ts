@@ -2,8 +2,8 @@
 import { once } from 'node:events';
 import { constants, type ClientHttp2Session } from 'node:http2';
 import { expect } from 'chai';
-import { KiB } from '../../src/bytes.js';
-import { KvError } from '../../src/errors.js';
+import { KiB } from '../../src/runtime/bytes.js';
+import { KvError } from '../../src/runtime/errors.js';
 import type { WatchSink } from '../../src/watch/watch-types.js';
 import { rpc } from '../../src/wire/rpc.js';
 import {

@@ -1,10 +1,10 @@
 import { createServer, type ServerHttp2Session } from 'node:http2';
 import type { AddressInfo } from 'node:net';
 import { expect } from 'chai';
-import { Forwarder } from '../../src/router/forwarder.js';
+import { Forwarder } from '../../src/router/forwarding/forwarder.js';
 import { frameMessage } from '../../src/wire/grpc-frame.js';
-import type { KvError } from '../../src/errors.js';
-import { systemClock } from '../../src/observe/clock.js';
+import type { KvError } from '../../src/runtime/errors.js';
+import { systemClock } from '../../src/runtime/clock.js';
 import type { NodeConnections } from '../../src/wire/node-connections.js';
 import { Line } from '../support/line.js';
 

@@ -1,5 +1,5 @@
 /** The comparisons over gRPC, which `npm run bench -- --vs NAME` selects. */
-import type { CommitBuild } from '../../build-commit.js';
+import type { CommitBuild } from '../../../jepsen/build-commit.js';
 import { requirePrograms } from '../required-programs.js';
 import type { ComparedStore } from '../stores/compared-store.js';
 import { startEtcd } from '../stores/etcd-cluster.js';

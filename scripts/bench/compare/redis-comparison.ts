@@ -3,7 +3,7 @@
  * and three Quorate nodes. With `--ledis`, it repeats the comparison with LedisDB. `--vs COMMIT` runs
  * the main table, the job queue and the microbenchmarks against another build of Quorate.
  */
-import type { CommitBuild } from '../../build-commit.js';
+import type { CommitBuild } from '../../../jepsen/build-commit.js';
 import { deriveValue } from '../load/key-space.js';
 import type { LoadStats } from '../load/load-stats.js';
 import {

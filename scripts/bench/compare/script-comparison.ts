@@ -1,6 +1,6 @@
 /** Compares the cost of a Lua script in this build with that in another commit. */
 import { performance } from 'node:perf_hooks';
-import type { CommitBuild } from '../../build-commit.js';
+import type { CommitBuild } from '../../../jepsen/build-commit.js';
 import type { LoadStats } from '../load/load-stats.js';
 import type { RespServer } from '../load/redis-benchmark.js';
 import { withRedisClient } from '../load/redis-keys.js';

@@ -1,5 +1,5 @@
 /** Runs the tables of a comparison, and prints them. Each system starts once for each table. */
-import { MiB } from '../../../src/bytes.js';
+import { MiB } from '../../../src/runtime/bytes.js';
 import { printTable } from '../../../src/cli/output.js';
 import { median } from '../median.js';
 import { readRssMiB, waitUntilIdle } from '../process-figures.js';

@@ -6,7 +6,7 @@
  * limit and trims all the time, and the other keeps every record, which RocksDB has to compact. A full
  * history has both costs.
  */
-import { MiB } from '../../../src/bytes.js';
+import { MiB } from '../../../src/runtime/bytes.js';
 import { limitDuration, valueBytes, type KeySource } from '../load/key-space.js';
 import { runUnaryLoad } from '../load/unary-load.js';
 import { sumCpuSeconds, waitUntilIdle } from '../process-figures.js';

@@ -6,7 +6,7 @@ import { randomInt } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { defaultServerEntryPoint, type LocalCluster } from '../../../src/testing/local-cluster.js';
 import { rpc } from '../../../src/wire/rpc.js';
-import { buildCommit } from '../../build-commit.js';
+import { buildCommit } from '../../../jepsen/build-commit.js';
 import { buildKey, deriveValue } from '../load/key-space.js';
 import { encodeCommands, RespConnection } from '../load/resp-connection.js';
 import { sumMetric } from '../node-metrics.js';

@@ -4,7 +4,7 @@
  */
 import { EventEmitter, on, once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { messageOf } from '../../../src/errors.js';
+import { messageOf } from '../../../src/runtime/errors.js';
 import type { LocalNode } from '../../../src/testing/local-cluster.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { GrpcConnection } from '../coordination/grpc-connection.js';

@@ -1,6 +1,6 @@
 /** `--only neighbours` sends one heavy request at a time, and measures what it does to bystanders. */
 import { setTimeout as sleep } from 'node:timers/promises';
-import { messageOf } from '../../../src/errors.js';
+import { messageOf } from '../../../src/runtime/errors.js';
 import { getDatabasePrefix } from '../../../src/slots/databases.js';
 import { GrpcConnection } from '../coordination/grpc-connection.js';
 import { RespConnection } from '../load/resp-connection.js';

@@ -6,7 +6,7 @@ import { rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { constants, gzipSync } from 'node:zlib';
 import rocksdb, { type RocksLevel } from 'rocksdb';
-import { KiB, MiB } from '../../../src/bytes.js';
+import { KiB, MiB } from '../../../src/runtime/bytes.js';
 import { toBindingOptions } from '../../../storage/rocks-options.js';
 import { deriveValue, largeValueBytes } from '../load/key-space.js';
 import { median } from '../median.js';

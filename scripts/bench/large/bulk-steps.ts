@@ -6,7 +6,7 @@ import { mkdtempSync, readdirSync, rmSync, statSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { KiB, MiB } from '../../../src/bytes.js';
+import { KiB, MiB } from '../../../src/runtime/bytes.js';
 import { buildKey, deriveValue, largeValueBytes } from '../load/key-space.js';
 import { setKeys, withRedisClient } from '../load/redis-keys.js';
 import { withSystem } from '../stores/compared-store.js';

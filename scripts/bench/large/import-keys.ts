@@ -3,8 +3,8 @@
  * arrive in slot order, so the tables overlap less than after a load by clients.
  */
 import { KeyKind } from '../../../storage/index.js';
-import { runWorkers } from '../../../src/parallel.js';
-import { ByteWriter, KiB } from '../../../src/bytes.js';
+import { runWorkers } from '../../../src/runtime/parallel.js';
+import { ByteWriter, KiB } from '../../../src/runtime/bytes.js';
 import type { QuorateClient } from '../../../src/client/index.js';
 import { encodeValue } from '../../../src/shard/apply/codecs/value-codec.js';
 import {

@@ -1,5 +1,5 @@
 /** Collects and prints the results of the large-data benchmark. */
-import { KiB } from '../../../src/bytes.js';
+import { KiB } from '../../../src/runtime/bytes.js';
 import { printTable } from '../../../src/cli/output.js';
 import type { Baselines } from './baselines.js';
 import type { WorkCost } from './metered-cluster.js';

@@ -3,7 +3,7 @@
  * value without remembering it.
  */
 import { randomFillSync } from 'node:crypto';
-import { MiB } from '../../../src/bytes.js';
+import { MiB } from '../../../src/runtime/bytes.js';
 
 const keyBytes = 16;
 export const valueBytes = 256;

@@ -10,7 +10,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Redis } from 'ioredis';
-import { KiB, MiB } from '../../../src/bytes.js';
+import { KiB, MiB } from '../../../src/runtime/bytes.js';
 import { printTable } from '../../../src/cli/output.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { readRssMiB, takePeakRssMiB, waitUntilIdle } from '../process-figures.js';

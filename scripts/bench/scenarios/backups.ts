@@ -11,7 +11,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Command } from 'commander';
-import { KiB, MiB } from '../../../src/bytes.js';
+import { KiB, MiB } from '../../../src/runtime/bytes.js';
 import { createClusterAccess } from '../../../src/cli/backup/cluster-calls.js';
 import { takeClusterSnapshot } from '../../../src/backup/cut.js';
 import { BackupRepository } from '../../../src/backup/repository.js';

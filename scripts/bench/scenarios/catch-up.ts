@@ -8,7 +8,7 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Ballast, ballastValueBytes } from '../../../jepsen/ballast.js';
 import type { GroupStatusMessage } from '../../../proto/messages.js';
-import { KiB, MiB } from '../../../src/bytes.js';
+import { KiB, MiB } from '../../../src/runtime/bytes.js';
 import { LocalCluster, type LocalNode } from '../../../src/testing/local-cluster.js';
 import { printTable } from '../../../src/cli/output.js';
 import { QuorateClient } from '../../../src/client/index.js';

@@ -11,7 +11,7 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Command } from 'commander';
 import type { MigrationInfo } from '../../../proto/messages.js';
-import { MiB } from '../../../src/bytes.js';
+import { MiB } from '../../../src/runtime/bytes.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { median } from '../median.js';

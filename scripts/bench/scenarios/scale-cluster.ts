@@ -6,7 +6,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { MiB } from '../../../src/bytes.js';
+import { MiB } from '../../../src/runtime/bytes.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { generateLoad } from '../load/load-process.js';

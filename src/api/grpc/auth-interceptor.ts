@@ -5,10 +5,10 @@
  */
 import type { Socket } from 'node:net';
 import { Caller, CertificateExpired, type UserPermissions } from '../../auth/access.js';
-import type { Cancel } from '../../observe/clock.js';
-import { authorizeRpc, isPublicRpc } from '../../router/rpc-permissions.js';
-import { findClusterMismatch } from '../../router/cluster-guard.js';
-import type { RpcEnvironment } from '../../router/unary.js';
+import type { Cancel } from '../../runtime/clock.js';
+import { authorizeRpc, isPublicRpc } from '../../router/admission/rpc-permissions.js';
+import { findClusterMismatch } from '../../router/admission/cluster-guard.js';
+import type { RpcEnvironment } from '../../router/calls/unary.js';
 
 export interface IncomingCall {
   readonly path: string;

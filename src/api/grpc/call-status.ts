@@ -1,6 +1,6 @@
 /** Builds the gRPC status that ends a call, and the headers that carry it. */
 import { status as statusCodes } from '@grpc/grpc-js';
-import { KvError } from '../../errors.js';
+import { KvError } from '../../runtime/errors.js';
 import { encodeGrpcMessage } from '../../wire/grpc-frame.js';
 import { rpc } from '../../wire/rpc.js';
 import { toStatusTrailers } from '../../wire/status.js';

@@ -3,7 +3,7 @@
  * message says whether it is compressed.
  */
 import { gunzip, inflate } from 'node:zlib';
-import { KvError } from '../../errors.js';
+import { KvError } from '../../runtime/errors.js';
 import { ProtocolError } from '../../wire/protocol-errors.js';
 
 /** The value of the `grpc-accept-encoding` header, which is sent with every error response. */

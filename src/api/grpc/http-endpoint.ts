@@ -9,7 +9,7 @@ import { tlsRequiredMessage, type TlsPorts } from '../../auth/accept.js';
 import type { ConnectionBudget } from '../../auth/connection-budget.js';
 import type { Address } from '../../config/address.js';
 import { formatAddress } from '../../config/address.js';
-import { messageOf } from '../../errors.js';
+import { messageOf } from '../../runtime/errors.js';
 import type { Metrics } from '../../observe/metrics.js';
 
 export type HttpHandler = (

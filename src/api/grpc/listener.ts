@@ -2,7 +2,7 @@
 import type { Server, ServerOpts } from 'node:net';
 import { tlsRequiredMessage, type TlsPorts } from '../../auth/accept.js';
 import type { ConnectionBudget } from '../../auth/connection-budget.js';
-import type { RpcEnvironment } from '../../router/unary.js';
+import type { RpcEnvironment } from '../../router/calls/unary.js';
 import { ErrorCode, goawayFrame, settingsFrame } from '../http2/frames.js';
 import type { MethodTable } from './method-table.js';
 import type { RequestBudget } from './request-budget.js';

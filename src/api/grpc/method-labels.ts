@@ -1,6 +1,6 @@
 /** Names RPCs in the metrics. */
 import { serviceDefinition } from '../../../proto/definitions.js';
-import { transactionPaths } from '../../router/peer-forwarder.js';
+import { transactionPaths } from '../../router/forwarding/peer-forwarder.js';
 
 /**
  * Maps RPC paths to metric labels. Only known methods get a label, so that clients cannot create

@@ -6,7 +6,7 @@
 import type { RpcMethod } from '../../../proto/definitions.js';
 import type { AccessControl } from '../../auth/access.js';
 import { defaultRequestBytesMax, type ApiLimits } from '../../config/limits.js';
-import type { CallContext, UnaryMethod, UnaryMethods } from '../../router/unary.js';
+import type { CallContext, UnaryMethod, UnaryMethods } from '../../router/calls/unary.js';
 import { decodeRequest } from '../../wire/decode-request.js';
 import { rpc, rpcsByPath, type RpcOptions } from '../../wire/rpc.js';
 import { toKvError } from '../../wire/status.js';

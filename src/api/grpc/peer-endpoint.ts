@@ -6,10 +6,15 @@
  * deadline. When the connection is lost, its requests end, so that a blocked command takes no
  * element that its client cannot receive (rule D66).
  */
-import { KvError } from '../../errors.js';
-import type { DeadlineWaiter } from '../../router/deadlines.js';
-import { peerMethodPaths } from '../../router/peer-forwarder.js';
-import type { CallContext, RpcEnvironment, UnaryMethod, UnaryMethods } from '../../router/unary.js';
+import { KvError } from '../../runtime/errors.js';
+import type { DeadlineWaiter } from '../../router/calls/deadlines.js';
+import { peerMethodPaths } from '../../router/forwarding/peer-forwarder.js';
+import type {
+  CallContext,
+  RpcEnvironment,
+  UnaryMethod,
+  UnaryMethods,
+} from '../../router/calls/unary.js';
 import {
   createControlRecord,
   RecordKind,

@@ -6,10 +6,14 @@
  * executed.
  */
 import { ConnectionQueue } from '../../router/admission/admission-queue.js';
-import { UnreadReplies, type CallMemory, type ReplyReader } from '../../router/call-memory.js';
-import type { DeadlineWaiter } from '../../router/deadlines.js';
-import { unreservedBytesMax } from '../../router/reply-memory.js';
-import type { RpcEnvironment } from '../../router/unary.js';
+import {
+  UnreadReplies,
+  type CallMemory,
+  type ReplyReader,
+} from '../../router/memory/call-memory.js';
+import type { DeadlineWaiter } from '../../router/calls/deadlines.js';
+import { unreservedBytesMax } from '../../router/memory/reply-memory.js';
+import type { RpcEnvironment } from '../../router/calls/unary.js';
 
 /**
  * The maximum number of concurrent calls that return values. The effective limit is lower when

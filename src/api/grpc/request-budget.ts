@@ -6,10 +6,10 @@
  * (`grpc-js/request-guard.ts`). These calls have their own count limit and use none of the byte budget, so
  * they cannot lock out authenticated callers.
  */
-import { KiB } from '../../bytes.js';
-import { KvError } from '../../errors.js';
-import type { RpcEnvironment } from '../../router/unary.js';
-import { TransientMap, TransientSet } from '../../transient-map.js';
+import { KiB } from '../../runtime/bytes.js';
+import { KvError } from '../../runtime/errors.js';
+import type { RpcEnvironment } from '../../router/calls/unary.js';
+import { TransientMap, TransientSet } from '../../runtime/transient-map.js';
 
 /**
  * A node serves at most this many unauthenticated calls at once, apart from each connection's first

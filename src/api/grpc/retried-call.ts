@@ -6,7 +6,7 @@
  * node.
  */
 import type { OperationResultMessage } from '../../../proto/messages.js';
-import { KvError } from '../../errors.js';
+import { KvError } from '../../runtime/errors.js';
 import { ProtocolError } from '../../wire/protocol-errors.js';
 import { rpcsByPath } from '../../wire/rpc.js';
 import { detailToError, toErrorDetail } from '../../wire/status.js';

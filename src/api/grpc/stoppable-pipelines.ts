@@ -4,8 +4,8 @@
  * batch without a reply was not applied.
  */
 import type { BatchRequest } from '../../../proto/messages.js';
-import { KvError } from '../../errors.js';
-import type { Clock } from '../../observe/clock.js';
+import { KvError } from '../../runtime/errors.js';
+import type { Clock } from '../../runtime/clock.js';
 import type { StreamMethods } from './stream-methods.js';
 
 const endOfRequests = { done: true, value: undefined } as const;

@@ -5,8 +5,8 @@
 import type { Codec } from '../../../proto/definitions.js';
 import type { BatchReply, BatchRequest } from '../../../proto/messages.js';
 import type { ApiLimits } from '../../config/limits.js';
-import { KvError, messageOf } from '../../errors.js';
-import { tooManyError } from '../../router/convert.js';
+import { KvError, messageOf } from '../../runtime/errors.js';
+import { tooManyError } from '../../router/messages/convert.js';
 import { encodeWatchReply } from '../../watch/key-events.js';
 import { decodeBatch, encodeBatchReply } from '../../wire/exact-ids.js';
 import { encodeLargeReply, isLargeReply } from '../../wire/large-replies.js';

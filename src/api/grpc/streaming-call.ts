@@ -4,11 +4,11 @@
  * exactly one status.
  */
 import type { UserPermissions } from '../../auth/access.js';
-import { KiB } from '../../bytes.js';
-import { KvError } from '../../errors.js';
-import { UnreadReplies } from '../../router/call-memory.js';
-import type { DeadlineWaiter } from '../../router/deadlines.js';
-import type { RpcEnvironment } from '../../router/unary.js';
+import { KiB } from '../../runtime/bytes.js';
+import { KvError } from '../../runtime/errors.js';
+import { UnreadReplies } from '../../router/memory/call-memory.js';
+import type { DeadlineWaiter } from '../../router/calls/deadlines.js';
+import type { RpcEnvironment } from '../../router/calls/unary.js';
 import { parseTimeoutMs } from '../../wire/grpc-frame.js';
 import { toKvError, toStatusTrailers } from '../../wire/status.js';
 import { okStatus, type CallStatus } from './call-status.js';

@@ -5,7 +5,7 @@
  * headers, one message, and trailers with the status.
  */
 import type { UserPermissions } from '../../auth/access.js';
-import { KvError } from '../../errors.js';
+import { KvError } from '../../runtime/errors.js';
 import {
   callCost,
   estimateCost,
@@ -14,8 +14,8 @@ import {
   type AdmissionWaiter,
 } from '../../router/admission/admission-queue.js';
 import type { Cohort } from '../../router/admission/concurrency-limit.js';
-import type { CallReservation } from '../../router/call-memory.js';
-import type { DeadlineWaiter } from '../../router/deadlines.js';
+import type { CallReservation } from '../../router/memory/call-memory.js';
+import type { DeadlineWaiter } from '../../router/calls/deadlines.js';
 import { tooLargeError } from './call-status.js';
 import { decompress } from './compression.js';
 import type { UnaryRow } from './method-table.js';
@@ -26,8 +26,8 @@ import { uncountedBytesMax, type Evictable, type RequestBudget } from './request
 import { adaptErrorToAttempt, type CallAttempt } from './retried-call.js';
 import { rpc, rpcsByPath } from '../../wire/rpc.js';
 import { toKvError } from '../../wire/status.js';
-import type { CallContext } from '../../router/unary.js';
-import { MiB } from '../../bytes.js';
+import type { CallContext } from '../../router/calls/unary.js';
+import { MiB } from '../../runtime/bytes.js';
 
 /** The chunks of a request up to this size are joined in one step, once it is complete. */
 const joinedAtEndBytesMax = 16 * MiB;

@@ -17,7 +17,7 @@ import {
 } from './frames.js';
 import { zeroTableSizeUpdate } from './hpack-encoder.js';
 import type { ServerStream } from './server-stream.js';
-import { copyBytes } from '../../bytes.js';
+import { copyBytes } from '../../runtime/bytes.js';
 
 /** The number of bytes that one stream may send before the next stream gets its turn. */
 const quantumBytes = 64 * 1024;

@@ -1,5 +1,5 @@
 /** The limits on the memory and work that a peer can demand from one HTTP/2 connection. */
-import type { Clock } from '../../observe/clock.js';
+import type { Clock } from '../../runtime/clock.js';
 import { Setting, settingsFrame, windowDefault, windowUpdateFrame } from './frames.js';
 
 export interface Http2Limits {

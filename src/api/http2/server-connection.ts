@@ -4,8 +4,8 @@
  * error. It knows nothing about gRPC or the content of requests.
  */
 import type { Duplex } from 'node:stream';
-import { runAsMicrotask, type Cancel, type Clock } from '../../observe/clock.js';
-import { TransientMap } from '../../transient-map.js';
+import { runAsMicrotask, type Cancel, type Clock } from '../../runtime/clock.js';
+import { TransientMap } from '../../runtime/transient-map.js';
 import { FrameReader } from './frame-reader.js';
 import { FrameSender, type Slab } from './frame-sender.js';
 import {

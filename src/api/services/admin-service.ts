@@ -2,8 +2,8 @@
  * The Admin gRPC service: connects its RPCs with their handlers, and builds the replies that
  * describe the topology.
  */
-import { invalid, noClusterMessage } from '../../errors.js';
-import { formatClusterIdentity } from '../../router/cluster-guard.js';
+import { invalid, noClusterMessage } from '../../runtime/errors.js';
+import { formatClusterIdentity } from '../../router/admission/cluster-guard.js';
 import type {
   GetTopologyRequest,
   MigrationInfo,
@@ -23,7 +23,11 @@ import { describeLargeSlot } from '../../overview/large-slots.js';
 import { slotOf } from '../../slots/slot.js';
 import { countSlots, type SlotSpan } from '../../slots/slot-spans.js';
 import type { MigrationRecord, PinRecord, Topology } from '../../meta/topology/topology.js';
-import { leaderRpcKeys, type LeaderCalls, type LeaderRpcKey } from '../../router/leader-calls.js';
+import {
+  leaderRpcKeys,
+  type LeaderCalls,
+  type LeaderRpcKey,
+} from '../../router/admin/leader-calls.js';
 import { rpc, type RpcKey, type RpcReply, type RpcRequest } from '../../wire/rpc.js';
 import type { AdminMethods } from '../grpc/method-table.js';
 

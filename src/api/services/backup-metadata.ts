@@ -5,9 +5,9 @@ import type {
   RecordBackupRequest,
 } from '../../../proto/messages.js';
 import type { Permissions } from '../../auth/permissions.js';
-import { KvError } from '../../errors.js';
+import { KvError } from '../../runtime/errors.js';
 import type { Topology } from '../../meta/topology/topology.js';
-import type { MetadataCalls } from '../../router/metadata-calls.js';
+import type { MetadataCalls } from '../../router/admin/metadata-calls.js';
 import type { AdminMethods } from '../grpc/method-table.js';
 
 interface MetadataCopies {

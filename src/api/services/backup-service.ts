@@ -14,9 +14,9 @@ import type {
   SlotInView,
   ViewRequest,
 } from '../../../proto/messages.js';
-import { invalid, KvError, messageOf } from '../../errors.js';
+import { invalid, KvError, messageOf } from '../../runtime/errors.js';
 import type { BulkRateLimit } from '../../group/bulk-rate-limit.js';
-import type { Cancel, Clock } from '../../observe/clock.js';
+import type { Cancel, Clock } from '../../runtime/clock.js';
 import type { BackupSnapshot } from '../../shard/export/backup-snapshot.js';
 import { isServing, SlotOwnership, type SlotState } from '../../shard/migration/slot-state.js';
 import type { Shard } from '../../shard/shard.js';

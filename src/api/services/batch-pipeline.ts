@@ -4,7 +4,7 @@
  */
 import type { BatchReply, BatchRequest, OperationResultMessage } from '../../../proto/messages.js';
 import type { UserPermissions } from '../../auth/access.js';
-import type { KvError } from '../../errors.js';
+import type { KvError } from '../../runtime/errors.js';
 import {
   callCost,
   ConnectionQueue,
@@ -12,8 +12,8 @@ import {
   overloadError,
 } from '../../router/admission/admission-queue.js';
 import type { Cohort } from '../../router/admission/concurrency-limit.js';
-import type { CallReservation } from '../../router/call-memory.js';
-import type { DeadlineWaiter } from '../../router/deadlines.js';
+import type { CallReservation } from '../../router/memory/call-memory.js';
+import type { DeadlineWaiter } from '../../router/calls/deadlines.js';
 import type { ExactId } from '../../wire/exact-ids.js';
 import { sumValueBytes, unwrapOperation } from '../../wire/operations.js';
 import { withFields } from '../../wire/own-fields.js';
@@ -22,8 +22,8 @@ import { parkIntervalMs, ReplyBudget } from '../grpc/reply-flow.js';
 import { fitResultsToLimit, getReplyBytesMax, returnsValue } from './reply-size.js';
 import { toErrorDetail, toKvError } from '../../wire/status.js';
 import { deadlineError, computeDeadline } from '../grpc/unary-call.js';
-import type { CallContext, RpcEnvironment, UnaryDone } from '../../router/unary.js';
-import { TransientSet } from '../../transient-map.js';
+import type { CallContext, RpcEnvironment, UnaryDone } from '../../router/calls/unary.js';
+import { TransientSet } from '../../runtime/transient-map.js';
 import { batchWaves } from './waves.js';
 
 /**

@@ -7,7 +7,7 @@
  * The operations of a batch execute in no particular order. For example, a get may or may not see a
  * put in the same batch.
  */
-import { invalid, isRedirect } from '../../errors.js';
+import { invalid, isRedirect } from '../../runtime/errors.js';
 import {
   type BatchReply,
   type BatchRequest,
@@ -15,8 +15,8 @@ import {
   type OperationResultMessage,
   type ReplyHeader,
 } from '../../../proto/messages.js';
-import type { KvError } from '../../errors.js';
-import type { Clock } from '../../observe/clock.js';
+import type { KvError } from '../../runtime/errors.js';
+import type { Clock } from '../../runtime/clock.js';
 import type { UnsafeRetryReporter } from '../../observe/unsafe-retries.js';
 import { adaptRetriedResult } from '../grpc/retried-call.js';
 import type { Write } from '../../shard/apply/command.js';
@@ -25,14 +25,14 @@ import type { ReplyBudget } from '../../shard/shard.js';
 import { mergePosition, type SlotPosition } from '../../shard/reads/slot-position.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
 import { BatchPipeline, operationOverheadBytes } from './batch-pipeline.js';
-import { authorizeOperation } from '../../router/rpc-permissions.js';
+import { authorizeOperation } from '../../router/admission/rpc-permissions.js';
 import {
   tooManyError,
   toResultMessage,
   requireOperationBody,
   parseWrite,
   checkKey,
-} from '../../router/convert.js';
+} from '../../router/messages/convert.js';
 import {
   isLeftToCaller,
   isRoutingError,
@@ -41,23 +41,32 @@ import {
   type ReadResult,
   type RequestContext,
   type Destination,
-} from '../../router/dispatch.js';
+} from '../../router/router.js';
 import type { PipelineSink } from '../grpc/stream-methods.js';
 import type { ApiLimits } from '../../config/limits.js';
-import { parseReadLevel, type Level } from '../../router/read-level.js';
+import { parseReadLevel, type Level } from '../../router/messages/read-level.js';
 import { getReplyBytesMax, sendResults } from './reply-size.js';
 import {
   decodeToken,
   buildReplyToken,
   filterPositions,
   type Positions,
-} from '../../router/session-token.js';
+} from '../../router/messages/session-token.js';
 import { toErrorDetail, toKvError } from '../../wire/status.js';
-import type { CallContext, RpcEnvironment, UnaryDone, UnaryMethod } from '../../router/unary.js';
+import type {
+  CallContext,
+  RpcEnvironment,
+  UnaryDone,
+  UnaryMethod,
+} from '../../router/calls/unary.js';
 import { findExcessLength } from '../../wire/list-length.js';
 import { rpc } from '../../wire/rpc.js';
 import { isWrite, unwrapOperation } from '../../wire/operations.js';
-import { isOperationOutcome, roundNeeded, type WriteResults } from '../../router/outcomes.js';
+import {
+  isOperationOutcome,
+  roundNeeded,
+  type WriteResults,
+} from '../../router/messages/outcomes.js';
 import { coordinateWrite, isKnownToSpanSlots } from '../../router/round-writes.js';
 import { readRequestOptions } from './request-header.js';
 import { batchWaves, Waves } from './waves.js';

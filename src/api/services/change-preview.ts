@@ -5,7 +5,7 @@
  */
 import type { PreviewChangeReply } from '../../../proto/messages.js';
 import type { Permissions } from '../../auth/permissions.js';
-import { invalid } from '../../errors.js';
+import { invalid } from '../../runtime/errors.js';
 import { applyCommand } from '../../meta/commands/apply-command.js';
 import type { MetaCommand } from '../../meta/commands/schema.js';
 import { describePin } from '../../meta/topology/pins.js';

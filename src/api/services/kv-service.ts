@@ -5,7 +5,7 @@
  */
 import { type RpcMethod } from '../../../proto/definitions.js';
 import type { ReplyHeader, RequestHeader } from '../../../proto/messages.js';
-import type { Clock } from '../../observe/clock.js';
+import type { Clock } from '../../runtime/clock.js';
 import type { UnsafeRetryReporter } from '../../observe/unsafe-retries.js';
 import type { Write } from '../../shard/apply/command.js';
 import { listWriteKeys, readsLeaseMembers } from '../../shard/apply/commands/write-slot.js';
@@ -20,28 +20,41 @@ import {
   parseTransaction,
   parseWrite,
   tooManyError,
-} from '../../router/convert.js';
+} from '../../router/messages/convert.js';
 import {
   authorizeGet,
   authorizeOperation,
   authorizeTransaction,
-} from '../../router/rpc-permissions.js';
-import type { Dispatch, Done } from '../../router/dispatch.js';
+} from '../../router/admission/rpc-permissions.js';
+import type { Dispatch, Done } from '../../router/router.js';
 import type { ApiLimits } from '../../config/limits.js';
 import { toKvError } from '../../wire/status.js';
-import { parseReadLevel } from '../../router/read-level.js';
+import { parseReadLevel } from '../../router/messages/read-level.js';
 import { getReplyBytesMax, returnsValue, sendResults } from './reply-size.js';
 import { deadlineError } from '../grpc/unary-call.js';
 import { assumedValueBytes, type TxnAdmission } from './txn-admission.js';
-import { decodeToken, buildReplyToken } from '../../router/session-token.js';
-import type { CallContext, UnaryDone, UnaryMethod, UnaryMethods } from '../../router/unary.js';
+import { decodeToken, buildReplyToken } from '../../router/messages/session-token.js';
+import type {
+  CallContext,
+  UnaryDone,
+  UnaryMethod,
+  UnaryMethods,
+} from '../../router/calls/unary.js';
 import type { WriteKind, WriteBody } from '../../wire/operations.js';
 import { findExcessLength } from '../../wire/list-length.js';
 import { rpc } from '../../wire/rpc.js';
 import { sumValueBytes, writeKinds } from '../../wire/operations.js';
-import { expectKind, type WriteOutcome, type WriteResults } from '../../router/outcomes.js';
+import {
+  expectKind,
+  type WriteOutcome,
+  type WriteResults,
+} from '../../router/messages/outcomes.js';
 import { readRequestOptions } from './request-header.js';
-import { ReplyMemoryError, ReplyReservation, type ReplyMemory } from '../../router/reply-memory.js';
+import {
+  ReplyMemoryError,
+  ReplyReservation,
+  type ReplyMemory,
+} from '../../router/memory/reply-memory.js';
 import { routeWrite } from '../../router/round-writes.js';
 import { decodeRequest } from '../../wire/decode-request.js';
 

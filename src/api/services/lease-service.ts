@@ -4,14 +4,14 @@
  */
 import type { RenewResult } from '../../../proto/messages.js';
 import type { ApiLimits } from '../../config/limits.js';
-import { invalid, KvError, type ErrorCode } from '../../errors.js';
-import type { Clock } from '../../observe/clock.js';
-import { missingResultError, parseLeaseId, tooManyError } from '../../router/convert.js';
-import type { Dispatch, RequestContext } from '../../router/dispatch.js';
-import { buildForwardedLeaseRead } from '../../router/forwarded-request.js';
-import { toRejectionError } from '../../router/rejections.js';
-import { decodeToken } from '../../router/session-token.js';
-import type { CallContext, UnaryDone, UnaryMethods } from '../../router/unary.js';
+import { invalid, KvError, type ErrorCode } from '../../runtime/errors.js';
+import type { Clock } from '../../runtime/clock.js';
+import { missingResultError, parseLeaseId, tooManyError } from '../../router/messages/convert.js';
+import type { Dispatch, RequestContext } from '../../router/router.js';
+import { buildForwardedLeaseRead } from '../../router/forwarding/forwarded-request.js';
+import { toRejectionError } from '../../router/messages/rejections.js';
+import { decodeToken } from '../../router/messages/session-token.js';
+import type { CallContext, UnaryDone, UnaryMethods } from '../../router/calls/unary.js';
 import type { LeaseId } from '../../shard/apply/command.js';
 import { readLeaseInRound } from '../../shard/transactions/grpc/txn-executor.js';
 import { findExcessLength } from '../../wire/list-length.js';

@@ -14,9 +14,9 @@ import type {
   UnlockRequest,
 } from '../../../proto/messages.js';
 import type { RpcMethod } from '../../../proto/rpc-method.js';
-import { noBytes } from '../../bytes.js';
+import { noBytes } from '../../runtime/bytes.js';
 import type { ApiLimits } from '../../config/limits.js';
-import { invalid, KvError } from '../../errors.js';
+import { invalid, KvError } from '../../runtime/errors.js';
 import { Acquisition } from '../../locks/acquisition.js';
 import { JoinScheduler } from '../../locks/join-scheduler.js';
 import {
@@ -28,9 +28,13 @@ import {
 import { LockStore, ticketGoneError } from '../../locks/lock-store.js';
 import { QueueMirrors, type QueueMirrorsOptions } from '../../locks/queue-mirrors.js';
 import { Waiter } from '../../locks/waiter.js';
-import { checkLeaseTtl, checkNonNegativeInteger, checkValue } from '../../router/convert.js';
-import { decodeToken } from '../../router/session-token.js';
-import type { CallContext, UnaryMethod, UnaryMethods } from '../../router/unary.js';
+import {
+  checkLeaseTtl,
+  checkNonNegativeInteger,
+  checkValue,
+} from '../../router/messages/convert.js';
+import { decodeToken } from '../../router/messages/session-token.js';
+import type { CallContext, UnaryMethod, UnaryMethods } from '../../router/calls/unary.js';
 import type { PinRule } from '../../slots/pins.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
 import { rpc } from '../../wire/rpc.js';

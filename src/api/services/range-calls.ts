@@ -13,14 +13,14 @@ import type {
   RangePageReply,
   RangeRequest,
 } from '../../../proto/messages.js';
-import { MiB } from '../../bytes.js';
+import { MiB } from '../../runtime/bytes.js';
 import type { ApiLimits } from '../../config/limits.js';
-import { invalid, KvError } from '../../errors.js';
-import type { Clock } from '../../observe/clock.js';
-import { timeSlice } from '../../observe/time-slice.js';
-import type { Dispatch } from '../../router/dispatch.js';
-import { buildReplyToken, decodeToken } from '../../router/session-token.js';
-import type { CallContext, UnaryMethod, UnaryMethods } from '../../router/unary.js';
+import { invalid, KvError } from '../../runtime/errors.js';
+import type { Clock } from '../../runtime/clock.js';
+import { timeSlice } from '../../runtime/time-slice.js';
+import type { Dispatch } from '../../router/router.js';
+import { buildReplyToken, decodeToken } from '../../router/messages/session-token.js';
+import type { CallContext, UnaryMethod, UnaryMethods } from '../../router/calls/unary.js';
 import { isLeaseOrTicket } from '../../slots/lock-tickets.js';
 import { noKey } from '../../slots/slot.js';
 import { rpc } from '../../wire/rpc.js';

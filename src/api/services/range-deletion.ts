@@ -14,15 +14,15 @@ import type {
   DeleteRangeRequest,
   KeyValueMessage,
 } from '../../../proto/messages.js';
-import { KiB } from '../../bytes.js';
+import { KiB } from '../../runtime/bytes.js';
 import { requestOverheadBytes, type ApiLimits } from '../../config/limits.js';
-import { KvError } from '../../errors.js';
-import { missingResultError } from '../../router/convert.js';
-import { isReplyLost } from '../../router/dispatch-errors.js';
-import type { Dispatch, Done, ReadResult, RoutedRequest } from '../../router/dispatch.js';
-import { expectKind, type WriteOutcome } from '../../router/outcomes.js';
+import { KvError } from '../../runtime/errors.js';
+import { missingResultError } from '../../router/messages/convert.js';
+import { isReplyLost } from '../../router/forwarding/delivery-errors.js';
+import type { Dispatch, Done, ReadResult, RoutedRequest } from '../../router/router.js';
+import { expectKind, type WriteOutcome } from '../../router/messages/outcomes.js';
 import { routeWrite } from '../../router/round-writes.js';
-import type { CallContext } from '../../router/unary.js';
+import type { CallContext } from '../../router/calls/unary.js';
 import type { Operation, Write } from '../../shard/apply/command.js';
 import { mergePosition, type SlotPosition } from '../../shard/reads/slot-position.js';
 import { findCommonPrefix, findIntervalSlot, toKeyInterval } from '../../slots/key-interval.js';

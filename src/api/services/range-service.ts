@@ -5,7 +5,7 @@
 import type { RangeReply, RangeRequest } from '../../../proto/messages.js';
 import { checkClusterLevel, features } from '../../config/level.js';
 import type { ApiLimits } from '../../config/limits.js';
-import { invalid, KvError } from '../../errors.js';
+import { invalid, KvError } from '../../runtime/errors.js';
 import type { RangeViews } from '../../router/views/range-views.js';
 import {
   findCommonPrefix,

@@ -9,9 +9,9 @@ import type {
   RequestHeader,
 } from '../../../proto/messages.js';
 import type { ApiLimits } from '../../config/limits.js';
-import type { Clock } from '../../observe/clock.js';
-import type { CallContext, UnaryDone } from '../../router/unary.js';
-import { valueOmittedError } from '../../router/outcomes.js';
+import type { Clock } from '../../runtime/clock.js';
+import type { CallContext, UnaryDone } from '../../router/calls/unary.js';
+import { valueOmittedError } from '../../router/messages/outcomes.js';
 import type { ValueOrigin } from '../../shard/apply/command.js';
 import { toErrorDetail, toKvError } from '../../wire/status.js';
 import { encodeLargeReply, isLargeReply, type ReplyWithResults } from '../../wire/large-replies.js';

@@ -1,7 +1,7 @@
 /** Interprets the header that all KV requests share. */
 import type { RequestHeader } from '../../../proto/messages.js';
-import type { RequestContext } from '../../router/dispatch.js';
-import type { CallContext } from '../../router/unary.js';
+import type { RequestContext } from '../../router/router.js';
+import type { CallContext } from '../../router/calls/unary.js';
 
 /** Extracts the routing and session token options from a request's header. */
 export function readRequestOptions(

@@ -4,23 +4,27 @@
  * pages only as fast as the client consumes them.
  */
 import type { UserPermissions } from '../../auth/access.js';
-import { invalid } from '../../errors.js';
+import { invalid } from '../../runtime/errors.js';
 import type { ScanReply, ScanRequest } from '../../../proto/messages.js';
-import type { KvError } from '../../errors.js';
-import type { Clock } from '../../observe/clock.js';
+import type { KvError } from '../../runtime/errors.js';
+import type { Clock } from '../../runtime/clock.js';
 import { findOnlySlot } from '../../slots/scan-slot.js';
 import { slot, slotCount, type Slot } from '../../slots/slot.js';
-import { checkKey } from '../../router/convert.js';
-import type { Deadlines, DeadlineWaiter } from '../../router/deadlines.js';
-import type { Dispatch, ScanPage, ScanPageRequest } from '../../router/dispatch.js';
+import { checkKey } from '../../router/messages/convert.js';
+import type { Deadlines, DeadlineWaiter } from '../../router/calls/deadlines.js';
+import type { Dispatch, ScanPage, ScanPageRequest } from '../../router/router.js';
 import type { ReplySink } from '../grpc/stream-methods.js';
 import type { ApiLimits } from '../../config/limits.js';
-import { parseReadLevel } from '../../router/read-level.js';
-import { decodeToken, buildReplyToken, filterPositions } from '../../router/session-token.js';
+import { parseReadLevel } from '../../router/messages/read-level.js';
+import {
+  decodeToken,
+  buildReplyToken,
+  filterPositions,
+} from '../../router/messages/session-token.js';
 import { toKvError } from '../../wire/status.js';
 import { deadlineError } from '../grpc/unary-call.js';
-import type { CallMemory } from '../../router/call-memory.js';
-import type { CallContext, UnaryMethod } from '../../router/unary.js';
+import type { CallMemory } from '../../router/memory/call-memory.js';
+import type { CallContext, UnaryMethod } from '../../router/calls/unary.js';
 import { rpc } from '../../wire/rpc.js';
 import { readRequestOptions } from './request-header.js';
 import { decodeRequest } from '../../wire/decode-request.js';

@@ -12,10 +12,10 @@ import type { WatchEvent } from '../../../proto/messages.js';
 import type { ClusterView } from '../../cluster/cluster-view.js';
 import { digestTopology, applyPatch } from '../../meta/topology/patch.js';
 import { findNode, parseTopology, type Topology } from '../../meta/topology/topology.js';
-import type { Cancel, Clock } from '../../observe/clock.js';
+import type { Cancel, Clock } from '../../runtime/clock.js';
 import type { Log } from '../../observe/log.js';
-import { clusterHeader, formatClusterIdentity } from '../../router/cluster-guard.js';
-import type { NodeLink } from '../../router/node-link.js';
+import { clusterHeader, formatClusterIdentity } from '../../router/admission/cluster-guard.js';
+import type { NodeLink } from '../../router/forwarding/node-link.js';
 
 /** The interval between checks of whether to start, stop or rotate the watch. */
 const checkIntervalMs = 500;

@@ -9,10 +9,10 @@
  */
 import { createCodec } from '../../../proto/definitions.js';
 import type { ShardLeader, WatchEvent, WatchRequest } from '../../../proto/messages.js';
-import { KvError } from '../../errors.js';
+import { KvError } from '../../runtime/errors.js';
 import { digestTopology } from '../../meta/topology/patch.js';
 import type { Topology } from '../../meta/topology/topology.js';
-import type { Cancel, Clock } from '../../observe/clock.js';
+import type { Cancel, Clock } from '../../runtime/clock.js';
 import { buildRoutingReply, buildTopologyReply } from './admin-service.js';
 import type { ReplySink } from '../grpc/stream-methods.js';
 import { TopologyHistory } from './topology-history.js';

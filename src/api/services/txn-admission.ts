@@ -3,8 +3,8 @@
  * full, but a transaction needs all its values, whose sizes are unknown until it has them. So each
  * counts with an assumed size, and waits for its turn if that does not fit.
  */
-import { KiB } from '../../bytes.js';
-import type { Clock } from '../../observe/clock.js';
+import { KiB } from '../../runtime/bytes.js';
+import type { Clock } from '../../runtime/clock.js';
 
 /** A quarter of the default limit on a value. Assuming the limit would delay ordinary loads. */
 export const assumedValueBytes = 256 * KiB;

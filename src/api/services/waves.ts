@@ -5,7 +5,7 @@
  * A wave starts when all earlier operations are answered, but at the latest after `waitMsMax`, so that
  * a locked slot or a dead shard cannot hold up the others. No wave starts after the request has ended.
  */
-import type { Cancel, Clock } from '../../observe/clock.js';
+import type { Cancel, Clock } from '../../runtime/clock.js';
 
 export interface WaveLimits {
   /** The number of operations in a wave. */

@@ -4,8 +4,8 @@
  * credentials before they expire (D582).
  */
 import { Readable } from 'node:stream';
-import { UsageError } from '../../command-errors.js';
-import { messageOf } from '../../errors.js';
+import { UsageError } from '../../runtime/command-errors.js';
+import { messageOf } from '../../runtime/errors.js';
 import type { HttpClient, HttpRequest } from './s3-http.js';
 import { S3Failure } from './s3-replies.js';
 import { readVariable, type Environment } from './s3-settings.js';

@@ -1,6 +1,6 @@
 /** Sends HTTP requests to S3 and STS, directly or through the proxy that HTTPS_PROXY names. */
 import { Client, EnvHttpProxyAgent, fetch } from 'undici';
-import { UsageError } from '../../command-errors.js';
+import { UsageError } from '../../runtime/command-errors.js';
 import { createNetworkFailure, type S3Reply } from './s3-replies.js';
 import { parseHttpUrl, readVariable, type Environment } from './s3-settings.js';
 

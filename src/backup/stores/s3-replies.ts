@@ -2,7 +2,7 @@
  * Parses S3 replies, which are listings, byte ranges or errors, and adds troubleshooting hints to error
  * messages.
  */
-import { messageOf } from '../../errors.js';
+import { messageOf } from '../../runtime/errors.js';
 
 export interface S3Reply {
   readonly status: number;

@@ -1,6 +1,6 @@
 /** Turns s3://BUCKET/PATH and the environment variables of docs/operate/s3.md into the settings of requests. */
 import { isIP } from 'node:net';
-import { UsageError } from '../../command-errors.js';
+import { UsageError } from '../../runtime/command-errors.js';
 
 export type Environment = Readonly<Record<string, string | undefined>>;
 

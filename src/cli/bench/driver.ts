@@ -6,7 +6,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { build, type Histogram } from 'hdr-histogram-js';
 import { SessionToken, type OperationOptions } from '../../client/index.js';
-import { KvError } from '../../errors.js';
+import { KvError } from '../../runtime/errors.js';
 import type { BenchOperation, OperationKind } from './workload.js';
 
 /** The histogram's upper bound is one hour, which exceeds any realistic latency or backlog. */

@@ -6,7 +6,7 @@
 import { createHash } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { QuorateClient } from '../../client/index.js';
-import { KvError } from '../../errors.js';
+import { KvError } from '../../runtime/errors.js';
 import { fetchClusterOverview } from './cluster-overview.js';
 import {
   DeepCheck,
@@ -17,7 +17,7 @@ import {
 } from './deep-check.js';
 import type { GroupOverview, NodeStatus, ClusterOverview } from '../../overview/overview.js';
 import { listLockProblems, unservedSlotsRemedy } from '../../overview/problems.js';
-import { runWorkers } from '../../parallel.js';
+import { runWorkers } from '../../runtime/parallel.js';
 import type { ClientFlags } from '../options.js';
 import { ExitCode, formatBytes, formatCount, printJson } from '../output.js';
 import { paint } from '../terminal.js';

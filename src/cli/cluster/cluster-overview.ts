@@ -3,7 +3,7 @@ import type { NodeInfo, ShardInfo, TopologyReply } from '../../../proto/messages
 import type { QuorateClient } from '../../client/index.js';
 import { gatherOverview, type ClusterOverview } from '../../overview/overview.js';
 import { Unhealthy } from '../output.js';
-import { noClusterMessage } from '../../errors.js';
+import { noClusterMessage } from '../../runtime/errors.js';
 
 /** The timeout for a node's status request. */
 const statusTimeoutMs = 3000;

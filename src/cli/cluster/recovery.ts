@@ -9,7 +9,7 @@ import { Identity } from '../../config/identity.js';
 import type { PlannedRecovery, ReplicaListing } from '../../group/recovery-plan.js';
 import type { StoppedNode } from '../../group/stopped-node.js';
 import { Unhealthy, UsageError, printJson, printTable, type OutputFormat } from '../output.js';
-import { messageOf } from '../../errors.js';
+import { messageOf } from '../../runtime/errors.js';
 
 const formatVersion = 1;
 

@@ -14,7 +14,7 @@ import {
   type ClientFlags,
 } from '../options.js';
 import { paint } from '../terminal.js';
-import { messageOf } from '../../errors.js';
+import { messageOf } from '../../runtime/errors.js';
 
 export interface EndpointStatus {
   readonly endpoint: string;

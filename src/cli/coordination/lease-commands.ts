@@ -5,7 +5,7 @@ import type { LeaseId } from '../../../proto/messages.js';
 import { isTransientError } from '../../client/attempts.js';
 import { createLeaseKey } from '../../client/coordination/lease.js';
 import { formatLeaseId, type QuorateClient } from '../../client/index.js';
-import { KvError, messageOf } from '../../errors.js';
+import { KvError, messageOf } from '../../runtime/errors.js';
 import { detailToError } from '../../wire/status.js';
 import { withClient, withClientFlags, type ClientFlags } from '../options.js';
 import { encodeBytesField, formatTextOrBase64, printJson } from '../output.js';

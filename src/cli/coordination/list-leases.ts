@@ -1,7 +1,7 @@
 /** Finds the leases of a cluster, for `quorate lease list` and `quorate kv dump`. */
 import type { LeaseId } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
-import { KvError } from '../../errors.js';
+import { KvError } from '../../runtime/errors.js';
 
 const concurrentReadsMax = 32;
 

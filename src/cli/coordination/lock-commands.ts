@@ -3,7 +3,7 @@ import { once } from 'node:events';
 import { Command } from 'commander';
 import { lockNameRule } from '../../client/coordination/lock.js';
 import type { Leader, Lock, LockOptions, QuorateClient } from '../../client/index.js';
-import { messageOf } from '../../errors.js';
+import { messageOf } from '../../runtime/errors.js';
 import { parseDurationMs } from '../duration.js';
 import { withClient, withClientFlags, type ClientFlags } from '../options.js';
 import { ExitCode, printJson, UsageError } from '../output.js';

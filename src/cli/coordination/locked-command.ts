@@ -7,7 +7,7 @@ import { once } from 'node:events';
 import { constants } from 'node:os';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Lock } from '../../client/index.js';
-import { messageOf } from '../../errors.js';
+import { messageOf } from '../../runtime/errors.js';
 import { Watchdog } from '../../testing/watchdog.js';
 import { isGroupRunning, signalGroup } from './process-group.js';
 

@@ -1,6 +1,6 @@
 /** Signals a process group, and finds out whether any of its processes still runs. */
 import { readdirSync, readFileSync } from 'node:fs';
-import { messageOf } from '../../errors.js';
+import { messageOf } from '../../runtime/errors.js';
 
 const isNoSuchProcess = (error: unknown): boolean =>
   (error as NodeJS.ErrnoException).code === 'ESRCH';

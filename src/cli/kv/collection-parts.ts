@@ -3,10 +3,10 @@
  * holds its elements as RESP bulk strings.
  */
 import type { KeyValueMessage } from '../../../proto/messages.js';
-import { noBytes } from '../../bytes.js';
+import { noBytes } from '../../runtime/bytes.js';
 import type { QuorateClient } from '../../client/index.js';
 import { hasFeature } from '../../config/level.js';
-import { messageOf } from '../../errors.js';
+import { messageOf } from '../../runtime/errors.js';
 import { toBytes } from '../../rdb/format.js';
 import {
   buildAppendCommands,

@@ -1,7 +1,7 @@
 /** Reads the elements of a value with Redis commands, from Quorate or from another server. */
 import { decodeRows, type CollectionType } from '../../backup/dump-item.js';
-import { noBytes } from '../../bytes.js';
-import { messageOf } from '../../errors.js';
+import { noBytes } from '../../runtime/bytes.js';
+import { messageOf } from '../../runtime/errors.js';
 import { toBytes, type Element, type ValueType } from '../../rdb/format.js';
 import {
   appendArgsMax,

@@ -5,7 +5,7 @@
  * last id, so that no group of the copy is ahead of the copied entries.
  */
 import { encodeConsumerRow, encodeRow, decodeRows } from '../../backup/dump-item.js';
-import { messageOf } from '../../errors.js';
+import { messageOf } from '../../runtime/errors.js';
 import {
   estimateNextPageLength,
   firstPageLength,

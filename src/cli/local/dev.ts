@@ -25,7 +25,7 @@ import { formatBytes, formatTable } from '../output.js';
 import { chooseCacheSizes } from '../../config/memory-budget.js';
 import { detectResources, resolveSizingOptions, sizeLocalNodes } from '../../config/resources.js';
 import { databaseCount } from '../../slots/databases.js';
-import { messageOf } from '../../errors.js';
+import { messageOf } from '../../runtime/errors.js';
 
 const nodeExitPollIntervalMs = 500;
 

@@ -6,7 +6,7 @@
  */
 import type { Readable } from 'node:stream';
 import { z } from 'zod';
-import { messageOf } from '../../errors.js';
+import { messageOf } from '../../runtime/errors.js';
 import { parseArgument } from '../../testing/arguments.js';
 import type { TestCluster } from '../../testing/test-cluster.js';
 import type { ClientProxy } from '../../testing/network/client-proxy.js';

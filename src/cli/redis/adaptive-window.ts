@@ -6,7 +6,7 @@
  * if a cluster writes 500 KiB a second, the window settles at up to 500 KiB, however many workers the
  * import has. Requests then wait here, where they cost the cluster nothing and cannot time out.
  */
-import { KiB, MiB } from '../../bytes.js';
+import { KiB, MiB } from '../../runtime/bytes.js';
 
 /** A reply that takes longer shows that requests are queueing in the cluster. */
 export const latencyTargetMs = 1000;

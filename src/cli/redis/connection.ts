@@ -5,7 +5,7 @@
 import { setTimeout } from 'node:timers/promises';
 import { Cluster, type Redis } from 'ioredis';
 import { formatAddress, type Address } from '../../config/address.js';
-import { messageOf } from '../../errors.js';
+import { messageOf } from '../../runtime/errors.js';
 import { KeyRejected } from '../../rdb/format.js';
 import { UsageError } from '../output.js';
 import { AdaptiveWindow } from './adaptive-window.js';

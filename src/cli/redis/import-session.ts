@@ -3,7 +3,7 @@
  * file, from a server, and with `--follow`.
  */
 import { formatAddress } from '../../config/address.js';
-import { messageOf } from '../../errors.js';
+import { messageOf } from '../../runtime/errors.js';
 import { UsageError } from '../output.js';
 import { onInterrupt } from '../terminal.js';
 import { RedisConnection, ServerUnavailable, type ServerOptions } from './connection.js';

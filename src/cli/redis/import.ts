@@ -2,8 +2,8 @@
  * Copies keys from a Redis server to Quorate. Each pass compares all keys and copies those that
  * differ, so repeated passes converge, and the last pass shows whether both sides are equal.
  */
-import { MiB } from '../../bytes.js';
-import { Mutex, runWorkers } from '../../parallel.js';
+import { MiB } from '../../runtime/bytes.js';
+import { Mutex, runWorkers } from '../../runtime/parallel.js';
 import { createTooLargeError, stringBytesMax, type ValueType } from '../../rdb/format.js';
 import { getDatabasePrefix, toStoredKey } from '../../slots/databases.js';
 import { KeyRejected } from './connection.js';

@@ -9,7 +9,7 @@
  *   record   slot(2) key-length(2) value-length(2) expanded-length(2) encoding(1) expiry(8) key value
  */
 import { closeSync, readSync } from 'node:fs';
-import { KiB, MiB } from '../../bytes.js';
+import { KiB, MiB } from '../../runtime/bytes.js';
 import { Encoding } from '../../rdb/format.js';
 import type { SmallKey } from '../../rdb/small-keys.js';
 import { slotOf } from '../../slots/slot.js';

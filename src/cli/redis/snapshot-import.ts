@@ -6,8 +6,8 @@
  * transactions. A second pass over the file copies the other keys one by one. It handles all keys if
  * they must be compared with Quorate's.
  */
-import { runWorkers } from '../../parallel.js';
-import { messageOf } from '../../errors.js';
+import { runWorkers } from '../../runtime/parallel.js';
+import { messageOf } from '../../runtime/errors.js';
 import type { FileHooks, RdbKey } from '../../rdb/file-reader.js';
 import { findDatabase } from '../../slots/databases.js';
 import { appendBytesMax } from '../kv/collection-steps.js';

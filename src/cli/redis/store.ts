@@ -2,7 +2,7 @@
  * Reads, writes and compares keys of any type on one side of an import, hiding the type-specific
  * Redis commands.
  */
-import { noBytes } from '../../bytes.js';
+import { noBytes } from '../../runtime/bytes.js';
 import { parseScore, toBytes, type Element, type ValueType } from '../../rdb/format.js';
 import {
   appendBytesMax,

@@ -6,7 +6,7 @@ import { Command } from 'commander';
 import { UserPermissions } from '../../auth/access.js';
 import type { Permissions, Role } from '../../auth/permissions.js';
 import type { QuorateClient } from '../../client/index.js';
-import { messageOf } from '../../errors.js';
+import { messageOf } from '../../runtime/errors.js';
 import { addToken, findNodesWithoutTls } from './auth-steps.js';
 import { applyMetadataChange } from '../cluster/metadata-change.js';
 import { withClient, withClientFlags, type ClientFlags } from '../options.js';

@@ -11,7 +11,7 @@ import { adminRole } from '../../auth/permissions.js';
 import type { QuorateClient } from '../../client/index.js';
 import { isSecondaryInstance } from '../../config/instance-label.js';
 import { hasFeature } from '../../config/level.js';
-import { KvError } from '../../errors.js';
+import { KvError } from '../../runtime/errors.js';
 import { dayMs } from '../duration.js';
 
 const adminTokenLifetimeDays = 365;

@@ -8,12 +8,12 @@
  * and on the batches in flight per stream.
  */
 import type { BatchReply, OperationResultMessage } from '../../../proto/messages.js';
-import { KvError } from '../../errors.js';
+import { KvError } from '../../runtime/errors.js';
 import type { Clock } from '../clock.js';
 import { closedError } from '../connections.js';
 import { detachResult, type Operation } from './operation.js';
 import type { Slot } from '../../slots/slot.js';
-import { TransientMap, TransientSet } from '../../transient-map.js';
+import { TransientMap, TransientSet } from '../../runtime/transient-map.js';
 import type { Routes } from '../routing/routes.js';
 import type { RequestContext } from '../log-time.js';
 import { sleepUnlessAborted } from '../retried-calls.js';

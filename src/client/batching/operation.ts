@@ -9,7 +9,7 @@ import type {
   ReplyHeader,
   SessionMessage,
 } from '../../../proto/messages.js';
-import { KvError } from '../../errors.js';
+import { KvError } from '../../runtime/errors.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
 import { unwatchAbort, watchAbort } from '../abort-watch.js';
 import { Attempts } from '../attempts.js';

@@ -6,8 +6,8 @@
  * connection was never established.
  */
 import type { BatchReply, BatchRequest } from '../../../proto/messages.js';
-import { KvError, type ErrorCode } from '../../errors.js';
-import { TransientMap } from '../../transient-map.js';
+import { KvError, type ErrorCode } from '../../runtime/errors.js';
+import { TransientMap } from '../../runtime/transient-map.js';
 import { GrpcCall, type CallEnd } from '../../wire/grpc-call.js';
 import type { NodeConnection } from '../../wire/node-connection.js';
 import type { Cancel } from '../clock.js';

@@ -8,7 +8,7 @@
  * its retry.
  */
 import type { Slot } from '../../slots/slot.js';
-import { TransientMap } from '../../transient-map.js';
+import { TransientMap } from '../../runtime/transient-map.js';
 
 const writesPerWindowMax = 500;
 

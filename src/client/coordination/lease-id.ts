@@ -1,7 +1,7 @@
 /** Converts lease ids to and from the forms in which they travel between processes. */
 import { isUtf8 } from 'node:buffer';
 import type { LeaseId } from '../../../proto/messages.js';
-import { invalid } from '../../errors.js';
+import { invalid } from '../../runtime/errors.js';
 import { describeValue, isLeaseId } from '../requests.js';
 
 /** A lease's id, or its text `KEY@REVISION`. An id that went through JSON is accepted too. */

@@ -5,7 +5,7 @@
  */
 import { randomBytes } from 'node:crypto';
 import type { GrantReply, LeaseId, RenewReply } from '../../../proto/messages.js';
-import { KvError } from '../../errors.js';
+import { KvError } from '../../runtime/errors.js';
 import { detailToError } from '../../wire/status.js';
 import { unwatchAbort, watchAbort } from '../abort-watch.js';
 import { firstAttemptMs, isTransientError } from '../attempts.js';

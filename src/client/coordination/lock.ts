@@ -10,7 +10,7 @@
 import assert from 'node:assert';
 import { randomBytes } from 'node:crypto';
 import type { CompareMessage, KeyValueMessage } from '../../../proto/messages.js';
-import { invalid, KvError } from '../../errors.js';
+import { invalid, KvError } from '../../runtime/errors.js';
 import { slotOf } from '../../slots/slot.js';
 import { unwatchAbort, watchAbort } from '../abort-watch.js';
 import { findClock } from '../clock.js';

@@ -3,7 +3,7 @@
  * result of its own. A renewal therefore succeeds whenever a put would (D200).
  */
 import type { LeaseId, RenewReply, RenewResult } from '../../../proto/messages.js';
-import type { KvError } from '../../errors.js';
+import type { KvError } from '../../runtime/errors.js';
 import { rpc } from '../../wire/rpc.js';
 import { detailToError, toErrorDetail } from '../../wire/status.js';
 import { isTransientError } from '../attempts.js';

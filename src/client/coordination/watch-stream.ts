@@ -9,7 +9,7 @@ import {
   type KeyWatchReply,
   type KeyWatchRequest,
 } from '../../../proto/messages.js';
-import { KvError } from '../../errors.js';
+import { KvError } from '../../runtime/errors.js';
 import { findIntervalSlot, prefixInterval } from '../../slots/key-interval.js';
 import type { Slot } from '../../slots/slot.js';
 import { rpc } from '../../wire/rpc.js';

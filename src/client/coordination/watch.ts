@@ -5,7 +5,7 @@ import {
   type KeyValueMessage,
   type KeyWatchRequest,
 } from '../../../proto/messages.js';
-import { invalid, type KvError } from '../../errors.js';
+import { invalid, type KvError } from '../../runtime/errors.js';
 import { unwatchAbort, watchAbort } from '../abort-watch.js';
 import { encodeText } from '../store/codecs.js';
 import {

@@ -10,7 +10,7 @@ import {
   type AbstractIteratorOptions,
 } from 'abstract-level';
 import type { OperationMessage } from '../../../proto/messages.js';
-import { KvError } from '../../errors.js';
+import { KvError } from '../../runtime/errors.js';
 import { slotOf } from '../../slots/slot.js';
 import {
   AscendingEntries,

@@ -13,7 +13,7 @@ import type {
   RequestHeader,
 } from '../../../proto/messages.js';
 import { receivedMessageBytesMax } from '../../wire/grpc-call.js';
-import { isRedirect, type ErrorCode, type KvError } from '../../errors.js';
+import { isRedirect, type ErrorCode, type KvError } from '../../runtime/errors.js';
 import { isPin, Pins } from '../../slots/pins.js';
 import { toSlotOrPin, pinSlotOr, slotOf, type Slot } from '../../slots/slot.js';
 import { SlotRanges } from './slot-ranges.js';

@@ -1,6 +1,6 @@
 /** Converts the keys and values of `connect()` to and from bytes. A conversion that would lose data throws. */
 import { isUtf8 } from 'node:buffer';
-import { invalid, KvError, messageOf } from '../../errors.js';
+import { invalid, KvError, messageOf } from '../../runtime/errors.js';
 import { describeValue } from '../requests.js';
 
 /** The `key` parameters include the namespace, and are used only in error messages. */

@@ -1,5 +1,5 @@
 /** `connect()`, the high-level client API. docs/develop/client.md is its guide. */
-import { invalid, messageOf } from '../../errors.js';
+import { invalid, messageOf } from '../../runtime/errors.js';
 import type { ClientOptions } from '../client-options.js';
 import { isLingerMs, lingerRange } from '../batching/write-linger.js';
 import { QuorateClient } from '../quorate-client.js';

@@ -1,6 +1,6 @@
 /** The key-value operations of `connect()`: string keys and typed values on top of `QuorateClient`. */
 import type { GetReply, KeyValueMessage } from '../../../proto/messages.js';
-import { invalid, KvError } from '../../errors.js';
+import { invalid, KvError } from '../../runtime/errors.js';
 import { detailToError } from '../../wire/status.js';
 import {
   observeLeader,

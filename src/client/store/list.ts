@@ -3,7 +3,7 @@
  * same position before and after a cluster upgrade.
  */
 import type { KeyValueMessage } from '../../../proto/messages.js';
-import { invalid } from '../../errors.js';
+import { invalid } from '../../runtime/errors.js';
 import { intersectIntervals, toKeyInterval } from '../../slots/key-interval.js';
 import { keySuccessor } from '../../slots/pins.js';
 import { noKey } from '../../slots/slot.js';

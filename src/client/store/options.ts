@@ -3,7 +3,7 @@
  * callers, and an ignored option can do harm: `{ ttl: 5 }` would store a key that never expires.
  */
 import { ReadLevel } from '../../../proto/messages.js';
-import { invalid, type KvError } from '../../errors.js';
+import { invalid, type KvError } from '../../runtime/errors.js';
 import { timeoutMsMax } from '../client-options.js';
 import { decodeLeaseId, leaseRefForms, type LeaseRef } from '../coordination/lease-id.js';
 import { describeValue } from '../requests.js';

@@ -1,5 +1,5 @@
 /** Counts and deletes the keys of a range within a namespace. */
-import { invalid } from '../../errors.js';
+import { invalid } from '../../runtime/errors.js';
 import { rejectEmptyBounds } from '../range-calls.js';
 import type { RangeBounds } from '../range.js';
 import {

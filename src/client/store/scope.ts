@@ -1,5 +1,5 @@
 /** The state that a store shares with its transactions: the client, the key prefix and the value codec. */
-import { invalid, KvError } from '../../errors.js';
+import { invalid, KvError } from '../../runtime/errors.js';
 import type { OperationOptions } from '../client-options.js';
 import type { KvClient } from '../kv-client.js';
 import type { SessionToken } from '../session-token.js';

@@ -10,7 +10,7 @@ import type {
   OperationResultMessage,
   TxnReply,
 } from '../../../proto/messages.js';
-import { KvError } from '../../errors.js';
+import { KvError } from '../../runtime/errors.js';
 import { detailToError } from '../../wire/status.js';
 import { decodeLeaseId } from '../coordination/lease-id.js';
 import { asKvError } from '../unary-call.js';

@@ -11,14 +11,14 @@ import type {
   StatusReply,
 } from '../../../proto/messages.js';
 import type { NodeId } from '../../../raft/index.js';
-import { KvError } from '../../errors.js';
+import { KvError } from '../../runtime/errors.js';
 import type { DiskFigures } from '../../meta/topology/placement.js';
 import type { SlotWeights } from '../../slots/slot-weights.js';
 import { metadataGroup, type Topology } from '../../meta/topology/topology.js';
-import type { Clock } from '../../observe/clock.js';
+import type { Clock } from '../../runtime/clock.js';
 import { toSlotSizes } from '../../overview/large-slots.js';
 import { estimateCopyBytes, getReplicaDiskBytes } from '../../overview/sizes.js';
-import { runWorkers } from '../../parallel.js';
+import { runWorkers } from '../../runtime/parallel.js';
 import { getWaitingTimes, type ClusterFigures, type ShardFigures } from './figures.js';
 import { describePlan, listShardsNeedingSlots, planNextAction } from './plan.js';
 import { ProblemTracker } from './problems.js';

@@ -7,7 +7,7 @@
  */
 import type { AutopilotProblem } from '../../../proto/messages.js';
 import type { NodeId } from '../../../raft/index.js';
-import { MiB } from '../../bytes.js';
+import { MiB } from '../../runtime/bytes.js';
 import { Placement, type Refusal } from '../../meta/topology/placement.js';
 import { getSetting } from '../../meta/topology/settings.js';
 import {

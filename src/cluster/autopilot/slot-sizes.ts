@@ -1,6 +1,6 @@
 /** Measures slots for the splits and rebalances that operators ask for. */
 import type { ShardFiguresReply } from '../../../proto/messages.js';
-import type { Clock } from '../../observe/clock.js';
+import type { Clock } from '../../runtime/clock.js';
 import { toSlotSizes } from '../../overview/large-slots.js';
 import type { SlotWeights } from '../../slots/slot-weights.js';
 import { fetchEach, type FigureSource } from './sampler.js';

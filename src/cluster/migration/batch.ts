@@ -1,5 +1,5 @@
 /** Divides the slots of a migration into batches, and bounds the size of the steps that end it. */
-import { MiB } from '../../bytes.js';
+import { MiB } from '../../runtime/bytes.js';
 import { hasFeature } from '../../config/level.js';
 import { SlotOwnership } from '../../shard/migration/slot-state.js';
 import type { Slot } from '../../slots/slot.js';

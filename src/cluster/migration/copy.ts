@@ -6,7 +6,7 @@
  */
 import { hasFeature } from '../../config/level.js';
 import type { Slot } from '../../slots/slot.js';
-import type { Clock } from '../../observe/clock.js';
+import type { Clock } from '../../runtime/clock.js';
 import { countPartBytes, type ChunkPart } from '../../shard/migration/migration-step.js';
 import type { ScanPosition } from '../../shard/export/packed-export.js';
 import { hasImportedChanges } from '../../shard/migration/slot-state.js';

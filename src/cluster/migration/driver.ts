@@ -9,11 +9,11 @@
  * source's copy.
  */
 import type { GroupId } from '../../../raft/index.js';
-import { MiB } from '../../bytes.js';
-import { KvError } from '../../errors.js';
+import { MiB } from '../../runtime/bytes.js';
+import { KvError } from '../../runtime/errors.js';
 import type { MetaCommand } from '../../meta/commands/schema.js';
 import { iterateSlots, slotsToSpans } from '../../slots/slot-spans.js';
-import type { Clock } from '../../observe/clock.js';
+import type { Clock } from '../../runtime/clock.js';
 import type { Log } from '../../observe/log.js';
 import type { Slot } from '../../slots/slot.js';
 import {

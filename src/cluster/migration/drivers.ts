@@ -8,7 +8,7 @@ import type { MetaCommand } from '../../meta/commands/schema.js';
 import { isEnded } from '../../meta/topology/migrations.js';
 import { getSetting } from '../../meta/topology/settings.js';
 import type { MigrationRecord, Topology } from '../../meta/topology/topology.js';
-import type { Cancel, Clock } from '../../observe/clock.js';
+import type { Cancel, Clock } from '../../runtime/clock.js';
 import type { Log } from '../../observe/log.js';
 import { isPin } from '../../slots/pins.js';
 import type { Slot } from '../../slots/slot.js';

@@ -2,7 +2,7 @@
  * Measures how long a migration's slots have been frozen, and keeps the durations of recent
  * freezes.
  */
-import type { Clock } from '../../observe/clock.js';
+import type { Clock } from '../../runtime/clock.js';
 
 const freezeHistoryMax = 1000;
 

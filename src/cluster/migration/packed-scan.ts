@@ -6,8 +6,8 @@
  * The size of a request is a congestion window: it doubles while the target answers quickly, and
  * shrinks when it does not. Client writes at the target wait behind at most one request.
  */
-import { KiB, MiB } from '../../bytes.js';
-import type { Clock } from '../../observe/clock.js';
+import { KiB, MiB } from '../../runtime/bytes.js';
+import type { Clock } from '../../runtime/clock.js';
 import type { MigrationStep } from '../../shard/migration/migration-step.js';
 import type { ScanPosition } from '../../shard/export/packed-export.js';
 import type { Chunks, SourceShard } from './spec.js';

@@ -4,7 +4,7 @@
  * states supply the progress, so a new leader can resume at any step. All steps stay within one
  * shard; moving a pin to another shard is an ordinary migration.
  */
-import { KvError } from '../../errors.js';
+import { KvError } from '../../runtime/errors.js';
 import type { MetaCommand } from '../../meta/commands/schema.js';
 import {
   hashSlotOfPin,
@@ -13,7 +13,7 @@ import {
   toPinRule,
 } from '../../meta/topology/pins.js';
 import type { PinRecord, Topology } from '../../meta/topology/topology.js';
-import type { Cancel, Clock } from '../../observe/clock.js';
+import type { Cancel, Clock } from '../../runtime/clock.js';
 import type { Log } from '../../observe/log.js';
 import type { Slot } from '../../slots/slot.js';
 import type { Shard } from '../../shard/shard.js';

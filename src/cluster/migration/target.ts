@@ -3,8 +3,8 @@
  * from the target's latest replies.
  */
 import type { GroupId } from '../../../raft/index.js';
-import { KvError } from '../../errors.js';
-import type { Clock } from '../../observe/clock.js';
+import { KvError } from '../../runtime/errors.js';
+import type { Clock } from '../../runtime/clock.js';
 import type { Slot } from '../../slots/slot.js';
 import type { MigrationStep } from '../../shard/migration/migration-step.js';
 import {

@@ -2,7 +2,7 @@
  * Paces a migration, with a rate limiter whose rate may change at any time, and a backoff that
  * leaves time for client requests.
  */
-import type { Clock } from '../../observe/clock.js';
+import type { Clock } from '../../runtime/clock.js';
 
 /**
  * The throttle skips waits of up to this length, because such a short sleep is not worth its

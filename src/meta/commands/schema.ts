@@ -12,7 +12,7 @@ import { isPermissionCommand, permissionCommandSchemas } from './permission-sche
 import { backupReportFields } from '../topology/backup-schedule.js';
 import { getSettingVersion } from '../topology/settings.js';
 import type { IssuedIds } from '../../../proto/issued-ids.js';
-import { messageOf } from '../../errors.js';
+import { messageOf } from '../../runtime/errors.js';
 
 /**
  * The newest command format version. It increases when a command is added or changes its meaning.

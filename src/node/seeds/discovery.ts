@@ -3,12 +3,12 @@
  * time limit, until it has become a founder or has joined their cluster.
  */
 import type { Config } from '../../config/config.js';
-import { KvError, messageOf } from '../../errors.js';
+import { KvError, messageOf } from '../../runtime/errors.js';
 import { parseTopology, type Topology } from '../../meta/topology/topology.js';
-import type { Clock } from '../../observe/clock.js';
+import type { Clock } from '../../runtime/clock.js';
 import type { Log } from '../../observe/log.js';
-import { formatClusterIdentity } from '../../router/cluster-guard.js';
-import type { NodeLink } from '../../router/node-link.js';
+import { formatClusterIdentity } from '../../router/admission/cluster-guard.js';
+import type { NodeLink } from '../../router/forwarding/node-link.js';
 import { toKvError } from '../../wire/status.js';
 import { nextSeedStep, type SeedAnswer, type SeedStep } from './protocol.js';
 import { buildReport, emptySeedRecord, fetchReport } from './report.js';

@@ -4,9 +4,9 @@ import { formatAddress, parseAddress } from '../../config/address.js';
 import type { Config } from '../../config/config.js';
 import { supportedClusterLevel } from '../../config/level.js';
 import { formatSeedOptions } from '../../config/seed-options.js';
-import { KvError } from '../../errors.js';
+import { KvError } from '../../runtime/errors.js';
 import type { CommandOf } from '../../meta/commands/schema.js';
-import type { NodeLink } from '../../router/node-link.js';
+import type { NodeLink } from '../../router/forwarding/node-link.js';
 
 const addressSchema = z.string().refine((text) => parseAddress(text) !== undefined);
 

@@ -6,7 +6,7 @@ import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { writeFileDurably } from '../../config/durable-file.js';
 import { IdentityMismatch } from '../../config/identity.js';
-import { messageOf } from '../../errors.js';
+import { messageOf } from '../../runtime/errors.js';
 import { emptySeedRecord, seedRecordSchema, type SeedRecord } from './report.js';
 
 const fileName = 'founders.json';

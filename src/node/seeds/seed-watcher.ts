@@ -6,9 +6,9 @@
 import { nodeId } from '../../../raft/index.js';
 import { parseAddress } from '../../config/address.js';
 import { defaultReplicas, resolveBootstrapOptions } from '../../config/seed-options.js';
-import { messageOf } from '../../errors.js';
+import { messageOf } from '../../runtime/errors.js';
 import { findNode } from '../../meta/topology/topology.js';
-import type { Cancel } from '../../observe/clock.js';
+import type { Cancel } from '../../runtime/clock.js';
 import type { ClusterAdmission } from '../cluster-admission.js';
 import type { NodeComponents } from '../components.js';
 import type { NodeStatus } from '../node-status.js';

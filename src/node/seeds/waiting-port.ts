@@ -6,10 +6,10 @@ import { serviceDefinition } from '../../../proto/definitions.js';
 import { GrpcPort, type GrpcPortOptions } from '../../api/grpc/grpc-port.js';
 import { createMethodTable } from '../../api/grpc/method-table.js';
 import { defaultLimits } from '../../config/limits.js';
-import { KvError } from '../../errors.js';
-import type { Clock } from '../../observe/clock.js';
-import { Deadlines } from '../../router/deadlines.js';
-import type { UnaryMethod } from '../../router/unary.js';
+import { KvError } from '../../runtime/errors.js';
+import type { Clock } from '../../runtime/clock.js';
+import { Deadlines } from '../../router/calls/deadlines.js';
+import type { UnaryMethod } from '../../router/calls/unary.js';
 import type { NodeReport } from './report.js';
 
 const closeGraceMs = 200;

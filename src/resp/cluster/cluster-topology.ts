@@ -8,7 +8,7 @@
 import { createHash } from 'node:crypto';
 import type { ClusterView } from '../../cluster/cluster-view.js';
 import type { Address } from '../../config/address.js';
-import type { Clock } from '../../observe/clock.js';
+import type { Clock } from '../../runtime/clock.js';
 import type { ShardRecord } from '../../meta/topology/topology.js';
 import { mergeSpans, type SlotSpan } from '../../slots/slot-spans.js';
 import type { Slot } from '../../slots/slot.js';

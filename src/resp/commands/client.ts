@@ -6,7 +6,7 @@
  * another user (rule D120). To such a user, those connections do not exist.
  */
 import type { RedisClientFilter, RedisClientLine } from '../../../proto/messages.js';
-import { KiB, noBytes } from '../../bytes.js';
+import { KiB, noBytes } from '../../runtime/bytes.js';
 import {
   clusterScope,
   connectionScope,

@@ -1,5 +1,5 @@
 /** The commands of Redis Cluster clients: CLUSTER, READONLY, READWRITE and ASKING. */
-import { noBytes } from '../../bytes.js';
+import { noBytes } from '../../runtime/bytes.js';
 import { countSlots } from '../../slots/slot-spans.js';
 import { slot as slotNumber, slotCount, slotOf, type Slot } from '../../slots/slot.js';
 import type { ClusterTopology, Master } from '../cluster/cluster-topology.js';

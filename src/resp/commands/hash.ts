@@ -1,5 +1,5 @@
 /** The hash commands, such as HSET, HGET and HINCRBY. */
-import { noBytes } from '../../bytes.js';
+import { noBytes } from '../../runtime/bytes.js';
 import { newCollection } from '../../shard/values/collections.js';
 import type { Field, HashValue } from '../../shard/values/hash-value.js';
 import type { TransactionKeyspace } from '../../shard/values/keyspace.js';

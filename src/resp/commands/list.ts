@@ -1,5 +1,5 @@
 /** The list commands, including the blocking ones such as BLPOP and BLMOVE. */
-import { noBytes } from '../../bytes.js';
+import { noBytes } from '../../runtime/bytes.js';
 import type { TransactionKeyspace } from '../../shard/values/keyspace.js';
 import { type ListValue, skimLength } from '../../shard/values/list-value.js';
 import { cheapStepUnits } from '../../shard/values/work-meter.js';

@@ -1,6 +1,5 @@
 /** The pub/sub commands: PUBLISH, SUBSCRIBE, their pattern and sharded variants, and PUBSUB. */
-import { noBytes } from '../../bytes.js';
-import { toMapKey } from '../../shard/values/packed.js';
+import { noBytes, toMapKey } from '../../runtime/bytes.js';
 import { WorkMeter } from '../../shard/values/work-meter.js';
 import {
   CommandError,

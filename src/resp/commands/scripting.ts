@@ -3,7 +3,7 @@
  * and can use keys that it has not declared. Clients refer to a script by its SHA-1 hash, which on the
  * plain port is valid on all nodes.
  */
-import { KvError } from '../../errors.js';
+import { KvError } from '../../runtime/errors.js';
 import { isCrossSlotError } from '../../shard/base/shard-errors.js';
 import {
   findOptionalKeysAfterCount,

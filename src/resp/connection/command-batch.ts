@@ -8,8 +8,8 @@
  *
  * A batch is only an optimization, so a command never fails because of another one (rule D179).
  */
-import { KiB } from '../../bytes.js';
-import type { KvError } from '../../errors.js';
+import { KiB } from '../../runtime/bytes.js';
+import type { KvError } from '../../runtime/errors.js';
 import { toStoredKey } from '../../slots/databases.js';
 import type { Slot } from '../../slots/slot.js';
 import { toKvError } from '../../wire/status.js';

@@ -9,7 +9,7 @@
  * `GET a`, both SETs run concurrently and the GET waits for the first.
  */
 import type { Socket } from 'node:net';
-import { noBytes } from '../../bytes.js';
+import { noBytes } from '../../runtime/bytes.js';
 import { estimateCost } from '../../router/admission/admission-queue.js';
 import { AdmissionControl } from './admission.js';
 import type { BufferBudget } from './buffers/buffer-budget.js';

@@ -5,7 +5,7 @@
  * A line is formatted once for all monitors. It is delivered like a pub/sub message, so a monitor
  * that does not read is disconnected, and never delays a command.
  */
-import { KiB } from '../../bytes.js';
+import { KiB } from '../../runtime/bytes.js';
 import { abbreviateCommand, escapeByte, type ShownCommand } from './command-text.js';
 
 export interface Monitor {

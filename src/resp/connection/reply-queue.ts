@@ -1,7 +1,7 @@
 /** Keeps the replies and pushed messages of one connection in order, until they can be written. */
 import type { Socket } from 'node:net';
-import { KiB, noBytes } from '../../bytes.js';
-import { unreservedBytesMax } from '../../router/reply-memory.js';
+import { KiB, noBytes } from '../../runtime/bytes.js';
+import { unreservedBytesMax } from '../../router/memory/reply-memory.js';
 import type { BufferBudget } from './buffers/buffer-budget.js';
 
 /** A reply of this size is written without being copied, so all subscribers share a large message. */

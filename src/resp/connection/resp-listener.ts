@@ -12,7 +12,7 @@ import { SlowLog } from './slow-log.js';
 import { ClientRegistry } from './client-registry.js';
 import { RespConnection } from './connection.js';
 import type { ConnectionLimits } from './limits.js';
-import { systemClock } from '../../observe/clock.js';
+import { systemClock } from '../../runtime/clock.js';
 import { silentLog } from '../../observe/log.js';
 import { AcceptBatch } from '../../wire/accept-batch.js';
 import { enableSharedReads } from '../../wire/shared-reads.js';

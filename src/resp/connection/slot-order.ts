@@ -4,7 +4,7 @@
  * prefixes), because a pin can be created or removed while a command waits (rule D69).
  */
 import { slotOf, type Slot } from '../../slots/slot.js';
-import { TransientMap } from '../../transient-map.js';
+import { TransientMap } from '../../runtime/transient-map.js';
 
 /**
  * A pseudo-slot that no key has. Commands that publish occupy this slot, so that later commands can

@@ -9,8 +9,8 @@
  * a WATCH of several slots is split.
  */
 import { hasFeature } from '../../config/level.js';
-import { checkKey } from '../../router/convert.js';
-import { toMapKey } from '../../shard/values/packed.js';
+import { checkKey } from '../../router/messages/convert.js';
+import { toMapKey } from '../../runtime/bytes.js';
 import { getDatabasePrefix, toStoredKey } from '../../slots/databases.js';
 import type { Slot } from '../../slots/slot.js';
 import { selectsAnotherDatabase } from '../commands/databases.js';

@@ -1,6 +1,6 @@
 /** Executes the commands of one connection that must wait for earlier ones, in batches if possible. */
 import type { Slot } from '../../slots/slot.js';
-import { TransientMap } from '../../transient-map.js';
+import { TransientMap } from '../../runtime/transient-map.js';
 import {
   findBlocking,
   type Argv,

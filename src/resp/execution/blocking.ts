@@ -5,7 +5,7 @@
  * seconds. This node then resends the command, so a blocked client follows its slot to a new
  * leader.
  */
-import { isTransientError } from '../../router/dispatch.js';
+import { isTransientError } from '../../router/router.js';
 import { toKvError } from '../../wire/status.js';
 import { parseTimeoutArg } from '../protocol/arguments.js';
 import type { Argv, BlockingSpec, CommandContext, SlotCommand } from '../command.js';

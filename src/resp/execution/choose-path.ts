@@ -29,11 +29,11 @@
  * | `round`  | a job that spans slots, or turns out to need others | a coordinator's round (`shard/transactions/`), |
  * |          |                                                     | with two-phase commit if it spans shards       |
  */
-import { MiB, noBytes } from '../../bytes.js';
+import { MiB, noBytes } from '../../runtime/bytes.js';
 import { hasFeature } from '../../config/level.js';
 import { type ApiLimits, oldValueBytesMax, recordValueBytesMax } from '../../config/limits.js';
-import type { KvError } from '../../errors.js';
-import { isValidKey } from '../../router/convert.js';
+import type { KvError } from '../../runtime/errors.js';
+import { isValidKey } from '../../router/messages/convert.js';
 import type { KeyOperation } from '../../shard/apply/command.js';
 import { isCrossSlotError } from '../../shard/base/shard-errors.js';
 import type { Job } from '../../shard/executor/job.js';

@@ -5,9 +5,9 @@
 import type { CommandRequest } from '../../../proto/messages.js';
 import { allPermissions, UserPermissions, type AccessControlOptions } from '../../auth/access.js';
 import type { ApiLimits } from '../../config/limits.js';
-import { invalid, KvError, messageOf } from '../../errors.js';
-import type { Dispatch } from '../../router/dispatch.js';
-import type { CallContext, UnaryDone, UnaryMethod } from '../../router/unary.js';
+import { invalid, KvError, messageOf } from '../../runtime/errors.js';
+import type { Dispatch } from '../../router/router.js';
+import type { CallContext, UnaryDone, UnaryMethod } from '../../router/calls/unary.js';
 import { databaseCount } from '../../slots/databases.js';
 import { rpc } from '../../wire/rpc.js';
 import { toKvError } from '../../wire/status.js';
@@ -23,7 +23,7 @@ import { array, encodeReply, estimateReplyBytes, smallReplyBytesMax } from '../p
 import type { JobRouter } from './job-router.js';
 import { attachSession, decodeTicket } from './job-sessions.js';
 import { decodeSlotJob, waitIdBytes, buildJobRequest, type SlotJob } from './slot-job.js';
-import { KiB } from '../../bytes.js';
+import { KiB } from '../../runtime/bytes.js';
 import { cheapStepUnits } from '../../shard/values/work-meter.js';
 import { JobCommands } from './job-commands.js';
 import { decodeLargeRequest, encodeReplies } from './large-requests.js';

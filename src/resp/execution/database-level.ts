@@ -3,7 +3,7 @@
  * ignores the database of a forwarded command, and would use database 0 (D107).
  */
 import { checkClusterLevel, features, hasFeature } from '../../config/level.js';
-import type { KvError } from '../../errors.js';
+import type { KvError } from '../../runtime/errors.js';
 
 /** Returns the error that names the upgrade, or undefined if the database can be used. */
 export function findDatabaseLevelError(

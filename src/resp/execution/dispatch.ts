@@ -4,7 +4,7 @@
  *
  * The dispatcher uses callbacks, so that a single GET or SET allocates no promise.
  */
-import { noBytes } from '../../bytes.js';
+import { noBytes } from '../../runtime/bytes.js';
 import { isCrossSlotError } from '../../shard/base/shard-errors.js';
 import type { Slot } from '../../slots/slot.js';
 import { toKvError } from '../../wire/status.js';

@@ -4,9 +4,9 @@
  * A result of undefined means that the path has declined without any effect. The paths of a single
  * GET or SET use callbacks, so that they allocate no promise.
  */
-import { KvError } from '../../errors.js';
+import { KvError } from '../../runtime/errors.js';
 import { countLookup } from '../../observe/keyspace-counts.js';
-import type { WriteOutcome } from '../../router/outcomes.js';
+import type { WriteOutcome } from '../../router/messages/outcomes.js';
 import type { KeyOperation } from '../../shard/apply/command.js';
 import type { CommandContext } from '../command.js';
 import { bulk, integer, nil, ok, type Reply } from '../protocol/reply.js';

@@ -8,8 +8,8 @@
  */
 import { heavyRoundWaitMsMax } from '../../config/job-budget.js';
 import { FenceStep, type FenceShardRequest } from '../../../proto/messages.js';
-import { KvError } from '../../errors.js';
-import type { Clock } from '../../observe/clock.js';
+import { KvError } from '../../runtime/errors.js';
+import type { Clock } from '../../runtime/clock.js';
 import type { SlotSpan } from '../../slots/slot-spans.js';
 import { toKvError } from '../../wire/status.js';
 import { partlyAppliedError } from './partial-failure.js';

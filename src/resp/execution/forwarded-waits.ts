@@ -5,9 +5,9 @@
  * on the leader's reply (rule D66). Cancelling the RPC instead would lose an element that has been
  * popped and is already in transit.
  */
-import type { CallContext } from '../../router/unary.js';
-import { toMapKey } from '../../shard/values/packed.js';
-import { TransientMap } from '../../transient-map.js';
+import type { CallContext } from '../../router/calls/unary.js';
+import { toMapKey } from '../../runtime/bytes.js';
+import { TransientMap } from '../../runtime/transient-map.js';
 
 /**
  * The most ids that are remembered from requests to end an unknown wait. A wait is unknown if its

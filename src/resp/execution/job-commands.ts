@@ -1,6 +1,6 @@
 /** Looks up the commands of a job and collects their keys, one at a time so that a large job can yield. */
 import { requireWithinBudget } from '../../config/job-budget.js';
-import { KvError } from '../../errors.js';
+import { KvError } from '../../runtime/errors.js';
 import { toStoredKey } from '../../slots/databases.js';
 import { extractKeys, type Argv, type Command, type SlotHandler } from '../command.js';
 import { findCommand } from '../command-table.js';

@@ -6,10 +6,10 @@
  * A read that finds due hash fields starts again as a write, which logs their expiry (rule D440).
  * A job that finds no memory for a large reply waits here, outside all locks, and starts again (rule D480).
  */
-import type { Clock } from '../../observe/clock.js';
+import type { Clock } from '../../runtime/clock.js';
 import type { Log } from '../../observe/log.js';
-import type { Dispatch, Done } from '../../router/dispatch.js';
-import { ReplyMemoryError } from '../../router/reply-memory.js';
+import type { Dispatch, Done } from '../../router/router.js';
+import { ReplyMemoryError } from '../../router/memory/reply-memory.js';
 import type { Job, JobCall } from '../../shard/executor/job.js';
 import {
   awaitChangeAtOwner,
@@ -29,7 +29,7 @@ import { chooseJobPath, needsRound } from './choose-path.js';
 import { createKeyLister, ListingStalled } from './round-listing.js';
 import type { RoutedJob } from './store.js';
 import { HeavyJobError } from '../../shard/executor/job-size.js';
-import { RunQueue } from '../../observe/run-queue.js';
+import { RunQueue } from '../../runtime/run-queue.js';
 import { abandonedError } from '../../shard/base/shard-errors.js';
 import { DamageLog } from '../../shard/base/damage-log.js';
 import { DamagedCollectionError } from '../../shard/values/damage.js';

@@ -9,10 +9,10 @@
  */
 import { randomBytes } from 'node:crypto';
 import type { CommandRequest } from '../../../proto/messages.js';
-import { ByteReader, ByteWriter } from '../../bytes.js';
-import { invalid, KvError } from '../../errors.js';
-import { commandTimeoutError, commandTimeoutMs } from '../../router/command-deadline.js';
-import { isReplyLost } from '../../router/dispatch-errors.js';
+import { ByteReader, ByteWriter } from '../../runtime/bytes.js';
+import { invalid, KvError } from '../../runtime/errors.js';
+import { commandTimeoutError, commandTimeoutMs } from '../../router/calls/command-deadline.js';
+import { isReplyLost } from '../../router/forwarding/delivery-errors.js';
 import { receiptLifetimeMs } from '../../shard/apply/sessions/receipts.js';
 import { receiptBytesMax } from '../../shard/executor/job-receipts.js';
 import type { JobSession } from '../../shard/executor/job.js';

@@ -4,12 +4,12 @@
  * concatenated messages merge, so this file handles only the lists, and leaves the rest to that codec.
  */
 import type { CommandRequest, ReplyHeader } from '../../../proto/messages.js';
-import { invalid } from '../../errors.js';
+import { invalid } from '../../runtime/errors.js';
 import { bytesPerUnit, cheapStepUnits, type WorkMeter } from '../../shard/values/work-meter.js';
 import { rpc } from '../../wire/rpc.js';
 import type { Argv } from '../command.js';
 import { encodeReply, type Reply, type RespVersion } from '../protocol/reply.js';
-import { asBuffer, noBytes } from '../../bytes.js';
+import { asBuffer, noBytes } from '../../runtime/bytes.js';
 import { recordValueBytesMax } from '../../config/limits.js';
 
 const wireTypes = { varint: 0, fixed64: 1, delimited: 2, fixed32: 5 } as const;

@@ -1,5 +1,5 @@
 /** Helpers for commands that execute as several independent parts, such as FLUSHALL or an MSET across slots. */
-import { KvError } from '../../errors.js';
+import { KvError } from '../../runtime/errors.js';
 import { toKvError } from '../../wire/status.js';
 
 /** Wraps a callback-style call in a promise, which rejects if the callback receives an Error. */

@@ -3,7 +3,7 @@
  * requires.
  */
 import type { UserPermissions } from '../../auth/access.js';
-import { noBytes } from '../../bytes.js';
+import { noBytes } from '../../runtime/bytes.js';
 import { getDatabasePrefix, toStoredKey } from '../../slots/databases.js';
 import { toKvError } from '../../wire/status.js';
 import {

@@ -6,10 +6,10 @@
  * leader either applies it or returns its stored result, so it cannot overwrite a later value.
  */
 import { randomBytes } from 'node:crypto';
-import { KvError } from '../../errors.js';
-import type { Clock } from '../../observe/clock.js';
-import { commandTimeoutMs } from '../../router/command-deadline.js';
-import { isReplyLost } from '../../router/dispatch-errors.js';
+import { KvError } from '../../runtime/errors.js';
+import type { Clock } from '../../runtime/clock.js';
+import { commandTimeoutMs } from '../../router/calls/command-deadline.js';
+import { isReplyLost } from '../../router/forwarding/delivery-errors.js';
 import type { Session, Write, WriteOperation } from '../../shard/apply/command.js';
 import { bufferedResultsMax } from '../../shard/apply/sessions/session-buffer.js';
 import type { RequestBatcher } from './request-batcher.js';

@@ -7,8 +7,8 @@
  * and a shard that does not answer has 0.
  */
 import type { ShardReplicationReply } from '../../../proto/messages.js';
-import { KvError } from '../../errors.js';
-import type { Clock } from '../../observe/clock.js';
+import { KvError } from '../../runtime/errors.js';
+import type { Clock } from '../../runtime/clock.js';
 
 export interface ReplicaWaitsOptions {
   readonly clock: Pick<Clock, 'monotonicMs' | 'after'>;

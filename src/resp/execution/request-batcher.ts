@@ -5,9 +5,9 @@
  *
  * Requests may overtake each other. A caller that needs an order must wait for the earlier reply.
  */
-import { KiB } from '../../bytes.js';
-import { KvError } from '../../errors.js';
-import { isRoutingError } from '../../router/dispatch.js';
+import { KiB } from '../../runtime/bytes.js';
+import { KvError } from '../../runtime/errors.js';
+import { isRoutingError } from '../../router/router.js';
 import { toKvError } from '../../wire/status.js';
 
 export interface RequestBatcherOptions<Q, A> {

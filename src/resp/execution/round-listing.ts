@@ -4,9 +4,9 @@
  * That scan ignores reservations and waits only for locks. A round has no locks while it executes,
  * and a round with locks waits for no slot, so there is no deadlock.
  */
-import { KvError } from '../../errors.js';
-import type { Clock } from '../../observe/clock.js';
-import type { Dispatch } from '../../router/dispatch.js';
+import { KvError } from '../../runtime/errors.js';
+import type { Clock } from '../../runtime/clock.js';
+import type { Dispatch } from '../../router/router.js';
 import type { JobCall } from '../../shard/executor/job.js';
 import type { KeyLister } from '../../shard/transactions/redis/round-source.js';
 import type { ScanPage } from '../../shard/shard.js';

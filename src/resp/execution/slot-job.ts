@@ -9,17 +9,20 @@
 import { randomBytes } from 'node:crypto';
 import type { CommandRequest } from '../../../proto/messages.js';
 import { allPermissions, type KeyGrant, type UserPermissions } from '../../auth/access.js';
-import { noBytes } from '../../bytes.js';
+import { noBytes } from '../../runtime/bytes.js';
 import { hasFeature } from '../../config/level.js';
 import {
   type ApiLimits,
   defaultRequestBytesMax,
   recordValueBytesMax,
 } from '../../config/limits.js';
-import { invalid } from '../../errors.js';
-import { checkKey, isValidKey, overLimitError } from '../../router/convert.js';
-import type { ForwardedRequest, ForwardingContext } from '../../router/forwarded-request.js';
-import { ReplyReservation } from '../../router/reply-memory.js';
+import { invalid } from '../../runtime/errors.js';
+import { checkKey, isValidKey, overLimitError } from '../../router/messages/convert.js';
+import type {
+  ForwardedRequest,
+  ForwardingContext,
+} from '../../router/forwarding/forwarded-request.js';
+import { ReplyReservation } from '../../router/memory/reply-memory.js';
 import type { BlockingOptions } from '../../shard/executor/blocked-jobs.js';
 import {
   checkFieldExpiryLevel,

@@ -2,14 +2,14 @@
  * Connects Redis commands to the router. Their reads and writes take the same path as those of gRPC
  * clients: to this node's replica, or to the leader of the key's shard.
  */
-import { MiB } from '../../bytes.js';
+import { MiB } from '../../runtime/bytes.js';
 import { recordValueBytesMax, type ApiLimits } from '../../config/limits.js';
-import { KvError } from '../../errors.js';
-import type { Clock } from '../../observe/clock.js';
-import { RunQueue } from '../../observe/run-queue.js';
-import { checkKey } from '../../router/convert.js';
-import { CommandDeadline, type CommandWait } from '../../router/command-deadline.js';
-import type { Deadlines } from '../../router/deadlines.js';
+import { KvError } from '../../runtime/errors.js';
+import type { Clock } from '../../runtime/clock.js';
+import { RunQueue } from '../../runtime/run-queue.js';
+import { checkKey } from '../../router/messages/convert.js';
+import { CommandDeadline, type CommandWait } from '../../router/calls/command-deadline.js';
+import type { Deadlines } from '../../router/calls/deadlines.js';
 import type {
   RequestContext,
   Dispatch,
@@ -17,17 +17,17 @@ import type {
   JobRequest,
   Route,
   RoutedRequest,
-} from '../../router/dispatch.js';
+} from '../../router/router.js';
 import {
   roundNeeded,
   type OperationOutcome,
   type WriteOutcome,
   type WriteResults,
-} from '../../router/outcomes.js';
-import { ReplyMemoryError } from '../../router/reply-memory.js';
+} from '../../router/messages/outcomes.js';
+import { ReplyMemoryError } from '../../router/memory/reply-memory.js';
 import { coordinateWrite } from '../../router/round-writes.js';
 import { readSnapshot, type SnapshotValues } from '../../router/snapshot-read.js';
-import type { CallContext } from '../../router/unary.js';
+import type { CallContext } from '../../router/calls/unary.js';
 import type {
   KeyOperation,
   KeyValue,
@@ -36,7 +36,7 @@ import type {
 } from '../../shard/apply/command.js';
 import { mayHaveExpired } from '../../shard/reads/key-check.js';
 import type { ReadResult, ScanPage } from '../../shard/shard.js';
-import type { Awaitable } from '../../shard/values/awaitable.js';
+import type { Awaitable } from '../../runtime/awaitable.js';
 import { TransactionKeyspace } from '../../shard/values/keyspace.js';
 import { hasWallClockTtl } from '../../shard/writes/wall-clock-ttl.js';
 import { findDatabase } from '../../slots/databases.js';

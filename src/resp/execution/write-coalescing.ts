@@ -6,9 +6,9 @@
  * Without coalescing, such a pipeline would run as a job, whose slot reservations would force later
  * pipelines into jobs too.
  */
-import type { OperationOutcome } from '../../router/outcomes.js';
+import type { OperationOutcome } from '../../router/messages/outcomes.js';
+import { toMapKey } from '../../runtime/bytes.js';
 import type { KeyOperation } from '../../shard/apply/command.js';
-import { toMapKey } from '../../shard/values/packed.js';
 
 export interface CoalescedWrites {
   readonly operations: readonly KeyOperation[];

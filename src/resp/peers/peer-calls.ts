@@ -8,10 +8,10 @@
  */
 import type { RpcMethod } from '../../../proto/rpc-method.js';
 import { hasFeature } from '../../config/level.js';
-import { messageOf } from '../../errors.js';
-import type { Clock } from '../../observe/clock.js';
+import { messageOf } from '../../runtime/errors.js';
+import type { Clock } from '../../runtime/clock.js';
 import type { Log } from '../../observe/log.js';
-import type { NodeLink } from '../../router/node-link.js';
+import type { NodeLink } from '../../router/forwarding/node-link.js';
 
 /** A node that does not answer a call within this time is marked as unresponsive. */
 export const peerTimeoutMs = 2000;

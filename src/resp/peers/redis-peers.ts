@@ -5,8 +5,8 @@
 import type { RedisClientFilter } from '../../../proto/messages.js';
 import type { RpcMethod } from '../../../proto/rpc-method.js';
 import type { ApiLimits } from '../../config/limits.js';
-import { invalid } from '../../errors.js';
-import type { UnaryMethod, UnaryMethods } from '../../router/unary.js';
+import { invalid } from '../../runtime/errors.js';
+import type { UnaryMethod, UnaryMethods } from '../../router/calls/unary.js';
 import { decodeRequest } from '../../wire/decode-request.js';
 import { rpc } from '../../wire/rpc.js';
 import { toKvError } from '../../wire/status.js';

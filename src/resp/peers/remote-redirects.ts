@@ -7,8 +7,7 @@
  * is unresponsive, and if the queue is full.
  */
 import type { RedisInvalidation, SendInvalidationsReply } from '../../../proto/messages.js';
-import { KiB, MiB } from '../../bytes.js';
-import { toMapKey } from '../../shard/values/packed.js';
+import { KiB, MiB, toMapKey } from '../../runtime/bytes.js';
 import { rpc } from '../../wire/rpc.js';
 import type { Clients } from '../connection/client-selection.js';
 import {

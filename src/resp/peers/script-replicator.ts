@@ -14,9 +14,9 @@ import type {
   ShareScriptsRequest,
   SharedScript,
 } from '../../../proto/messages.js';
-import { KiB, noBytes } from '../../bytes.js';
+import { KiB, noBytes } from '../../runtime/bytes.js';
 import { recordValueBytesMax } from '../../config/limits.js';
-import type { Cancel } from '../../observe/clock.js';
+import type { Cancel } from '../../runtime/clock.js';
 import { rpc } from '../../wire/rpc.js';
 import { LoadedScripts, type LoadedScript } from '../scripts/loaded-scripts.js';
 import { sha1hex } from '../scripts/lua-library.js';

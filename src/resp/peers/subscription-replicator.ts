@@ -10,7 +10,7 @@
  * is unresponsive. A failed check drops that node's counts. Without subscribers, nothing is sent.
  */
 import type { CheckSubscriberCountsRequest } from '../../../proto/messages.js';
-import type { Cancel } from '../../observe/clock.js';
+import type { Cancel } from '../../runtime/clock.js';
 import { rpc } from '../../wire/rpc.js';
 import type { PubSubBroker } from '../pubsub/broker.js';
 import { peerTimeoutMs, type PeerCalls } from './peer-calls.js';

@@ -6,7 +6,7 @@
  * failure nothing is queued, and the next stream starts with a new copy.
  */
 import type { SubscriberCount } from '../../../proto/messages.js';
-import { KiB } from '../../bytes.js';
+import { KiB } from '../../runtime/bytes.js';
 import { rpc } from '../../wire/rpc.js';
 import type { PubSubBroker } from '../pubsub/broker.js';
 import { subscriptionKinds, type SubscriptionKind } from '../pubsub/subscription-kinds.js';

@@ -5,7 +5,7 @@
  * An argument over the size limit is skipped instead of buffered, so the client gets an error and
  * keeps its connection.
  */
-import { noBytes } from '../../bytes.js';
+import { noBytes } from '../../runtime/bytes.js';
 
 export interface ReaderLimits {
   /** The size limit of one argument. */

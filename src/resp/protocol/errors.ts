@@ -1,5 +1,5 @@
 /** Maps Quorate's errors to Redis error replies, which clients classify by their first word. */
-import type { KvError } from '../../errors.js';
+import type { KvError } from '../../runtime/errors.js';
 import { WrongTypeError } from '../../shard/values/keyspace.js';
 import { error, type Reply } from './reply.js';
 

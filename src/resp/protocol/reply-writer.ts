@@ -1,5 +1,5 @@
 /** Collects the bytes of a reply in blocks, so that its small parts need no buffer of their own. */
-import { KiB } from '../../bytes.js';
+import { KiB } from '../../runtime/bytes.js';
 
 const [blockBytesMin, blockBytesMax] = [64, 64 * KiB];
 /** A larger value is copied only once, by `finish`. */

@@ -1,5 +1,5 @@
 /** The replies to Redis clients, and their encoding in RESP2 and RESP3. */
-import { asBuffer, encodeAscii, MiB } from '../../bytes.js';
+import { asBuffer, encodeAscii, MiB } from '../../runtime/bytes.js';
 import { bytesPerUnit, cheapStepUnits, type WorkMeter } from '../../shard/values/work-meter.js';
 import { ReplyWriter } from './reply-writer.js';
 

@@ -3,7 +3,7 @@
  * subscriber, and is never stored. Subscribers on this node receive the message immediately, and
  * those on other nodes when the relay has forwarded it.
  */
-import { toMapKey } from '../../shard/values/packed.js';
+import { toMapKey } from '../../runtime/bytes.js';
 import { Glob } from '../protocol/glob.js';
 import { bulk, encodeReply, type Reply, type RespVersion } from '../protocol/reply.js';
 import { isSentinelTopic } from '../sentinel/topics.js';

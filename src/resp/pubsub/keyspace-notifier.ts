@@ -10,7 +10,7 @@
 import { keyspaceCounts } from '../../observe/keyspace-counts.js';
 import type { CommitPosition } from '../../shard/executor/job.js';
 import { listEventsOfClass, type KeyspaceEvent } from '../../shard/values/keyspace-events.js';
-import { isKeyChange, type EntryEvents, type KeyChange } from '../../shard/watch/shard-event.js';
+import { isKeyChange, type EntryEvents, type KeyChange } from '../../shard/history/shard-event.js';
 import type { PubSubBroker } from './broker.js';
 import { buildNotification, type NotificationKind } from './notification-channels.js';
 import { listNotificationFlags } from './notification-flags.js';

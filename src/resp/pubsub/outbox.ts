@@ -3,7 +3,7 @@
  * example, a script that runs twice because of a conflict sends only the messages of its second run.
  */
 import { oldRequestBytesMax } from '../../config/limits.js';
-import { overLimitError } from '../../router/convert.js';
+import { overLimitError } from '../../router/messages/convert.js';
 import type { CommitPosition } from '../../shard/executor/job.js';
 import type { KeyspaceEvent } from '../../shard/values/keyspace-events.js';
 import type { Message, PubSubBroker } from './broker.js';

@@ -6,13 +6,13 @@
  * (relay-receiver.ts). After a failure, empty batches probe the node until it answers.
  */
 import { randomUUID } from 'node:crypto';
-import { MiB } from '../../bytes.js';
+import { MiB } from '../../runtime/bytes.js';
 import { hasFeature } from '../../config/level.js';
 import { recordValueBytesMax } from '../../config/limits.js';
-import type { Clock } from '../../observe/clock.js';
+import type { Clock } from '../../runtime/clock.js';
 import { redisFlowCounts } from '../../observe/keyspace-counts.js';
-import { Mutex } from '../../parallel.js';
-import type { RpcForwarder } from '../../router/forwarder.js';
+import { Mutex } from '../../runtime/parallel.js';
+import type { RpcForwarder } from '../../router/forwarding/forwarder.js';
 import { WorkMeter } from '../../shard/values/work-meter.js';
 import { rpc } from '../../wire/rpc.js';
 import { encodeCommands } from '../execution/large-requests.js';

@@ -11,8 +11,7 @@ import type {
   SendSubscriberCountsRequest,
   SubscriberCount,
 } from '../../../proto/messages.js';
-import { copyBytes, KiB } from '../../bytes.js';
-import { toMapKey } from '../../shard/values/packed.js';
+import { copyBytes, KiB, toMapKey } from '../../runtime/bytes.js';
 import { Glob } from '../protocol/glob.js';
 import { isSentinelTopic } from '../sentinel/topics.js';
 import { subscriptionKinds, type SubscriptionKind } from './subscription-kinds.js';

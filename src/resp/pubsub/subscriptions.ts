@@ -1,5 +1,5 @@
 /** The pub/sub subscriptions of one client. */
-import { toMapKey } from '../../shard/values/packed.js';
+import { toMapKey } from '../../runtime/bytes.js';
 import { bulk, integer, nil, type Reply } from '../protocol/reply.js';
 import type { Subscriber, PubSubBroker } from './broker.js';
 import { subscriptionKinds, type SubscriptionKind } from './subscription-kinds.js';

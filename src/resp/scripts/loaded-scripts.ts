@@ -6,7 +6,7 @@
  * of, whatever the order in which it has learned of them (rule D620). For example, a node that has
  * missed the flush at time 7 cannot bring back a script of time 5, but keeps one of time 8.
  */
-import { MiB } from '../../bytes.js';
+import { MiB } from '../../runtime/bytes.js';
 
 /** Beyond either limit, the scripts that were loaded first are evicted. */
 export const loadedScriptsLimits = { bytes: 16 * MiB, count: 10_000 };

@@ -2,8 +2,8 @@
  * A Lua interpreter with Redis' libraries, which caches compiled scripts. The main thread and
  * each worker thread have one; lua.ts chooses between them.
  */
-import { MiB } from '../../bytes.js';
-import { createStopwatch, systemClock } from '../../observe/clock.js';
+import { MiB } from '../../runtime/bytes.js';
+import { createStopwatch, systemClock } from '../../runtime/clock.js';
 import { install64BitIntegerWrappers } from './lua-integers.js';
 import { defaultJsonSettings, jsonDepthMax, type JsonSettings } from './lua-json.js';
 import { libraryFunctions, LibraryState } from './lua-library.js';

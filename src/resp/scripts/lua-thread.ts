@@ -3,7 +3,7 @@
  * time, and blocks while the main thread answers a call, so a script can call from anywhere.
  */
 import { parentPort, receiveMessageOnPort, workerData } from 'node:worker_threads';
-import { messageOf } from '../../errors.js';
+import { messageOf } from '../../runtime/errors.js';
 import {
   LuaInterpreter,
   LuaRun,

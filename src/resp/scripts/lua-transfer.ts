@@ -4,7 +4,7 @@
  * serialized in chunks. For example, `{ 'a' }` becomes the tokens `[1]`, `1` and `'a'`.
  */
 import { deserialize, serialize } from 'node:v8';
-import { MiB } from '../../bytes.js';
+import { MiB } from '../../runtime/bytes.js';
 import { isTable, type LuaTable, type LuaValue } from './lua-values.js';
 
 /** An array stands for a table, and holds the number of its entries. */

@@ -7,8 +7,8 @@
  */
 import { once } from 'node:events';
 import { Worker } from 'node:worker_threads';
-import { systemClock } from '../../observe/clock.js';
-import type { Pause } from '../../observe/time-slice.js';
+import { systemClock } from '../../runtime/clock.js';
+import type { Pause } from '../../runtime/time-slice.js';
 import type { LuaResult } from './lua-interpreter.js';
 import type {
   EarlyArgument,
@@ -20,7 +20,7 @@ import type {
 } from './lua-thread.js';
 import { packValue, unpackValue, type Steps } from './lua-transfer.js';
 import type { LuaValue } from './lua-values.js';
-import { MiB } from '../../bytes.js';
+import { MiB } from '../../runtime/bytes.js';
 
 /**
  * Limits memory use, because each thread's script may reach the Lua memory limit. Further scripts wait

@@ -9,9 +9,9 @@
  */
 import { isDeepStrictEqual } from 'node:util';
 import { LRUCache } from 'lru-cache';
-import { MiB } from '../../bytes.js';
-import { invalid, KvError } from '../../errors.js';
-import { systemClock } from '../../observe/clock.js';
+import { MiB } from '../../runtime/bytes.js';
+import { invalid, KvError } from '../../runtime/errors.js';
+import { systemClock } from '../../runtime/clock.js';
 import {
   LuaInterpreter,
   LuaRun,
@@ -23,7 +23,7 @@ import {
   type LuaScript,
 } from './lua-interpreter.js';
 import { requireWithinBudget } from '../../config/job-budget.js';
-import type { Pause } from '../../observe/time-slice.js';
+import type { Pause } from '../../runtime/time-slice.js';
 import { loadMeteredModule } from './lua-build.js';
 import { jobCheckMs, runInWorker, type HostCallHandler } from './lua-workers.js';
 import { isTable, LuaAbort, type LuaValue } from './lua-values.js';

@@ -3,7 +3,7 @@
  * plain port, peers/script-replicator.ts finds the source of any other script of the cluster.
  */
 import { LRUCache } from 'lru-cache';
-import { MiB, noBytes } from '../../bytes.js';
+import { MiB, noBytes } from '../../runtime/bytes.js';
 import { CommandError } from '../command.js';
 import { sha1hex } from './lua-library.js';
 import { compileLua } from './lua.js';

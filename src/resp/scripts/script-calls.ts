@@ -4,8 +4,8 @@
  * cannot reach `b:1` by building that name in Lua.
  */
 import { allPermissions } from '../../auth/access.js';
-import { checkKey } from '../../router/convert.js';
-import type { Awaitable } from '../../shard/values/awaitable.js';
+import { checkKey } from '../../router/messages/convert.js';
+import type { Awaitable } from '../../runtime/awaitable.js';
 import type { TransactionKeyspace } from '../../shard/values/keyspace.js';
 import { getDatabasePrefix } from '../../slots/databases.js';
 import {

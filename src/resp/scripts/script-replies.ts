@@ -1,5 +1,5 @@
 /** Converts between Redis replies and Lua values, following Redis' conversion rules. */
-import { toMapKey } from '../../shard/values/packed.js';
+import { toMapKey } from '../../runtime/bytes.js';
 import { isTable, toLong, type LuaTable, type LuaValue } from './lua-values.js';
 import {
   array,
@@ -12,8 +12,8 @@ import {
   type Reply,
   type RespVersion,
 } from '../protocol/reply.js';
-import type { Pause } from '../../observe/time-slice.js';
-import type { Awaitable } from '../../shard/values/awaitable.js';
+import type { Pause } from '../../runtime/time-slice.js';
+import type { Awaitable } from '../../runtime/awaitable.js';
 import { cheapStepUnits, WorkMeter } from '../../shard/values/work-meter.js';
 
 /**

@@ -1,5 +1,5 @@
 /** Executes one Lua script. The commands that the script calls operate on the job's keyspace. */
-import type { Awaitable } from '../../shard/values/awaitable.js';
+import type { Awaitable } from '../../runtime/awaitable.js';
 import { WrongTypeError } from '../../shard/values/keyspace.js';
 import { CommandError } from '../command.js';
 import { formatDouble, error, ok, type Reply } from '../protocol/reply.js';

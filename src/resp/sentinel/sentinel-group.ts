@@ -9,7 +9,7 @@
 import type { DescribeSentinelReply } from '../../../proto/messages.js';
 import { formatAddress, parseAddress, type Address } from '../../config/address.js';
 import { checkClusterLevel, features, hasFeature } from '../../config/level.js';
-import type { Cancel } from '../../observe/clock.js';
+import type { Cancel } from '../../runtime/clock.js';
 import { rpc } from '../../wire/rpc.js';
 import type { PeerCalls } from '../peers/peer-calls.js';
 import type { PubSubBroker } from '../pubsub/broker.js';

@@ -8,7 +8,7 @@
  */
 import { createHash } from 'node:crypto';
 import type { Address } from '../../config/address.js';
-import type { Cancel, Clock } from '../../observe/clock.js';
+import type { Cancel, Clock } from '../../runtime/clock.js';
 import type { PeerState } from '../../transport/transport.js';
 import type { PubSubBroker } from '../pubsub/broker.js';
 import { switchMasterChannel } from './topics.js';

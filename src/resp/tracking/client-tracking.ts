@@ -1,6 +1,6 @@
 /** The client-side caching state of one connection, and the delivery of its invalidations. */
 import type { UserPermissions } from '../../auth/access.js';
-import { noBytes } from '../../bytes.js';
+import { noBytes } from '../../runtime/bytes.js';
 import { trackingCounts } from '../../observe/keyspace-counts.js';
 import type { Login } from '../connection/login.js';
 import {

@@ -10,9 +10,9 @@
  * - After a gap, all caches are flushed once a new watch is established. If the watch fails, the
  *   clients are disconnected.
  */
-import type { KvError } from '../../errors.js';
+import { toMapKey } from '../../runtime/bytes.js';
+import type { KvError } from '../../runtime/errors.js';
 import { trackingCounts } from '../../observe/keyspace-counts.js';
-import { toMapKey } from '../../shard/values/packed.js';
 import { findDatabase, getDatabasePrefix } from '../../slots/databases.js';
 import { toKvError } from '../../wire/status.js';
 import { OwnWrites, type OwnChange } from './own-writes.js';

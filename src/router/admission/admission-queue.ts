@@ -12,11 +12,11 @@
  * A request's cost is roughly its CPU time, in units of one small operation. Lease renewals, admin
  * calls and the requests of other nodes never enter this queue.
  */
-import { KiB } from '../../bytes.js';
-import { KvError } from '../../errors.js';
-import type { Clock } from '../../observe/clock.js';
+import { KiB } from '../../runtime/bytes.js';
+import { KvError } from '../../runtime/errors.js';
+import type { Clock } from '../../runtime/clock.js';
 import { admissionCounts } from '../../observe/keyspace-counts.js';
-import { TransientMap, TransientSet } from '../../transient-map.js';
+import { TransientMap, TransientSet } from '../../runtime/transient-map.js';
 import { ConcurrencyLimit, intervalMs, type Cohort } from './concurrency-limit.js';
 
 export const tickCostMax = 1024;

@@ -6,7 +6,7 @@
  * only while the event loop is busy, because requests that wait for a disk, a lock or a distant node do
  * no harm.
  */
-import type { Clock } from '../../observe/clock.js';
+import type { Clock } from '../../runtime/clock.js';
 
 export const intervalMs = 200;
 /** The limit always leaves enough concurrency for group commit. */

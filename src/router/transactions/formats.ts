@@ -2,7 +2,7 @@
  * Building blocks for binary formats, each of which both writes and reads a value. The compiler
  * checks that a `struct` covers every field of its type. Reading throws RangeError for bad input.
  */
-import type { ByteReader, ByteWriter } from '../../bytes.js';
+import type { ByteReader, ByteWriter } from '../../runtime/bytes.js';
 
 export interface Format<T> {
   readonly write: (writer: ByteWriter, value: T) => void;

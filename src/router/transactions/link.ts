@@ -4,9 +4,9 @@
  * tick share a frame but are answered one by one, so a call that waits delays no other.
  */
 import type { RemoteReplicas } from '../../cluster/cluster-view.js';
-import { KvError } from '../../errors.js';
+import { KvError } from '../../runtime/errors.js';
 import { findShard } from '../../meta/topology/topology.js';
-import type { Clock } from '../../observe/clock.js';
+import type { Clock } from '../../runtime/clock.js';
 import {
   groupId,
   type GroupId,
@@ -14,9 +14,9 @@ import {
   type TransactionLink,
 } from '../../shard/transactions/calls.js';
 import type { Slot } from '../../slots/slot.js';
-import { Deadlines, type DeadlineWaiter } from '../deadlines.js';
-import { noLeaderError, unreadableReplyError } from '../dispatch-errors.js';
-import type { PeerForwarder } from '../peer-forwarder.js';
+import { Deadlines, type DeadlineWaiter } from '../calls/deadlines.js';
+import { noLeaderError, unreadableReplyError } from '../forwarding/delivery-errors.js';
+import type { PeerForwarder } from '../forwarding/peer-forwarder.js';
 import { callDefinitions, decodeOutcome, encodeRequest } from './messages.js';
 import type { CallDefinition, Outcome } from './messages.js';
 import type { TransactionServiceOptions } from './service.js';

@@ -6,9 +6,9 @@
  *   reply   = 0, the call's reply
  *           | 1, the error KV_WRONG_SHARD, map version u64, the owners of the keys that have moved
  */
-import { asBuffer, ByteReader, ByteWriter } from '../../bytes.js';
+import { asBuffer, ByteReader, ByteWriter } from '../../runtime/bytes.js';
 import type { SlotOwner } from '../../cluster/cluster-view.js';
-import type { KvError } from '../../errors.js';
+import type { KvError } from '../../runtime/errors.js';
 import * as partCodec from '../../shard/apply/transactions/part-codec.js';
 import type * as part from '../../shard/apply/transactions/part.js';
 import { readStage, writeStage } from '../../shard/apply/transactions/stage-codec.js';
@@ -17,7 +17,7 @@ import type * as call from '../../shard/transactions/calls.js';
 import { groupId, KeyKind, type GroupId } from '../../shard/transactions/calls.js';
 import { toSlotOrPin, type Slot } from '../../slots/slot.js';
 import { decodeError, encodeError } from '../../wire/status.js';
-import { transactionPaths } from '../peer-forwarder.js';
+import { transactionPaths } from '../forwarding/peer-forwarder.js';
 import { bool, branded, bytes, f64, list, nothing, oneOf, optional } from './formats.js';
 import { struct, text, u32, u64, union, type Format } from './formats.js';
 import type { Landmark, RankSearch, RankTarget } from '../../shard/values/ranks/rank-search.js';

@@ -1,11 +1,11 @@
 /** Answers the transaction calls of other nodes, for the shards that this node leads. */
 import type { ClusterView } from '../../cluster/cluster-view.js';
-import { invalid, KvError, messageOf } from '../../errors.js';
+import { invalid, KvError, messageOf } from '../../runtime/errors.js';
 import type { GroupId, TransactionCalls } from '../../shard/transactions/calls.js';
 import { pinSlotOr, slotOf } from '../../slots/slot.js';
 import { toKvError } from '../../wire/status.js';
-import { notLeaderError } from '../dispatch-errors.js';
-import type { UnaryMethod, UnaryMethods } from '../unary.js';
+import { notLeaderError } from '../forwarding/delivery-errors.js';
+import type { UnaryMethod, UnaryMethods } from '../calls/unary.js';
 import { callDefinitions, decodeRequest, encodeOutcome } from './messages.js';
 import type { CallDefinition, CallName, Redirect } from './messages.js';
 

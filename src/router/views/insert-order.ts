@@ -15,7 +15,7 @@
  * (epoch 2) and `d` (epoch 0), and collect 3 reports the new key `b`. The page returns `a`. It omits
  * `c`, which may be newer than `b`. It returns `d`, which is certainly older than `b`.
  */
-import { MiB } from '../../bytes.js';
+import { MiB } from '../../runtime/bytes.js';
 import { toKeyName } from '../../shard/reads/views/recent-inserts.js';
 import type { ShardView } from '../../shard/reads/views/shard-view.js';
 import type { ViewPosition } from '../../shard/reads/views/view-position.js';

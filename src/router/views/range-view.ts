@@ -1,7 +1,7 @@
 /** Merges the views of several shards into one sequence in key order. */
-import { KiB, MiB } from '../../bytes.js';
-import { KvError } from '../../errors.js';
-import type { Clock } from '../../observe/clock.js';
+import { KiB, MiB } from '../../runtime/bytes.js';
+import { KvError } from '../../runtime/errors.js';
+import type { Clock } from '../../runtime/clock.js';
 import type { KeyValue } from '../../shard/apply/command.js';
 import { MergeHeap } from '../../shard/reads/views/merge-heap.js';
 import {

@@ -5,12 +5,12 @@
  * page-guard.ts keeps a range from skipping the keys that were created between these moments.
  */
 import { heavyRoundWaitMsMax } from '../../config/job-budget.js';
-import { KiB } from '../../bytes.js';
-import { KvError, noClusterMessage } from '../../errors.js';
+import { KiB } from '../../runtime/bytes.js';
+import { KvError, noClusterMessage } from '../../runtime/errors.js';
 import type { ClusterView } from '../../cluster/cluster-view.js';
 import { toPinRule } from '../../meta/topology/pins.js';
 import { findShard, type ShardRecord } from '../../meta/topology/topology.js';
-import type { Clock } from '../../observe/clock.js';
+import type { Clock } from '../../runtime/clock.js';
 import type { QueueSample } from '../../observe/metrics.js';
 import { isSlotInUse } from '../../shard/base/shard-errors.js';
 import type { ShardView, ShardViews, ViewQuery } from '../../shard/reads/views/shard-view.js';
@@ -23,7 +23,7 @@ import {
 } from '../../slots/key-interval.js';
 import { countSlots } from '../../slots/slot-spans.js';
 import { toKvError } from '../../wire/status.js';
-import type { NodeLink } from '../node-link.js';
+import type { NodeLink } from '../forwarding/node-link.js';
 import { PageGuard, type ViewOpener } from './page-guard.js';
 import { RangeView } from './range-view.js';
 import { openRemoteView, servedViewsMax, ViewServer } from './remote-views.js';

@@ -4,15 +4,15 @@
  */
 import { randomUUID } from 'node:crypto';
 import type { ShardViewReply, ShardViewRequest } from '../../../proto/messages.js';
-import { invalid, KvError, messageOf } from '../../errors.js';
-import type { Cancel, Clock } from '../../observe/clock.js';
+import { invalid, KvError, messageOf } from '../../runtime/errors.js';
+import type { Cancel, Clock } from '../../runtime/clock.js';
 import type { ShardView, ViewPage, ViewQuery } from '../../shard/reads/views/shard-view.js';
 import { isEmptyInterval } from '../../slots/key-interval.js';
 import { decodeRequest } from '../../wire/decode-request.js';
 import { rpc } from '../../wire/rpc.js';
 import { toKvError } from '../../wire/status.js';
-import type { NodeLink } from '../node-link.js';
-import type { UnaryMethod } from '../unary.js';
+import type { NodeLink } from '../forwarding/node-link.js';
+import type { UnaryMethod } from '../calls/unary.js';
 import { pageBytesMax, viewLostError } from './range-view.js';
 import { viewIdleMsMax } from './view-permits.js';
 

@@ -7,8 +7,8 @@
  * after one idle second, or 30 s after it was granted, so that slow clients cannot starve them. A
  * larger page allows more idle time, which limits the rate at which unread pages can pile up.
  */
-import { KvError } from '../../errors.js';
-import type { Cancel, Clock } from '../../observe/clock.js';
+import { KvError } from '../../runtime/errors.js';
+import type { Cancel, Clock } from '../../runtime/clock.js';
 
 export const permitsMax = 64;
 export const viewIdleMsMax = 30_000;

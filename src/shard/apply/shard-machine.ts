@@ -16,7 +16,7 @@ import {
   type EngineBatch,
   type KeyRange,
 } from '../../../storage/index.js';
-import { ByteReader, ByteWriter } from '../../bytes.js';
+import { ByteReader, ByteWriter } from '../../runtime/bytes.js';
 import type {
   Applied,
   AwaitTask,
@@ -24,9 +24,9 @@ import type {
   ResultBudget,
   StateMachine,
 } from '../../group/state-machine.js';
-import type { Cancel, Clock } from '../../observe/clock.js';
-import { RunQueue } from '../../observe/run-queue.js';
-import { timeSlice, timeSliceMs } from '../../observe/time-slice.js';
+import type { Cancel, Clock } from '../../runtime/clock.js';
+import { RunQueue } from '../../runtime/run-queue.js';
+import { timeSlice, timeSliceMs } from '../../runtime/time-slice.js';
 import { isPin, type HashSlotSegment } from '../../slots/pins.js';
 import { slotCount, slotOf, type Slot } from '../../slots/slot.js';
 import type { SlotSpan } from '../../slots/slot-spans.js';
@@ -79,9 +79,9 @@ import { SessionBuffer } from './sessions/session-buffer.js';
 import { listSlotsToWriteBack, writeBackSessions } from './sessions/stored-sessions.js';
 import { SlotJournal } from './state/slot-journal.js';
 import { SlotTable } from '../../slots/slot-table.js';
-import { EventHistory } from '../watch/event-history.js';
-import { HistoryRing } from '../watch/history-ring.js';
-import type { StoredHistory } from '../watch/stored/stored-history.js';
+import { EventHistory } from '../history/event-history.js';
+import { HistoryRing } from '../history/history-ring.js';
+import type { StoredHistory } from '../history/stored/stored-history.js';
 import type { SlotFinder } from './commands/write-slot.js';
 import { RankCache, type RankMemory } from '../values/ranks/rank-cache.js';
 

@@ -1,8 +1,8 @@
 /** Logs the keys on which commands fail as damaged, with a rate limit, because clients retry. */
-import type { Clock } from '../../observe/clock.js';
+import { toMapKey } from '../../runtime/bytes.js';
+import type { Clock } from '../../runtime/clock.js';
 import type { Log } from '../../observe/log.js';
 import { describeKey, type DamagedCollectionError } from '../values/damage.js';
-import { toMapKey } from '../values/packed.js';
 
 /** Each key is logged at most once in this time. */
 const windowMs = 60_000;

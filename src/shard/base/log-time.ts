@@ -9,7 +9,7 @@
  * until they meet.
  */
 import type { ClockRange } from '../../group/clock-range.js';
-import type { Cancel, Clock } from '../../observe/clock.js';
+import type { Cancel, Clock } from '../../runtime/clock.js';
 import type { Log } from '../../observe/log.js';
 import { toSlewedDurationMs, TimeScale, type ShardTime } from './time-scale.js';
 

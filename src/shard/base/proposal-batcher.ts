@@ -4,9 +4,9 @@
  * `apply` still validates each item on its own. For example, optimistic commits to three slots go
  * into one entry, and a conflict in one of them does not affect the other two.
  */
-import { KiB } from '../../bytes.js';
+import { KiB } from '../../runtime/bytes.js';
 import type { Group, ProposeOutcome } from '../../group/group.js';
-import type { Cancel, Clock } from '../../observe/clock.js';
+import type { Cancel, Clock } from '../../runtime/clock.js';
 import type { CommandResult } from '../apply/command.js';
 
 export interface ProposalBatcherOptions<Item, Result> {

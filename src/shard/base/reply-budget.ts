@@ -1,4 +1,4 @@
-import type { KvError } from '../../errors.js';
+import type { KvError } from '../../runtime/errors.js';
 
 /** One request's part of the memory that all requests of a node share. */
 export interface MemoryReservation {

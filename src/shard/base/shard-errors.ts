@@ -1,5 +1,5 @@
 /** Builds the errors that a shard returns, each with its code, outcome and remedy. */
-import { KvError } from '../../errors.js';
+import { KvError } from '../../runtime/errors.js';
 import type { ProposeOutcome, ReadOutcome } from '../../group/group.js';
 import { isPin } from '../../slots/pins.js';
 import type { Slot } from '../../slots/slot.js';

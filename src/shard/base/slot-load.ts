@@ -2,7 +2,7 @@
  * Counts the reads and writes of each slot in fixed time windows, so that the leader can report hot
  * slots.
  */
-import type { Clock } from '../../observe/clock.js';
+import type { Clock } from '../../runtime/clock.js';
 import type { Slot } from '../../slots/slot.js';
 import { SlotTable } from '../../slots/slot-table.js';
 

@@ -3,9 +3,9 @@
  * A run lives only in the leader's memory, and ends when nobody polls it. Its caller starts another run
  * for the slots that are left. Both calls may be repeated, so a lost reply loses no finding.
  */
-import { KvError, messageOf } from '../../errors.js';
-import type { Cancel, Clock } from '../../observe/clock.js';
-import { timeSliceMs } from '../../observe/time-slice.js';
+import { KvError, messageOf } from '../../runtime/errors.js';
+import type { Cancel, Clock } from '../../runtime/clock.js';
+import { timeSliceMs } from '../../runtime/time-slice.js';
 import type { Slot } from '../../slots/slot.js';
 import { slotsToSpans, type SlotSpan } from '../../slots/slot-spans.js';
 import { abandonedError } from '../base/shard-errors.js';

@@ -14,11 +14,11 @@ import {
   kindRange,
   readPageInSteps,
 } from '../../../storage/index.js';
-import { copyBytes } from '../../bytes.js';
-import { KvError } from '../../errors.js';
-import type { Clock } from '../../observe/clock.js';
+import { copyBytes } from '../../runtime/bytes.js';
+import { KvError } from '../../runtime/errors.js';
+import type { Clock } from '../../runtime/clock.js';
 import type { Log } from '../../observe/log.js';
-import type { Pause } from '../../observe/time-slice.js';
+import type { Pause } from '../../runtime/time-slice.js';
 import { slotCount, type Slot } from '../../slots/slot.js';
 import { iterateSlots, type SlotSpan } from '../../slots/slot-spans.js';
 import { decodeValue } from '../apply/codecs/value-codec.js';

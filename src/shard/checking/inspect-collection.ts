@@ -2,7 +2,7 @@
  * Derives the metadata of an expanded collection from its records, and compares that with the stored
  * metadata. The records are read once, page by page, so the memory does not grow with their number.
  */
-import { asBuffer, noBytes } from '../../bytes.js';
+import { asBuffer, noBytes } from '../../runtime/bytes.js';
 import type { StoredValue } from '../apply/codecs/value-codec.js';
 import { decodeMetadata, replaceCounts, type MetadataCounts } from '../values/collections.js';
 import { collectionIdBytes, decodeElementContent, scoreBytes } from '../values/element-codec.js';

@@ -4,7 +4,7 @@
  * Invariant (D522): a record in a garbage range or of an earlier generation is no entry. Such records
  * include entries that were trimmed on purpose, so a repair must not bring any of them back.
  */
-import { startsWith } from '../../bytes.js';
+import { startsWith } from '../../runtime/bytes.js';
 import { escapeName } from '../values/damage.js';
 import type { MetadataCounts } from '../values/collections.js';
 import type { StoredElement } from '../values/stored-elements.js';

@@ -6,7 +6,7 @@
  * For example, if XADD follows the inspection, the counted length is outdated and must not be stored.
  */
 import { KeyKind, slotKey } from '../../../storage/index.js';
-import { asBuffer, MiB } from '../../bytes.js';
+import { asBuffer, MiB } from '../../runtime/bytes.js';
 import { decodeValue } from '../apply/codecs/value-codec.js';
 import type { ShardTime } from '../base/time-scale.js';
 import type { Job } from '../executor/job.js';

@@ -4,13 +4,13 @@
  * Invariant: the jobs blocked on a key are served in FIFO order. For example, if clients A and then
  * B block in BLPOP on one list, the next pushed element goes to A.
  */
-import { KvError } from '../../errors.js';
-import type { Cancel, Clock } from '../../observe/clock.js';
-import { TransientMap } from '../../transient-map.js';
+import { toMapKey } from '../../runtime/bytes.js';
+import { KvError } from '../../runtime/errors.js';
+import type { Cancel, Clock } from '../../runtime/clock.js';
+import { TransientMap } from '../../runtime/transient-map.js';
 import { findGiveUpMs } from '../../wire/give-up-time.js';
 import { listWrittenKeys } from '../apply/transactions/part.js';
 import type { RoundEvent } from '../apply/transactions/stored-rounds.js';
-import { toMapKey } from '../values/packed.js';
 import { getValueType, type CollectionType, type Value } from '../values/value.js';
 
 export type ReadinessCheck = (key: Uint8Array, value: Value | undefined) => Promise<boolean>;

@@ -5,15 +5,14 @@
  * conflict, and the next run looks for the receipt.
  */
 import { KeyKind, slotKey } from '../../../storage/index.js';
-import { KiB } from '../../bytes.js';
-import { KvError } from '../../errors.js';
+import { KiB, toMapKey } from '../../runtime/bytes.js';
+import { KvError } from '../../runtime/errors.js';
 import { noKey } from '../../slots/slot.js';
 import type { Receipt } from '../apply/commands/optimistic-commit.js';
 import { findReceipt } from '../apply/sessions/receipts.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { writeSetTooLargeError } from '../values/collection-value.js';
 import type { TransactionKeyspace } from '../values/keyspace.js';
-import { toMapKey } from '../values/packed.js';
 import type { Job, JobSession } from './job.js';
 
 /** The size limit of all results in the receipts of one commit, and therefore of each. */

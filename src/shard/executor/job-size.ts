@@ -4,8 +4,8 @@
  * pieces. For example, a ZREMRANGEBYSCORE of 50,000 members starts in its slot's executor, is stopped
  * there without any effect, and starts again in a round (rule D285).
  */
-import { MiB } from '../../bytes.js';
-import { KvError } from '../../errors.js';
+import { MiB } from '../../runtime/bytes.js';
+import { KvError } from '../../runtime/errors.js';
 import type { TransactionKeyspace } from '../values/keyspace.js';
 import { isString } from '../values/value.js';
 

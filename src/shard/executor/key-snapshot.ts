@@ -5,9 +5,9 @@
  * time (rule D71). For example, a PEXPIREAT timestamp is converted to log time when the commit is
  * built, and back when the key is read.
  */
-import { KvError } from '../../errors.js';
+import { KvError } from '../../runtime/errors.js';
 import { instanceRange, type EngineSnapshot } from '../../../storage/index.js';
-import { asBuffer, MiB } from '../../bytes.js';
+import { asBuffer, MiB, toMapKey } from '../../runtime/bytes.js';
 import { noKey, slotOf, type Slot } from '../../slots/slot.js';
 import { hasExpiryBy, isExpired } from '../apply/state/stored-values.js';
 import type { Mutation, OptimisticCommit } from '../apply/commands/optimistic-commit.js';
@@ -21,7 +21,6 @@ import { createSlotHistory } from './slot-history.js';
 import type { ShardTime } from '../base/time-scale.js';
 import { decodeCollection, openCollection } from '../values/collections.js';
 import { TransactionKeyspace, type KeyEntry, type SlotHistory } from '../values/keyspace.js';
-import { toMapKey } from '../values/packed.js';
 import {
   ElementReader,
   type ElementOpener,

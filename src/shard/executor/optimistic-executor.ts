@@ -7,12 +7,12 @@
  * APPEND reads a key at revision 7 and a put is applied first, the commit fails and the job is
  * retried.
  */
-import { KvError } from '../../errors.js';
+import { asError, KvError } from '../../runtime/errors.js';
 import type { ProposeOutcome } from '../../group/group.js';
-import type { Clock } from '../../observe/clock.js';
-import type { Lane } from '../../observe/run-queue.js';
+import type { Clock } from '../../runtime/clock.js';
+import type { Lane } from '../../runtime/run-queue.js';
 import { noKey, type Slot } from '../../slots/slot.js';
-import { TransientMap } from '../../transient-map.js';
+import { TransientMap } from '../../runtime/transient-map.js';
 import { keysPerTick } from '../apply/state/overlay.js';
 import { resolveKeysSlot } from '../apply/commands/write-slot.js';
 import type { CommitResult } from '../apply/command.js';
@@ -35,7 +35,7 @@ import { checkOwnershipAfterRead } from '../reads/shard-reads.js';
 import { waitCancelledError, BlockedJobs } from './blocked-jobs.js';
 import type { CommitPosition, Job, JobCall } from './job.js';
 import { createSessionReader, JobReceipts } from './job-receipts.js';
-import type { SlotTurns } from '../locks/slot-turns.js';
+import type { SlotTurns } from '../slot-waits/slot-turns.js';
 import { oneEntryLimits, upgradeRemedy } from '../../config/job-budget.js';
 import { hasFeature } from '../../config/level.js';
 import { BatchSize, HeavyJobError, lightJob } from './job-size.js';
@@ -670,10 +670,6 @@ async function tryLoad(keyspace: TransactionKeyspace, { keys }: QueuedJob): Prom
 
 function notLeaderError(): KvError {
   return writeError({ kind: 'notApplied', reason: 'notLeader' });
-}
-
-export function asError(thrown: unknown): Error {
-  return thrown instanceof Error ? thrown : new Error(String(thrown));
 }
 
 /** Removes the next batch from the queue and returns it. */

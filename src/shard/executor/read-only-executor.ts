@@ -5,7 +5,7 @@
  * For example, if GET finds that a key expired after the last entry, the leader logs the current
  * time before it replies.
  */
-import { KvError } from '../../errors.js';
+import { KvError } from '../../runtime/errors.js';
 import { noKey, type Slot } from '../../slots/slot.js';
 import type { SlotState } from '../migration/slot-state.js';
 import type { ShardMachine } from '../apply/shard-machine.js';

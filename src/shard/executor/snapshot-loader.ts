@@ -12,12 +12,12 @@ import {
   readPageInSteps,
   slotKey,
 } from '../../../storage/index.js';
-import { MiB } from '../../bytes.js';
-import { KvError } from '../../errors.js';
+import { MiB } from '../../runtime/bytes.js';
+import { KvError } from '../../runtime/errors.js';
 import { keySuccessor } from '../../slots/pins.js';
 import { isExpired } from '../apply/state/stored-values.js';
 import { decodeValue, type StoredValue } from '../apply/codecs/value-codec.js';
-import type { Awaitable } from '../values/awaitable.js';
+import type { Awaitable } from '../../runtime/awaitable.js';
 import type { FoundKey, KeyPage, KeyPageRange, KeySource } from '../values/key-source.js';
 import type { ReadBudget } from '../values/keyspace.js';
 import type { ElementReader } from '../values/stored-elements.js';

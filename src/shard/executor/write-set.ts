@@ -2,7 +2,7 @@
  * Converts the changes that jobs made to a `TransactionKeyspace` into the write set of an
  * optimistic commit.
  */
-import { noBytes } from '../../bytes.js';
+import { noBytes } from '../../runtime/bytes.js';
 import { checkClusterLevel, features } from '../../config/level.js';
 import type { Mutation } from '../apply/commands/optimistic-commit.js';
 import { encodeMetadata } from '../values/collections.js';
@@ -10,7 +10,7 @@ import { collectionIdBytes } from '../values/element-codec.js';
 import type { KeyChange, TransactionKeyspace } from '../values/keyspace.js';
 import type { CollectionValue } from '../values/collection-value.js';
 import { oneEntryLimits, requireWithinBudget, upgradeRemedy } from '../../config/job-budget.js';
-import { KvError } from '../../errors.js';
+import { KvError } from '../../runtime/errors.js';
 import type { TimeScale } from '../base/time-scale.js';
 import type { ValueThresholds } from '../values/thresholds.js';
 import type { Value } from '../values/value.js';

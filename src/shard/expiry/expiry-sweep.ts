@@ -9,9 +9,10 @@
  */
 import { EngineClosed } from '../../../storage/index.js';
 import type { Group, ProposeOutcome } from '../../group/group.js';
-import type { Cancel, Clock } from '../../observe/clock.js';
+import { toMapKey } from '../../runtime/bytes.js';
+import type { Cancel, Clock } from '../../runtime/clock.js';
 import { keyspaceCounts } from '../../observe/keyspace-counts.js';
-import { timeSlice, type Pause } from '../../observe/time-slice.js';
+import { timeSlice, type Pause } from '../../runtime/time-slice.js';
 import type { Slot } from '../../slots/slot.js';
 import { encodeExpire, type DueRecord } from '../apply/codecs/command-codec.js';
 import type { CommandResult } from '../apply/command.js';
@@ -19,9 +20,8 @@ import { buildKeyExpiry, readEarliestExpiries } from '../apply/state/expiry-inde
 import { GarbageCollector } from './garbage-collector.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { isInPinTransfer, isServing } from '../migration/slot-state.js';
-import type { SlotTurns } from '../locks/slot-turns.js';
+import type { SlotTurns } from '../slot-waits/slot-turns.js';
 import { decodeValue } from '../apply/codecs/value-codec.js';
-import { toMapKey } from '../values/packed.js';
 import { FieldSweep, type FieldSweepOptions } from './field-sweep.js';
 
 /** These rejections are normal during a leader change or a shutdown, so they are not logged. */

@@ -6,9 +6,9 @@
  * A hash stays due in the expiry index until its last expired field is purged (D442). For example,
  * 500,000 expired fields take 1,000 jobs, between which clients use the hash.
  */
-import { KiB } from '../../bytes.js';
-import { KvError, messageOf } from '../../errors.js';
-import type { Clock } from '../../observe/clock.js';
+import { KiB } from '../../runtime/bytes.js';
+import { KvError, messageOf } from '../../runtime/errors.js';
+import type { Clock } from '../../runtime/clock.js';
 import type { Log } from '../../observe/log.js';
 import type { Slot } from '../../slots/slot.js';
 import { DamageLog } from '../base/damage-log.js';

@@ -14,8 +14,8 @@ import {
   type Engine,
   type SlotInstance,
 } from '../../../storage/index.js';
+import { toMapKey } from '../../runtime/bytes.js';
 import type { DueRecord } from '../apply/codecs/command-codec.js';
-import { toMapKey } from '../values/packed.js';
 
 const resumeKeysMax = 1000;
 

@@ -10,7 +10,7 @@
  *                 the record (`encodeRecord`), or a fingerprint (u32 with the highest bit set)
  */
 import { KeyKind } from '../../../storage/index.js';
-import { asBuffer, ByteReader, ByteWriter, readU64 } from '../../bytes.js';
+import { asBuffer, ByteReader, ByteWriter, readU64 } from '../../runtime/bytes.js';
 import { addChecksum, computeRecordChecksum } from '../apply/codecs/content-checksum.js';
 import { leasedValueVersion } from '../apply/codecs/value-codec.js';
 import { encodeElementType, encodeType } from '../values/collection-type.js';

@@ -2,7 +2,7 @@
 import type { Pair, RangeReader, ScanTask } from '../../../storage/engine.js';
 import { KeyKind, kindRange, type SlotInstance } from '../../../storage/keys.js';
 import { transferWithResult } from '../../../storage/reply-transfers.js';
-import { ByteWriter, KiB, MiB, noBytes } from '../../bytes.js';
+import { ByteWriter, KiB, MiB, noBytes } from '../../runtime/bytes.js';
 import { encodeChangeList } from './backup-records.js';
 import { encodeRecord, type MigrationRecord } from '../migration/migration-step.js';
 import {

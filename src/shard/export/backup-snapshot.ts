@@ -9,10 +9,10 @@
  */
 import type { Term } from '../../../raft/index.js';
 import type { EngineScan } from '../../../storage/index.js';
-import { KvError } from '../../errors.js';
+import { KvError } from '../../runtime/errors.js';
 import type { Group } from '../../group/group.js';
 import type { WriteBarrier } from '../../group/write-barrier.js';
-import type { Clock } from '../../observe/clock.js';
+import type { Clock } from '../../runtime/clock.js';
 import type { Slot } from '../../slots/slot.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { readBackupParts, splitBackupParts, type BackupPart } from './backup-scan.js';

@@ -5,8 +5,8 @@
  */
 import type { Engine, EngineTask, RangeReader } from '../../../storage/index.js';
 import { slotRange, transferWithResult } from '../../../storage/index.js';
-import { ByteWriter } from '../../bytes.js';
-import type { Pause } from '../../observe/time-slice.js';
+import { ByteWriter } from '../../runtime/bytes.js';
+import type { Pause } from '../../runtime/time-slice.js';
 import type { Slot } from '../../slots/slot.js';
 import {
   encodeRecordCursor,

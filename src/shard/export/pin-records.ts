@@ -17,7 +17,7 @@ import {
   type Pair,
   type SlotInstance,
 } from '../../../storage/index.js';
-import { ByteReader, ByteWriter } from '../../bytes.js';
+import { ByteReader, ByteWriter } from '../../runtime/bytes.js';
 import { keySuccessor, type PinRule } from '../../slots/pins.js';
 import { getCollectionId, decodeValue } from '../apply/codecs/value-codec.js';
 import type { TransferredRecord, PinTransfer } from '../migration/pin-step.js';

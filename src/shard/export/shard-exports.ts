@@ -1,6 +1,6 @@
 /** Reads the records that a migration or a pin moves, from a shard's applied state. */
-import type { Clock } from '../../observe/clock.js';
-import { timeSlice, type Pause } from '../../observe/time-slice.js';
+import type { Clock } from '../../runtime/clock.js';
+import { timeSlice, type Pause } from '../../runtime/time-slice.js';
 import type { PinRule } from '../../slots/pins.js';
 import type { Slot } from '../../slots/slot.js';
 import type { ShardMachine } from '../apply/shard-machine.js';

@@ -16,7 +16,7 @@ import {
   type Pair,
   type SlotInstance,
 } from '../../../storage/index.js';
-import type { Pause } from '../../observe/time-slice.js';
+import type { Pause } from '../../runtime/time-slice.js';
 import type { Slot } from '../../slots/slot.js';
 import {
   getChangeRangeAfter,

@@ -10,7 +10,7 @@ import {
   type KeyRange,
   type SlotInstance,
 } from '../../../storage/index.js';
-import { MiB, noBytes } from '../../bytes.js';
+import { MiB, noBytes } from '../../runtime/bytes.js';
 
 /** A task ends after it has read this much, so that other tasks get the thread. */
 const taskBytesMax = 4 * MiB;

@@ -4,7 +4,7 @@
  */
 import type { GroupId } from '../../../raft/index.js';
 import { hasFeature } from '../../config/level.js';
-import type { Cancel, Clock } from '../../observe/clock.js';
+import type { Cancel, Clock } from '../../runtime/clock.js';
 import type { Log } from '../../observe/log.js';
 import { IndexJob, type IndexedReplica } from './index-job.js';
 

@@ -14,7 +14,7 @@ import {
   type KeyRange,
   type SlotInstance,
 } from '../../../storage/index.js';
-import { asBuffer } from '../../bytes.js';
+import { asBuffer } from '../../runtime/bytes.js';
 
 const recordKinds = [KeyKind.value, KeyKind.session, KeyKind.element, KeyKind.garbage] as const;
 /** The kinds of records that migrate with a slot. The target rebuilds the indexes from them. */

@@ -4,7 +4,7 @@
  *
  *   checkpoint = key (length u32, bytes), renewal u64, generation u64, remaining ms u32
  */
-import type { ByteReader, ByteWriter } from '../../bytes.js';
+import type { ByteReader, ByteWriter } from '../../runtime/bytes.js';
 
 export interface LeaseCheckpoint {
   readonly key: Uint8Array;

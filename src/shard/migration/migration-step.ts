@@ -24,7 +24,7 @@
  *
  *   checkpoints = count u32, then each as in lease-checkpoint.ts
  */
-import type { ByteReader, ByteWriter } from '../../bytes.js';
+import type { ByteReader, ByteWriter } from '../../runtime/bytes.js';
 import type { Slot } from '../../slots/slot.js';
 import { parseRecordKind, type RecordKind } from './change-index.js';
 import { decodeCheckpoint, encodeCheckpoint, type LeaseCheckpoint } from './lease-checkpoint.js';

@@ -14,7 +14,7 @@ import {
   type EngineTask,
   type KeyRange,
 } from '../../../storage/index.js';
-import type { Pause } from '../../observe/time-slice.js';
+import type { Pause } from '../../runtime/time-slice.js';
 import type { Slot } from '../../slots/slot.js';
 import { getChangeRange } from './change-index.js';
 import { SlotOwnership, type SlotState } from './slot-state.js';

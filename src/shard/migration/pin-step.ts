@@ -11,7 +11,7 @@
  *                     count u32, then each record: kind u8 (KeyKind), key
  *   after, next, key = length u32, bytes
  */
-import type { ByteReader, ByteWriter } from '../../bytes.js';
+import type { ByteReader, ByteWriter } from '../../runtime/bytes.js';
 import type { Slot } from '../../slots/slot.js';
 import { parseRecordKind, type RecordKind } from './change-index.js';
 

@@ -11,7 +11,7 @@
  *   migration = id u64, peer u32, from u64, log time u64, copied u8, through u64,
  *               has tombstones u8, cursor (length u32, bytes)
  */
-import { ByteReader, ByteWriter } from '../../bytes.js';
+import { ByteReader, ByteWriter } from '../../runtime/bytes.js';
 import type { PinRule } from '../../slots/pins.js';
 import type { Slot } from '../../slots/slot.js';
 

@@ -6,9 +6,9 @@
  * database of a million keys that shares its slot with 60 others is counted by reading those 60.
  */
 import type { Engine, KeyRange } from '../../../storage/index.js';
-import { KiB } from '../../bytes.js';
-import type { Clock } from '../../observe/clock.js';
-import { timeSlice } from '../../observe/time-slice.js';
+import { KiB } from '../../runtime/bytes.js';
+import type { Clock } from '../../runtime/clock.js';
+import { timeSlice } from '../../runtime/time-slice.js';
 import { getDatabasePrefix, numberedDatabases } from '../../slots/databases.js';
 import { splitValueRange } from '../apply/state/database-ranges.js';
 import type { ShardMachine } from '../apply/shard-machine.js';

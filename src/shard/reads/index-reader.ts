@@ -10,7 +10,7 @@ import {
   type IndexEntry,
   type KeyRange,
 } from '../../../storage/index.js';
-import type { Pause } from '../../observe/time-slice.js';
+import type { Pause } from '../../runtime/time-slice.js';
 import { prefixInterval, type KeyInterval } from '../../slots/key-interval.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 

@@ -12,8 +12,8 @@ import {
   type EngineSnapshot,
   type SlotInstance,
 } from '../../../storage/index.js';
-import { noBytes } from '../../bytes.js';
-import type { Pause } from '../../observe/time-slice.js';
+import { noBytes } from '../../runtime/bytes.js';
+import type { Pause } from '../../runtime/time-slice.js';
 import type { KeyValue } from '../apply/command.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { readElementCount } from '../values/collections.js';

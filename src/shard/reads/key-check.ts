@@ -3,7 +3,7 @@
  * of several shards is atomic if this holds for all its keys. For example, if a slot's change number
  * was 7 at the start, a value with revision 8 fails the check.
  */
-import type { Clock } from '../../observe/clock.js';
+import type { Clock } from '../../runtime/clock.js';
 import type { KeyValue } from '../apply/command.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { isServing } from '../migration/slot-state.js';

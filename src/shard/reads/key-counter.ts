@@ -7,11 +7,11 @@
  */
 import type { ExpiringFigures, ShardFiguresReply } from '../../../proto/messages.js';
 import { KeyKind, kindRange } from '../../../storage/index.js';
-import { KiB } from '../../bytes.js';
-import { messageOf } from '../../errors.js';
-import type { Clock } from '../../observe/clock.js';
+import { KiB } from '../../runtime/bytes.js';
+import { messageOf } from '../../runtime/errors.js';
+import type { Clock } from '../../runtime/clock.js';
 import type { Log } from '../../observe/log.js';
-import { timeSlice, type Pause } from '../../observe/time-slice.js';
+import { timeSlice, type Pause } from '../../runtime/time-slice.js';
 import type { Slot } from '../../slots/slot.js';
 import { tallyExpiry, type TallyChange } from '../apply/state/expiring-keys.js';
 import { decodeExpiryKey } from '../apply/state/expiry-index.js';

@@ -6,8 +6,8 @@
  * Otherwise it waits for a ReadIndex round, like a linearizable read.
  */
 import type { Group, ReadOutcome } from '../../group/group.js';
-import type { KvError } from '../../errors.js';
-import type { Clock } from '../../observe/clock.js';
+import type { KvError } from '../../runtime/errors.js';
+import type { Clock } from '../../runtime/clock.js';
 import { isPin } from '../../slots/pins.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
 import { toKeyValue } from '../apply/commands/slot-write-applier.js';
@@ -22,7 +22,7 @@ import {
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { hasReached, type SlotPosition } from './slot-position.js';
 import { isServing } from '../migration/slot-state.js';
-import { lockWaitMsMax, LockWaits } from '../locks/lock-waits.js';
+import { lockWaitMsMax, LockWaits } from '../slot-waits/lock-waits.js';
 import { decodeValue } from '../apply/codecs/value-codec.js';
 
 export type ReadLevel =

@@ -5,8 +5,8 @@
  * A cursor never names a pin. Pinned keys keep their order within their hash slot, so a cursor
  * stays valid when keys are pinned or unpinned.
  */
-import { asBuffer } from '../../bytes.js';
-import { invalid, KvError } from '../../errors.js';
+import { asBuffer } from '../../runtime/bytes.js';
+import { invalid, KvError } from '../../runtime/errors.js';
 import { keySuccessor } from '../../slots/pins.js';
 import { slot as slotNumber, slotCount, slotOf, type Slot } from '../../slots/slot.js';
 

@@ -6,8 +6,8 @@
  * if a slot migrates away during a get, the client receives a routing error, not "key not found".
  */
 import { EngineClosed } from '../../../storage/index.js';
-import type { KvError } from '../../errors.js';
-import type { Clock } from '../../observe/clock.js';
+import type { KvError } from '../../runtime/errors.js';
+import type { Clock } from '../../runtime/clock.js';
 import type { Slot } from '../../slots/slot.js';
 import type { KeyValue } from '../apply/command.js';
 import {

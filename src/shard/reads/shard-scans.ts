@@ -5,10 +5,10 @@
  * shows half of a transaction, but two slots may reflect different points in time.
  */
 import { decodeSlotKey, EngineClosed, KeyKind, kindRange } from '../../../storage/index.js';
-import { KiB } from '../../bytes.js';
-import { KvError } from '../../errors.js';
-import type { Clock } from '../../observe/clock.js';
-import { timeSlice, type Pause } from '../../observe/time-slice.js';
+import { KiB } from '../../runtime/bytes.js';
+import { KvError } from '../../runtime/errors.js';
+import type { Clock } from '../../runtime/clock.js';
+import { timeSlice, type Pause } from '../../runtime/time-slice.js';
 import { isPin, keySuccessor, prefixSuccessor, type HashSlotSegment } from '../../slots/pins.js';
 import { slotCount, type Slot } from '../../slots/slot.js';
 import { findPrefixSlot } from '../../slots/key-interval.js';

@@ -1,5 +1,5 @@
 /** Describes a shard's locks and decision records for metrics and status. */
-import type { Clock } from '../../observe/clock.js';
+import type { Clock } from '../../runtime/clock.js';
 import type { LockSample } from '../../observe/lock-gauges.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 

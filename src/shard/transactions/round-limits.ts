@@ -1,5 +1,5 @@
 /** The thresholds that decide a job's lane, and the size of its log entries. Tests use smaller ones. */
-import { KiB } from '../../bytes.js';
+import { KiB } from '../../runtime/bytes.js';
 import { lightJob } from '../executor/job-size.js';
 
 export interface RoundLimits {

@@ -1,5 +1,5 @@
 /** Assembles the two roles that a replica has in transactions: coordinator and participant. */
-import { KvError } from '../../errors.js';
+import { KvError } from '../../runtime/errors.js';
 import type { TransactionCalls, TransactionLink } from './calls.js';
 import { Coordinator, type CoordinatorOptions } from './coordinator/coordinator.js';
 import type { RoundRunner } from './job.js';

@@ -3,7 +3,7 @@
  * fully in memory. A large one is *expanded* into one record per element; its object buffers the
  * job's changes in memory and reads other elements on demand.
  */
-import { KvError } from '../../errors.js';
+import { KvError } from '../../runtime/errors.js';
 import type { CollectionType, ElementType } from './collection-type.js';
 import type { ElementId, StoredElements } from './stored-elements.js';
 import type { WorkMeter } from './work-meter.js';

@@ -10,7 +10,7 @@
  * Score bounds are written from cluster level 5 on. An older sorted set gains them on its next
  * change. The number of removed elements is only a hint, which releases before 0.4.0 ignore and reset.
  */
-import { asBuffer } from '../../bytes.js';
+import { asBuffer } from '../../runtime/bytes.js';
 import { hasFeature } from '../../config/level.js';
 import type { CollectionMetadata, ScoreBounds } from './collection-value.js';
 import { collectionIdBytes, metadataBytes } from './element-codec.js';

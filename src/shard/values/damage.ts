@@ -5,8 +5,8 @@
  * should keep three entries and finds none must not conclude that the stream is empty. Commands compare
  * only what they read anyway, so `cluster check --deep` finds more (see ../checking/).
  */
-import { asBuffer } from '../../bytes.js';
-import { KvError } from '../../errors.js';
+import { asBuffer } from '../../runtime/bytes.js';
+import { KvError } from '../../runtime/errors.js';
 import { findDatabase, getDatabasePrefix } from '../../slots/databases.js';
 
 /** An error message shows at most this much of a key, because gRPC limits the size of errors. */

@@ -13,7 +13,7 @@
  *                 Each replica derives this index from the elements.
  *   garbage     = version u8, change number u64, due u64; key: id of a deleted collection
  */
-import { asBuffer } from '../../bytes.js';
+import { asBuffer } from '../../runtime/bytes.js';
 import { encodeElementType, decodeElementType, type ElementType } from './collection-type.js';
 
 export const collectionIdBytes = 12;

@@ -9,7 +9,7 @@
  * an ordinary change of the key. For example, it makes a concurrent HPERSIST run again, and a new
  * leader with a slower clock cannot undo it.
  */
-import { noBytes } from '../../bytes.js';
+import { noBytes } from '../../runtime/bytes.js';
 import type { CollectionValue, CollectionMetadata, ElementChange } from './collection-value.js';
 import { damageError } from './damage.js';
 import {

@@ -1,5 +1,5 @@
 /** The interface through which a keyspace reads the keys that its jobs did not declare. */
-import type { Awaitable } from './awaitable.js';
+import type { Awaitable } from '../../runtime/awaitable.js';
 import type { Value, ValueType } from './value.js';
 
 /** A value with its expiry time in Unix ms, or 0 if it never expires. */

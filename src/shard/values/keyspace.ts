@@ -3,11 +3,11 @@
  * slot and buffers all writes; nothing reaches the engine from here. For example, after `SET a 1`
  * and `DEL b`, `changes()` yields a store of `a` and a removal of `b`, which become the write set.
  */
-import { MiB } from '../../bytes.js';
-import { KvError } from '../../errors.js';
+import { MiB, toMapKey } from '../../runtime/bytes.js';
+import { KvError } from '../../runtime/errors.js';
 import { databaseCount, getDatabasePrefix, toStoredKey } from '../../slots/databases.js';
 import { noKey } from '../../slots/slot.js';
-import type { Awaitable } from './awaitable.js';
+import type { Awaitable } from '../../runtime/awaitable.js';
 import { newCollection } from './collections.js';
 import { HashValue } from './hash-value.js';
 import {
@@ -21,7 +21,6 @@ import {
   type ScannedKey,
 } from './key-source.js';
 import type { KeyspaceEvent } from './keyspace-events.js';
-import { toMapKey } from './packed.js';
 import { ElementBudget } from './stored-elements.js';
 import {
   getValueType,

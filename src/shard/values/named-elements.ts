@@ -8,13 +8,12 @@
  * is at least 1000.
  */
 import { crc32 } from 'node:zlib';
-import { KiB, MiB } from '../../bytes.js';
-import { type Awaitable, mapAwaitable } from './awaitable.js';
+import { KiB, MiB, toMapKey } from '../../runtime/bytes.js';
+import { type Awaitable, mapAwaitable } from '../../runtime/awaitable.js';
 import type { ElementChange, CollectionMetadata } from './collection-value.js';
 import { damageError, requireCount } from './damage.js';
 import { IndexedSet } from './indexed-set.js';
 import { mixHash } from './mix-hash.js';
-import { toMapKey } from './packed.js';
 import {
   entryOverheadBytes,
   type ElementId,

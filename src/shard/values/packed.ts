@@ -1,5 +1,5 @@
 /** The packed encoding of small collections: each element is a LEB128 length, then its bytes. */
-import { asBuffer } from '../../bytes.js';
+import { asBuffer } from '../../runtime/bytes.js';
 
 export class PackedWriter {
   /** The elements and scores, which are copied only once their total size is known. */
@@ -77,10 +77,4 @@ export function packedBytes({ byteLength }: Uint8Array): number {
   let bytes = byteLength + 1;
   for (let left = byteLength; left > 127; left = Math.floor(left / 128)) bytes++;
   return bytes;
-}
-
-/** Converts bytes to a latin1 string for use as a Map key. */
-export function toMapKey(bytes: Uint8Array): string {
-  if (Buffer.isBuffer(bytes)) return bytes.toString('latin1');
-  return asBuffer(bytes).toString('latin1');
 }

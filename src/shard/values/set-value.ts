@@ -1,5 +1,5 @@
 /** The Redis set type: an unordered collection of unique members. */
-import { noBytes } from '../../bytes.js';
+import { noBytes } from '../../runtime/bytes.js';
 import type { CollectionValue, CollectionMetadata } from './collection-value.js';
 import { NamedElements, type NamedElement } from './named-elements.js';
 import { packedBytes, PackedReader, PackedWriter } from './packed.js';

@@ -1,6 +1,6 @@
 /** The Redis sorted set type: members ordered by score, and by their bytes for equal scores. */
 import { jobBudget, requireWithinBudget } from '../../config/job-budget.js';
-import type { Awaitable } from './awaitable.js';
+import type { Awaitable } from '../../runtime/awaitable.js';
 import type { CollectionValue, ScoreBounds, CollectionMetadata } from './collection-value.js';
 import { NamedElements, type NamedElement } from './named-elements.js';
 import { packedBytes, PackedReader, PackedWriter } from './packed.js';

@@ -6,7 +6,7 @@
  *
  * Invariant: a rewrite never takes a commit over its limits (rule D235).
  */
-import { MiB } from '../../bytes.js';
+import { MiB } from '../../runtime/bytes.js';
 import type { TransactionKeyspace } from './keyspace.js';
 import { NamedElements } from './named-elements.js';
 import type { Value } from './value.js';

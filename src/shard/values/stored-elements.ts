@@ -15,10 +15,10 @@ import {
   type SlotInstance,
   type SnapshotPageOptions,
 } from '../../../storage/index.js';
-import { asBuffer, MiB, noBytes } from '../../bytes.js';
+import { asBuffer, MiB, noBytes } from '../../runtime/bytes.js';
 import { jobBudget } from '../../config/job-budget.js';
-import { KvError } from '../../errors.js';
-import { mapAwaitable, type Awaitable } from './awaitable.js';
+import { KvError } from '../../runtime/errors.js';
+import { mapAwaitable, type Awaitable } from '../../runtime/awaitable.js';
 import { decodeElementContent } from './element-codec.js';
 import type { ValueThresholds } from './thresholds.js';
 import { WorkMeter, bytesPerUnit } from './work-meter.js';

@@ -3,7 +3,7 @@
  * them, and `apply` never reads them, so the simulator can lower them until small data crosses each.
  */
 import { fullPageBytesMin } from '../../../storage/index.js';
-import { KiB } from '../../bytes.js';
+import { KiB } from '../../runtime/bytes.js';
 import { recordValueBytesMax } from '../../config/limits.js';
 
 export interface ValueThresholds {

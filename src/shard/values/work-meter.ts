@@ -11,7 +11,7 @@
  * Work is counted instead of timed, so a simulated run yields at the same points as a real one. One
  * unit stands for up to about 10 µs, which is the cost of reading or changing one small element.
  */
-import type { Awaitable } from './awaitable.js';
+import type { Awaitable } from '../../runtime/awaitable.js';
 import { defaultValueThresholds, type ValueThresholds } from './thresholds.js';
 
 export const unitsPerTurn = 1000;

@@ -1,5 +1,5 @@
 /** Bounds the deadlines of exactly-once writes before they are proposed (rule D21). */
-import type { KvError } from '../../errors.js';
+import type { KvError } from '../../runtime/errors.js';
 import type { Write } from '../apply/command.js';
 import { sessionDeadlineError, sessionDeadlineMsMax } from '../base/shard-errors.js';
 

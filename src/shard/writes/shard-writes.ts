@@ -1,6 +1,6 @@
 /** The leader checks the writes that need no two-phase commit here, and proposes them in batches. */
 import { hasFeature } from '../../config/level.js';
-import { KvError } from '../../errors.js';
+import { KvError } from '../../runtime/errors.js';
 import type { Group } from '../../group/group.js';
 import type { Slot } from '../../slots/slot.js';
 import { toKvError } from '../../wire/status.js';
@@ -23,7 +23,7 @@ import { notBootstrappedError, writeError } from '../base/shard-errors.js';
 import type { SlotLoad } from '../base/slot-load.js';
 import type { ShardTime } from '../base/time-scale.js';
 import type { WriteBatcher } from './write-batcher.js';
-import type { SlotTurns } from '../locks/slot-turns.js';
+import type { SlotTurns } from '../slot-waits/slot-turns.js';
 import { convertTtls } from './wall-clock-ttl.js';
 import type { ShardCall } from '../base/shard-call.js';
 import {

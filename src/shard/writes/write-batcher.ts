@@ -10,7 +10,7 @@
  * syncs, but is not measurably faster.
  */
 import type { Group, ProposeOutcome } from '../../group/group.js';
-import type { Cancel, Clock } from '../../observe/clock.js';
+import type { Cancel, Clock } from '../../runtime/clock.js';
 import { WritesEncoder } from '../apply/codecs/command-codec.js';
 import type { CommandResult, Write, WriteResult } from '../apply/command.js';
 import { batchDelayMsMax } from '../base/proposal-batcher.js';

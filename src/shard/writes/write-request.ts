@@ -1,10 +1,10 @@
 /** A client's batch of writes, which is split if only some of its slots are blocked. */
-import type { KvError } from '../../errors.js';
+import { toMapKey } from '../../runtime/bytes.js';
+import type { KvError } from '../../runtime/errors.js';
 import type { CommandResult, Write, WriteResult } from '../apply/command.js';
 import { listWriteKeys, refused } from '../apply/commands/write-slot.js';
 import type { ShardCall } from '../base/shard-call.js';
 import type { SlotPosition } from '../reads/slot-position.js';
-import { toMapKey } from '../values/packed.js';
 
 /** A command's results, with the slot positions that it reached. */
 export interface AppliedWrites extends CommandResult {

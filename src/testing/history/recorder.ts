@@ -2,7 +2,7 @@
 import { createWriteStream, openSync, type WriteStream } from 'node:fs';
 import { finished } from 'node:stream/promises';
 import { z } from 'zod';
-import type { KvError } from '../../errors.js';
+import type { KvError } from '../../runtime/errors.js';
 import { parseArgument } from '../arguments.js';
 import {
   formatHistoryLine,

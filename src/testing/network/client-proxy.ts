@@ -10,7 +10,7 @@ import { once } from 'node:events';
 import { createServer, type AddressInfo, type Server, type Socket } from 'node:net';
 import { Transform } from 'node:stream';
 import { z } from 'zod';
-import { messageOf } from '../../errors.js';
+import { messageOf } from '../../runtime/errors.js';
 import { keySchema, parseArgument } from '../arguments.js';
 import { host } from '../ports.js';
 import { FaultUnavailableError } from './network.js';

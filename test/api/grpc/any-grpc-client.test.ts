@@ -5,11 +5,11 @@ import { expect } from 'chai';
 import { createCodec } from '../../../proto/definitions.js';
 import type { PutReply, PutRequest } from '../../../proto/messages.js';
 import { BatchPipeline } from '../../../src/api/services/batch-pipeline.js';
-import { Deadlines } from '../../../src/router/deadlines.js';
+import { Deadlines } from '../../../src/router/calls/deadlines.js';
 import { defaultLimits } from '../../../src/config/limits.js';
-import type { UnaryMethod } from '../../../src/router/unary.js';
-import { KvError } from '../../../src/errors.js';
-import { systemClock } from '../../../src/observe/clock.js';
+import type { UnaryMethod } from '../../../src/router/calls/unary.js';
+import { KvError } from '../../../src/runtime/errors.js';
+import { systemClock } from '../../../src/runtime/clock.js';
 import {
   connectTo,
   endpointKinds,

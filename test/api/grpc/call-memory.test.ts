@@ -1,11 +1,15 @@
 import type { ClientHttp2Session } from 'node:http2';
 import { expect } from 'chai';
 import { BatchPipeline, type BatchExecutor } from '../../../src/api/services/batch-pipeline.js';
-import { KiB, MiB } from '../../../src/bytes.js';
+import { KiB, MiB } from '../../../src/runtime/bytes.js';
 import { defaultLimits } from '../../../src/config/limits.js';
-import { CallMemory, progressIntervalMs, UnreadReplies } from '../../../src/router/call-memory.js';
-import { Deadlines } from '../../../src/router/deadlines.js';
-import type { UnaryDone, UnaryMethod } from '../../../src/router/unary.js';
+import {
+  CallMemory,
+  progressIntervalMs,
+  UnreadReplies,
+} from '../../../src/router/memory/call-memory.js';
+import { Deadlines } from '../../../src/router/calls/deadlines.js';
+import type { UnaryDone, UnaryMethod } from '../../../src/router/calls/unary.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { ManualClock } from '../../support/manual-clock.js';
 import {

@@ -8,7 +8,7 @@ import { createCodec } from '../../../proto/definitions.js';
 import type { BatchRequest } from '../../../proto/messages.js';
 import { chooseServer } from '../../../src/api/grpc/grpc-port.js';
 import type { StreamMethods } from '../../../src/api/grpc/stream-methods.js';
-import type { UnaryMethod } from '../../../src/router/unary.js';
+import type { UnaryMethod } from '../../../src/router/calls/unary.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { ManualClock } from '../../support/manual-clock.js';
 import {

@@ -6,9 +6,9 @@ import { expect } from 'chai';
 import { listen } from '../../../src/api/grpc/listener.js';
 import type { StreamMethods } from '../../../src/api/grpc/stream-methods.js';
 import { defaultLimits, type ApiLimits } from '../../../src/config/limits.js';
-import type { CallContext, UnaryMethod } from '../../../src/router/unary.js';
+import type { CallContext, UnaryMethod } from '../../../src/router/calls/unary.js';
 import { decodeRequest } from '../../../src/wire/decode-request.js';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import { createCodec } from '../../../proto/definitions.js';
 import type {
   BatchReply,

@@ -6,8 +6,8 @@ import { parkIntervalMs, ReplyBudget } from '../../../src/api/grpc/reply-flow.js
 import { BatchPipeline, type BatchExecutor } from '../../../src/api/services/batch-pipeline.js';
 import { defaultLimits as limits } from '../../../src/config/limits.js';
 import { AdmissionQueue, tickCostMax } from '../../../src/router/admission/admission-queue.js';
-import { Deadlines } from '../../../src/router/deadlines.js';
-import type { UnaryMethod } from '../../../src/router/unary.js';
+import { Deadlines } from '../../../src/router/calls/deadlines.js';
+import type { UnaryMethod } from '../../../src/router/calls/unary.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { HeldTicks, ManualClock } from '../../support/manual-clock.js';
 import {

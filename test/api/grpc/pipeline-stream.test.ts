@@ -4,7 +4,7 @@ import type { ClientHttp2Session } from 'node:http2';
 import { gzipSync } from 'node:zlib';
 import { expect } from 'chai';
 import { unreadMsMax, type StreamMethods } from '../../../src/api/grpc/stream-methods.js';
-import { MiB } from '../../../src/bytes.js';
+import { MiB } from '../../../src/runtime/bytes.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { statusToError } from '../../../src/wire/status.js';
 import { ManualClock } from '../../support/manual-clock.js';

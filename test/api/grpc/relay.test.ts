@@ -10,8 +10,8 @@ import {
 } from '../../../src/api/grpc/lean/relay/relay.js';
 import { RequestBudget } from '../../../src/api/grpc/request-budget.js';
 import { defaultLimits } from '../../../src/config/limits.js';
-import { systemClock as clock } from '../../../src/observe/clock.js';
-import { Deadlines } from '../../../src/router/deadlines.js';
+import { systemClock as clock } from '../../../src/runtime/clock.js';
+import { Deadlines } from '../../../src/router/calls/deadlines.js';
 import { connectTo, endpointKinds, framed, openPort, RawCall, waitUntil } from '../client-port.js';
 
 const check = {

@@ -1,6 +1,6 @@
 import type { ClientHttp2Session } from 'node:http2';
 import { expect } from 'chai';
-import type { UnaryMethod } from '../../../src/router/unary.js';
+import type { UnaryMethod } from '../../../src/router/calls/unary.js';
 import { ManualClock } from '../../support/manual-clock.js';
 import { connectTo, endpointKinds, framed, openPort, RawCall, waitUntil } from '../client-port.js';
 

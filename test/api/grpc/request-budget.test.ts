@@ -16,9 +16,9 @@ import {
   rejectionDelayMsMax,
   stalledAfterMs,
 } from '../../../src/api/grpc/request-budget.js';
-import { KiB } from '../../../src/bytes.js';
+import { KiB } from '../../../src/runtime/bytes.js';
 import { defaultLimits } from '../../../src/config/limits.js';
-import { Deadlines } from '../../../src/router/deadlines.js';
+import { Deadlines } from '../../../src/router/calls/deadlines.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { rightsOf, TestControl, tokenOf } from '../../auth/sample-permissions.js';
 import { ManualClock } from '../../support/manual-clock.js';

@@ -6,9 +6,9 @@ import {
   healthWatchPath,
 } from '../../../src/api/grpc/grpc-js/health-watches.js';
 import { anonymousCallsMax } from '../../../src/api/grpc/request-budget.js';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import { overloadError } from '../../../src/router/admission/admission-queue.js';
-import type { UnaryDone, UnaryMethod } from '../../../src/router/unary.js';
+import type { UnaryDone, UnaryMethod } from '../../../src/router/calls/unary.js';
 import { diskFullError } from '../../../src/shard/base/shard-errors.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { statusToError } from '../../../src/wire/status.js';

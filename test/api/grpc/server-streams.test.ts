@@ -8,7 +8,7 @@ import { join } from 'node:path';
 import { expect } from 'chai';
 import { createSocketPair } from '../../../src/api/grpc/lean/relay/socket-pair.js';
 import { scanUnreadMsMax, type StreamMethods } from '../../../src/api/grpc/stream-methods.js';
-import { KiB } from '../../../src/bytes.js';
+import { KiB } from '../../../src/runtime/bytes.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { statusToError } from '../../../src/wire/status.js';
 import { ManualClock } from '../../support/manual-clock.js';

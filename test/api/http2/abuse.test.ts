@@ -3,7 +3,7 @@ import { ErrorCode, Flag, FrameType, preface, Setting } from '../../../src/api/h
 import { Slab } from '../../../src/api/http2/frame-sender.js';
 import { defaultHttp2Limits, type Http2Limits } from '../../../src/api/http2/limits.js';
 import { ServerConnection } from '../../../src/api/http2/server-connection.js';
-import { systemClock } from '../../../src/observe/clock.js';
+import { systemClock } from '../../../src/runtime/clock.js';
 import { HpackWriter } from './hpack-writer.js';
 import {
   data,

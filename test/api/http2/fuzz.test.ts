@@ -8,7 +8,7 @@ import { Slab } from '../../../src/api/http2/frame-sender.js';
 import { FrameType, preface } from '../../../src/api/http2/frames.js';
 import { defaultHttp2Limits, type Http2Limits } from '../../../src/api/http2/limits.js';
 import { ServerConnection } from '../../../src/api/http2/server-connection.js';
-import type { Clock } from '../../../src/observe/clock.js';
+import type { Clock } from '../../../src/runtime/clock.js';
 import {
   MemorySocket,
   data,

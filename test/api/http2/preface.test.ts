@@ -8,7 +8,7 @@ import { Slab } from '../../../src/api/http2/frame-sender.js';
 import { frameHeaderBytes, FrameType } from '../../../src/api/http2/frames.js';
 import { defaultHttp2Limits } from '../../../src/api/http2/limits.js';
 import { ServerConnection } from '../../../src/api/http2/server-connection.js';
-import { systemClock } from '../../../src/observe/clock.js';
+import { systemClock } from '../../../src/runtime/clock.js';
 import { enableSharedReads } from '../../../src/wire/shared-reads.js';
 import { EchoService, hello, MemorySocket } from './raw-peer.js';
 

@@ -9,7 +9,7 @@ import { defaultHttp2Limits, type Http2Limits } from '../../../src/api/http2/lim
 import { ServerConnection } from '../../../src/api/http2/server-connection.js';
 import type { RequestHead } from '../../../src/api/http2/request-head.js';
 import type { ServerStream, StreamConsumer } from '../../../src/api/http2/server-stream.js';
-import { systemClock } from '../../../src/observe/clock.js';
+import { systemClock } from '../../../src/runtime/clock.js';
 import { string } from './hpack-writer.js';
 
 export interface Frame {

@@ -3,9 +3,9 @@ import { createCodec } from '../../../proto/definitions.js';
 import type { WatchEvent } from '../../../proto/messages.js';
 import type { ReplySink } from '../../../src/api/grpc/stream-methods.js';
 import { TopologyService, type KnownLeader } from '../../../src/api/services/topology-service.js';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import { emptyTopology, type Topology } from '../../../src/meta/topology/topology.js';
-import type { Clock } from '../../../src/observe/clock.js';
+import type { Clock } from '../../../src/runtime/clock.js';
 
 const codec = createCodec<WatchEvent>('quorate.v1.WatchEvent');
 

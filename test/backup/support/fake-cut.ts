@@ -1,6 +1,6 @@
 /** Builds in-memory cuts, so that the backup writer can be tested without a cluster. */
 import { KeyKind } from '../../../storage/index.js';
-import { ByteWriter } from '../../../src/bytes.js';
+import { ByteWriter } from '../../../src/runtime/bytes.js';
 import { computeTotals } from '../../../src/backup/records.js';
 import type { Cut, SlotMetadata } from '../../../src/backup/slot-source.js';
 import { encodeChangeList } from '../../../src/shard/export/backup-records.js';

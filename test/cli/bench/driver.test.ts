@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { LoadDriver, type DriverOptions } from '../../../src/cli/bench/driver.js';
 import type { BenchOperation } from '../../../src/cli/bench/workload.js';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 
 const closed: DriverOptions = {
   clients: 4,

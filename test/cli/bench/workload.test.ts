@@ -13,7 +13,7 @@ import {
   workloads,
   type BenchTarget,
 } from '../../../src/cli/bench/workload.js';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 
 /** A fake client that records all requests. With `failing`, every insert of a new record fails. */
 class Recorder {

@@ -1,7 +1,7 @@
 /** Runs a test with fake nodes and a client, and stops them afterwards. */
 import { assignClock } from '../../../src/client/clock.js';
 import { QuorateClient, type ClientOptions } from '../../../src/client/index.js';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import { ClientClock } from './client-clock.js';
 import { FakeNode, FakeStore } from './fake-node.js';
 

@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import type { GroupStatusMessage, StatusReply } from '../../../proto/messages.js';
 import { Sampler } from '../../../src/cluster/autopilot/sampler.js';
 import { autopilotModes } from '../../../src/config/autopilot.js';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { after, clusterOf } from '../../meta/clusters.js';
 import { ManualClock } from '../../support/manual-clock.js';

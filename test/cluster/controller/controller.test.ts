@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { nodeId, replicaId, type GroupId } from '../../../raft/index.js';
 import { Controller } from '../../../src/cluster/controller.js';
 import type { MembershipReport } from '../../../src/cluster/decisions.js';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import type { MetaCommand } from '../../../src/meta/commands/schema.js';
 import { findNode, findShard, type Topology } from '../../../src/meta/topology/topology.js';
 import { ManualClock } from '../../support/manual-clock.js';

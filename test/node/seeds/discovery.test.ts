@@ -3,7 +3,7 @@ import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { loadConfig } from '../../../src/config/config.js';
-import { KvError, invalid, messageOf } from '../../../src/errors.js';
+import { KvError, invalid, messageOf } from '../../../src/runtime/errors.js';
 import { Discovery, type DiscoveryOptions } from '../../../src/node/seeds/discovery.js';
 import { emptySeedRecord } from '../../../src/node/seeds/report.js';
 import { readSeedRecord, writeSeedRecord } from '../../../src/node/seeds/seed-file.js';

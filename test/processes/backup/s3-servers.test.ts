@@ -6,7 +6,7 @@ import { mkdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { signRequest } from '../../../src/backup/stores/s3-signature.js';
 import { S3Store } from '../../../src/backup/stores/s3-store.js';
-import { KiB } from '../../../src/bytes.js';
+import { KiB } from '../../../src/runtime/bytes.js';
 import { freePorts, host } from '../../../src/testing/ports.js';
 import { BucketServer } from '../../backup/support/bucket-server.js';
 import { RoleServer } from '../../backup/support/role-server.js';

@@ -5,7 +5,7 @@ import { expect } from 'chai';
 import type { RpcMethod } from '../../../proto/definitions.js';
 import { OutcomeCode, type SessionMessage } from '../../../proto/messages.js';
 import { healthWatchPath } from '../../../src/api/grpc/grpc-js/health-watches.js';
-import { messageOf } from '../../../src/errors.js';
+import { messageOf } from '../../../src/runtime/errors.js';
 import { parsePort } from '../../../src/testing/ports.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { statusToError } from '../../../src/wire/status.js';

@@ -2,7 +2,7 @@
 import { expect } from 'chai';
 import { randomBytes } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { MiB } from '../../../src/bytes.js';
+import { MiB } from '../../../src/runtime/bytes.js';
 import { fetchClusterOverview } from '../../../src/cli/cluster/cluster-overview.js';
 import { connect, QuorateClient } from '../../../src/client/index.js';
 import type { ClusterOverview } from '../../../src/overview/overview.js';

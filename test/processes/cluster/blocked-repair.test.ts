@@ -1,5 +1,5 @@
 /** Replaces the disk of a real node with one that is too small, and then with one that has room. */
-import { KiB, MiB } from '../../../src/bytes.js';
+import { KiB, MiB } from '../../../src/runtime/bytes.js';
 import { fetchClusterOverview } from '../../../src/cli/cluster/cluster-overview.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { listProblems } from '../../../src/overview/problems.js';

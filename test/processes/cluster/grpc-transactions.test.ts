@@ -9,9 +9,9 @@ import {
   type TxnReply,
   type TxnRequest,
 } from '../../../proto/messages.js';
-import { MiB } from '../../../src/bytes.js';
+import { MiB } from '../../../src/runtime/bytes.js';
 import { connect, SessionToken, type QuorateClient } from '../../../src/client/index.js';
-import { decodeToken } from '../../../src/router/session-token.js';
+import { decodeToken } from '../../../src/router/messages/session-token.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { errorOf } from '../../client/support/fake-cluster.js';

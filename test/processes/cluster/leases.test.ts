@@ -3,7 +3,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from 'chai';
 import type { LeaseId } from '../../../proto/messages.js';
 import { connect, formatLeaseId, QuorateClient } from '../../../src/client/index.js';
-import { transactionPaths } from '../../../src/router/peer-forwarder.js';
+import { transactionPaths } from '../../../src/router/forwarding/peer-forwarder.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { parsePort } from '../../../src/testing/ports.js';

@@ -3,7 +3,7 @@ import { expect } from 'chai';
 import { QuorateClient, type ClientOptions } from '../../../src/client/index.js';
 import { Identity } from '../../../src/config/identity.js';
 import { makeDirectoryDurably } from '../../../src/config/durable-file.js';
-import { messageOf } from '../../../src/errors.js';
+import { messageOf } from '../../../src/runtime/errors.js';
 import type { NodeDescription } from '../../../src/node/seeds/report.js';
 import { writeSeedRecord } from '../../../src/node/seeds/seed-file.js';
 import { Certificates } from '../../auth/certificates.js';

@@ -3,9 +3,9 @@ import { expect } from 'chai';
 import { createCodec } from '../../../proto/definitions.js';
 import type { JoinRequest } from '../../../proto/messages.js';
 import { supportedClusterLevel as level } from '../../../src/config/level.js';
-import { Forwarder } from '../../../src/router/forwarder.js';
-import { NodeLink } from '../../../src/router/node-link.js';
-import { systemClock } from '../../../src/observe/clock.js';
+import { Forwarder } from '../../../src/router/forwarding/forwarder.js';
+import { NodeLink } from '../../../src/router/forwarding/node-link.js';
+import { systemClock } from '../../../src/runtime/clock.js';
 import { withCluster } from '../support/fixture.js';
 import { QuorateCommand } from '../support/quorate-command.js';
 

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import type { OperationMessage } from '../../../proto/messages.js';
-import { MiB } from '../../../src/bytes.js';
+import { MiB } from '../../../src/runtime/bytes.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { bytes, withCluster } from '../support/fixture.js';
 import { ended, expectWhole, fill, migrate, migrationTo } from '../support/migrating.js';

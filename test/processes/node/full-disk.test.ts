@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import { fixedDisk, nearlyFull } from '../support/fixed-disk.js';
 import { bytes, withCluster, type Fixture } from '../support/fixture.js';
 

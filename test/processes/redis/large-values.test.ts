@@ -3,7 +3,7 @@ import { once } from 'node:events';
 import { join } from 'node:path';
 import { expect } from 'chai';
 import { Redis } from 'ioredis';
-import { MiB } from '../../../src/bytes.js';
+import { MiB } from '../../../src/runtime/bytes.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';

@@ -1,6 +1,6 @@
 import { randomBytes } from 'node:crypto';
 import { expect } from 'chai';
-import { MiB } from '../../../src/bytes.js';
+import { MiB } from '../../../src/runtime/bytes.js';
 import { parseMetrics, valueOf } from '../../support/prometheus-text.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { bytes, withCluster } from '../support/fixture.js';

@@ -6,7 +6,7 @@ import { connect as connectPlain, type Socket } from 'node:net';
 import { join } from 'node:path';
 import { connect as connectTls, createSecureContext, type SecureContext } from 'node:tls';
 import { expect } from 'chai';
-import { KiB, MiB } from '../../../src/bytes.js';
+import { KiB, MiB } from '../../../src/runtime/bytes.js';
 import { LocalCluster, type LocalNode } from '../../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { Certificates, pemOf } from '../../auth/certificates.js';

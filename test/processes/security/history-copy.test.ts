@@ -5,7 +5,7 @@ import { once } from 'node:events';
 import type { IncomingMessage } from 'node:http';
 import { get } from 'node:https';
 import { text as readText } from 'node:stream/consumers';
-import { KiB } from '../../../src/bytes.js';
+import { KiB } from '../../../src/runtime/bytes.js';
 import { addToken } from '../../../src/cli/security/auth-steps.js';
 import { Connections } from '../../../src/client/connections.js';
 import { QuorateClient } from '../../../src/client/index.js';

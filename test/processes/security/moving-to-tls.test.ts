@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { buildCommit } from '../../../scripts/build-commit.js';
+import { buildCommit } from '../../../jepsen/build-commit.js';
 import { defaultServerEntryPoint } from '../../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { supportedClusterLevel } from '../../../src/config/level.js';

@@ -3,7 +3,7 @@ import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { messageOf } from '../../../src/errors.js';
+import { messageOf } from '../../../src/runtime/errors.js';
 import { NodeProcesses } from '../../../src/testing/node-processes.js';
 import { at, freeHostPort } from './host-service.js';
 import { quorate } from './quorate-command.js';

@@ -1,7 +1,7 @@
 import { createHash, randomBytes } from 'node:crypto';
 import { expect } from 'chai';
 import { Redis } from 'ioredis';
-import { KiB, MiB } from '../../../src/bytes.js';
+import { KiB, MiB } from '../../../src/runtime/bytes.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { bytes, leaderOf, startCluster, text, type RunningCluster } from '../support/fixture.js';

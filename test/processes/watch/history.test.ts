@@ -6,7 +6,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { pollUntil } from '../../../jepsen/shell.js';
-import { KiB, MiB } from '../../../src/bytes.js';
+import { KiB, MiB } from '../../../src/runtime/bytes.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { startCluster, type TestCluster } from '../../../src/testing/index.js';

@@ -2,7 +2,7 @@
 import { expect } from 'chai';
 import { randomBytes } from 'node:crypto';
 import { pollUntil } from '../../../jepsen/shell.js';
-import { KiB } from '../../../src/bytes.js';
+import { KiB } from '../../../src/runtime/bytes.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { startCluster, type TestCluster } from '../../../src/testing/index.js';
 import { bytes } from '../support/fixture.js';

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { MiB } from '../../../src/bytes.js';
+import { MiB } from '../../../src/runtime/bytes.js';
 import { ShardRedis } from '../support/shard-redis.js';
 import { expectReplies } from '../support/expect-replies.js';
 import { expectSameReplies } from '../support/random-commands.js';

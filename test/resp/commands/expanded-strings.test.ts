@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { MiB } from '../../../src/bytes.js';
+import { MiB } from '../../../src/runtime/bytes.js';
 import type { KeyValue, Write } from '../../../src/shard/apply/command.js';
 import { decodeValue, type StoredValue } from '../../../src/shard/apply/codecs/value-codec.js';
 import type { ViewQuery } from '../../../src/shard/reads/views/shard-view.js';
@@ -8,8 +8,8 @@ import { writeInRound } from '../../../src/shard/transactions/grpc/txn-executor.
 import { chunkBytes } from '../../../src/shard/values/string/chunk-codec.js';
 import { ExpandedString } from '../../../src/shard/values/string/expanded-string.js';
 import { WorkMeter } from '../../../src/shard/values/work-meter.js';
-import type { KvError } from '../../../src/errors.js';
-import { CallMemory } from '../../../src/router/call-memory.js';
+import type { KvError } from '../../../src/runtime/errors.js';
+import { CallMemory } from '../../../src/router/memory/call-memory.js';
 import { RangeView } from '../../../src/router/views/range-view.js';
 import { prefixInterval } from '../../../src/slots/key-interval.js';
 import { slotOf } from '../../../src/slots/slot.js';

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { Random } from '../../../raft/random.js';
 import { defaultLimits } from '../../../src/config/limits.js';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import { commands } from '../../../src/resp/command-table.js';
 import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { Call, ServedShard } from '../../shard/support/served-shard.js';

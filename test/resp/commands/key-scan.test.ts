@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import type { CommandContext } from '../../../src/resp/command.js';
 import { commands } from '../../../src/resp/command-table.js';
 import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js';

@@ -2,7 +2,7 @@ import { crc32 } from 'node:zlib';
 import { expect } from 'chai';
 import { Random } from '../../../raft/random.js';
 import { defaultLimits } from '../../../src/config/limits.js';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { encodeReply } from '../../../src/resp/protocol/reply.js';
 import { slotOf } from '../../../src/slots/slot.js';

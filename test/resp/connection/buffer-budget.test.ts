@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { KiB, MiB } from '../../../src/bytes.js';
+import { KiB, MiB } from '../../../src/runtime/bytes.js';
 import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js';
 import { ConfigParameters } from '../../../src/resp/commands/server/config-parameters.js';
 import {

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { KiB, MiB } from '../../../src/bytes.js';
+import { KiB, MiB } from '../../../src/runtime/bytes.js';
 import { CommandInput } from '../../../src/resp/connection/buffers/command-input.js';
 
 describe('the input of a Redis connection', () => {

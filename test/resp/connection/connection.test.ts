@@ -1,7 +1,7 @@
 import { once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from 'chai';
-import { KvError, type ErrorCode, type Outcome } from '../../../src/errors.js';
+import { KvError, type ErrorCode, type Outcome } from '../../../src/runtime/errors.js';
 import { ConfigParameters } from '../../../src/resp/commands/server/config-parameters.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js';

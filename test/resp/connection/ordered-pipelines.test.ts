@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js';
 import { ConfigParameters } from '../../../src/resp/commands/server/config-parameters.js';
 import { RespListener } from '../../../src/resp/connection/resp-listener.js';

@@ -7,7 +7,7 @@
  */
 import { connect, type Socket } from 'node:net';
 import { Random } from '../../../raft/random.js';
-import { MiB } from '../../../src/bytes.js';
+import { MiB } from '../../../src/runtime/bytes.js';
 import type { Argv } from './cases.js';
 
 export interface Reply {

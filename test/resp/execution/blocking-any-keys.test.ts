@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { defaultLimits } from '../../../src/config/limits.js';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import { buildJobRequest, type WaitOptions } from '../../../src/resp/execution/slot-job.js';
 import { encodeReply } from '../../../src/resp/protocol/reply.js';
 import type { Job, JobCall } from '../../../src/shard/executor/job.js';

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
-import { unreachableError } from '../../../src/router/forwarder.js';
-import type { UnaryDone } from '../../../src/router/unary.js';
+import { unreachableError } from '../../../src/router/forwarding/forwarder.js';
+import type { UnaryDone } from '../../../src/router/calls/unary.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { ShardRedis } from '../support/shard-redis.js';
 

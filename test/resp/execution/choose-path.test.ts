@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { MiB } from '../../../src/bytes.js';
+import { MiB } from '../../../src/runtime/bytes.js';
 import { supportedClusterLevel } from '../../../src/config/level.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import type { ClusterTopology } from '../../../src/resp/cluster/cluster-topology.js';

@@ -7,8 +7,8 @@ import {
   type CommandMethodOptions,
 } from '../../../src/resp/execution/command-service.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
-import { CallMemory } from '../../../src/router/call-memory.js';
-import type { CallContext, UnaryMethod } from '../../../src/router/unary.js';
+import { CallMemory } from '../../../src/router/memory/call-memory.js';
+import type { CallContext, UnaryMethod } from '../../../src/router/calls/unary.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { ShardRedis } from '../support/shard-redis.js';
 

@@ -1,11 +1,11 @@
 import { expect } from 'chai';
 import { defaultLimits } from '../../../src/config/limits.js';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import { JobRouter } from '../../../src/resp/execution/job-router.js';
 import { attachSession } from '../../../src/resp/execution/job-sessions.js';
 import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import type { RedisJobRequest } from '../../../src/resp/execution/store.js';
-import type { Dispatch, Done } from '../../../src/router/dispatch.js';
+import type { Dispatch, Done } from '../../../src/router/router.js';
 import { crossSlotError } from '../../../src/shard/base/shard-errors.js';
 import { noLink } from '../../../src/shard/transactions/shard-transactions.js';
 import { slotOf } from '../../../src/slots/slot.js';

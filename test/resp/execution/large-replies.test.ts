@@ -1,14 +1,14 @@
 import { expect } from 'chai';
 import { KvService } from '../../../src/api/services/kv-service.js';
-import { KiB, MiB } from '../../../src/bytes.js';
+import { KiB, MiB } from '../../../src/runtime/bytes.js';
 import { defaultLimits, recordValueBytesMax } from '../../../src/config/limits.js';
-import { invalid } from '../../../src/errors.js';
+import { invalid } from '../../../src/runtime/errors.js';
 import { silentLog } from '../../../src/observe/log.js';
 import {
   BufferBudget,
   sweepIntervalMs,
 } from '../../../src/resp/connection/buffers/buffer-budget.js';
-import { ReplyMemory, ReplyReservation } from '../../../src/router/reply-memory.js';
+import { ReplyMemory, ReplyReservation } from '../../../src/router/memory/reply-memory.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { waitUntil } from '../../api/client-port.js';
 import { ServedShard } from '../../shard/support/served-shard.js';

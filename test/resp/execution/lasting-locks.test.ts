@@ -1,13 +1,13 @@
 import { expect } from 'chai';
 import { Attempts } from '../../../src/client/attempts.js';
 import { defaultLimits } from '../../../src/config/limits.js';
-import type { KvError } from '../../../src/errors.js';
+import type { KvError } from '../../../src/runtime/errors.js';
 import { stopwatch } from '../../../src/resp/scripts/lua-interpreter.js';
 import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { nilArray } from '../../../src/resp/protocol/reply.js';
-import { Dispatch } from '../../../src/router/dispatch.js';
-import { notLeaderError } from '../../../src/router/dispatch-errors.js';
-import { connectionLostError } from '../../../src/router/forwarder.js';
+import { Dispatch } from '../../../src/router/router.js';
+import { notLeaderError } from '../../../src/router/forwarding/delivery-errors.js';
+import { connectionLostError } from '../../../src/router/forwarding/forwarder.js';
 import { slotLockedError } from '../../../src/shard/base/shard-errors.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { bytes, put, write } from '../../shard/support/command-texts.js';

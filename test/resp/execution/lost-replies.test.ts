@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { KeyKind } from '../../../storage/index.js';
-import { unreachableError } from '../../../src/router/forwarder.js';
+import { unreachableError } from '../../../src/router/forwarding/forwarder.js';
 import { receiptLifetimeMs } from '../../../src/shard/apply/sessions/receipts.js';
 import type { RedisClient } from '../../support/redis-client.js';
 import {

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { UserPermissions } from '../../../src/auth/access.js';
-import { MiB } from '../../../src/bytes.js';
+import { MiB } from '../../../src/runtime/bytes.js';
 import { createKeyLister, ListingStalled } from '../../../src/resp/execution/round-listing.js';
 import { bytes, put, write } from '../../shard/support/command-texts.js';
 import { keyOn, World } from '../../shard/transactions/world.js';

@@ -1,10 +1,10 @@
 import { expect } from 'chai';
 import { Random } from '../../../raft/random.js';
 import { defaultLimits } from '../../../src/config/limits.js';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import type { Reply } from '../../../src/resp/protocol/reply.js';
 import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
-import { isTransientError } from '../../../src/router/dispatch.js';
+import { isTransientError } from '../../../src/router/router.js';
 import type { Job } from '../../../src/shard/shard.js';
 import { type SlotStepKind } from '../../../src/shard/migration/migration-step.js';
 import { toSlotOrPin, slotOf } from '../../../src/slots/slot.js';

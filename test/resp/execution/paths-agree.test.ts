@@ -7,7 +7,7 @@ import { keepWrites } from '../../../src/resp/execution/write-coalescing.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import { KeyspaceNotifier } from '../../../src/resp/pubsub/keyspace-notifier.js';
 import { parseNotificationFlags } from '../../../src/resp/pubsub/notification-flags.js';
-import { isKeyChange } from '../../../src/shard/watch/shard-event.js';
+import { isKeyChange } from '../../../src/shard/history/shard-event.js';
 import { text } from '../../shard/support/command-texts.js';
 import { cases, isFullSize } from '../../support/cases.js';
 import type { RedisValue } from '../../support/redis-client.js';

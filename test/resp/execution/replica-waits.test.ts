@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import type { ShardReplicationReply } from '../../../proto/messages.js';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import { ReplicaWaits } from '../../../src/resp/execution/replica-waits.js';
 import { ManualClock } from '../../support/manual-clock.js';
 

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
-import { KiB } from '../../../src/bytes.js';
-import { KvError, type ErrorCode, type Outcome } from '../../../src/errors.js';
+import { KiB } from '../../../src/runtime/bytes.js';
+import { KvError, type ErrorCode, type Outcome } from '../../../src/runtime/errors.js';
 import { RequestBatcher } from '../../../src/resp/execution/request-batcher.js';
 
 const failure = (code: ErrorCode, outcome: Outcome = 'notApplied'): KvError =>

@@ -1,10 +1,10 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { nodeId } from '../../../raft/index.js';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import { KeyspaceNotifier } from '../../../src/resp/pubsub/keyspace-notifier.js';
 import { parseNotificationFlags } from '../../../src/resp/pubsub/notification-flags.js';
-import type { DispatchOptions } from '../../../src/router/dispatch.js';
+import type { DispatchOptions } from '../../../src/router/router.js';
 import { decodeCommand } from '../../../src/shard/apply/codecs/command-codec.js';
 import { listWriteKeys } from '../../../src/shard/apply/commands/write-slot.js';
 import { waitUntil } from '../../api/client-port.js';

@@ -1,6 +1,6 @@
 import { once } from 'node:events';
 import { expect } from 'chai';
-import type { KvError } from '../../../src/errors.js';
+import type { KvError } from '../../../src/runtime/errors.js';
 import { ForwardedBlockingCommands } from '../../../src/resp/execution/forwarded-waits.js';
 import type { TransactionKeyspace } from '../../../src/shard/values/keyspace.js';
 import { bytes, put, write } from '../../shard/support/command-texts.js';

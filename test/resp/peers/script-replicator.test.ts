@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { KiB, MiB } from '../../../src/bytes.js';
+import { KiB, MiB } from '../../../src/runtime/bytes.js';
 import { peerTimeoutMs } from '../../../src/resp/peers/peer-calls.js';
 import {
   antiEntropyIntervalMs,

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { KiB } from '../../../src/bytes.js';
+import { KiB } from '../../../src/runtime/bytes.js';
 import { peerTimeoutMs } from '../../../src/resp/peers/peer-calls.js';
 import { checkIntervalMs } from '../../../src/resp/peers/subscription-replicator.js';
 import type { Subscriber } from '../../../src/resp/pubsub/broker.js';

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { MiB } from '../../../src/bytes.js';
+import { MiB } from '../../../src/runtime/bytes.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import { ShardRedis } from '../support/shard-redis.js';
 

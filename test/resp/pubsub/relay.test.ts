@@ -1,13 +1,16 @@
 import { expect } from 'chai';
-import { KiB, MiB } from '../../../src/bytes.js';
+import { KiB, MiB } from '../../../src/runtime/bytes.js';
 import { defaultLimits } from '../../../src/config/limits.js';
-import { systemClock } from '../../../src/observe/clock.js';
+import { systemClock } from '../../../src/runtime/clock.js';
 import { redisFlowCounts } from '../../../src/observe/keyspace-counts.js';
 import { createCommandMethod } from '../../../src/resp/execution/command-service.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import { probeIntervalMs, PubSubRelay, relayTimeoutMs } from '../../../src/resp/pubsub/relay.js';
-import { connectionLostError, type ForwardRequest } from '../../../src/router/forwarder.js';
-import type { UnaryDone, UnaryMethod } from '../../../src/router/unary.js';
+import {
+  connectionLostError,
+  type ForwardRequest,
+} from '../../../src/router/forwarding/forwarder.js';
+import type { UnaryDone, UnaryMethod } from '../../../src/router/calls/unary.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { waitUntil } from '../../api/client-port.js';
 import type { RedisClient } from '../../support/redis-client.js';

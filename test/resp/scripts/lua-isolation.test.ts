@@ -1,7 +1,7 @@
 import { isDeepStrictEqual } from 'node:util';
 import { expect } from 'chai';
-import { KvError } from '../../../src/errors.js';
-import type { Pause } from '../../../src/observe/time-slice.js';
+import { KvError } from '../../../src/runtime/errors.js';
+import type { Pause } from '../../../src/runtime/time-slice.js';
 import { runLua, type HostCallHandler } from '../../../src/resp/scripts/lua.js';
 import type { LuaValue } from '../../../src/resp/scripts/lua-values.js';
 import {

@@ -1,6 +1,6 @@
 import { createHash } from 'node:crypto';
 import { expect } from 'chai';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import { MemoryRedis } from '../support/memory-redis.js';
 import { isInstalled, RealRedis } from '../support/real-redis.js';
 import { itAtFullSize } from '../../support/cases.js';

@@ -4,10 +4,10 @@ import { KvService } from '../../../src/api/services/kv-service.js';
 import { defaultLimits as limits } from '../../../src/config/limits.js';
 import { createCommandMethod } from '../../../src/resp/execution/command-service.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
-import { Deadlines } from '../../../src/router/deadlines.js';
-import { connectionLostError } from '../../../src/router/forwarder.js';
-import type { ReplyMemory } from '../../../src/router/reply-memory.js';
-import type { UnaryDone, UnaryMethods } from '../../../src/router/unary.js';
+import { Deadlines } from '../../../src/router/calls/deadlines.js';
+import { connectionLostError } from '../../../src/router/forwarding/forwarder.js';
+import type { ReplyMemory } from '../../../src/router/memory/reply-memory.js';
+import type { UnaryDone, UnaryMethods } from '../../../src/router/calls/unary.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { ShardRedis } from './shard-redis.js';
 

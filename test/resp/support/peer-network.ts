@@ -1,5 +1,5 @@
 /** The plain ports of several nodes, which call each other over a network whose faults the test chooses. */
-import { MiB } from '../../../src/bytes.js';
+import { MiB } from '../../../src/runtime/bytes.js';
 import { supportedClusterLevel } from '../../../src/config/level.js';
 import { silentLog } from '../../../src/observe/log.js';
 import type { CommandContext } from '../../../src/resp/command.js';
@@ -9,8 +9,8 @@ import type { Clients } from '../../../src/resp/connection/client-selection.js';
 import { RedisPeers } from '../../../src/resp/peers/redis-peers.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import { RemoteSubscriptions } from '../../../src/resp/pubsub/remote-subscriptions.js';
-import { unreachableError, type RpcForwarder } from '../../../src/router/forwarder.js';
-import { NodeLink } from '../../../src/router/node-link.js';
+import { unreachableError, type RpcForwarder } from '../../../src/router/forwarding/forwarder.js';
+import { NodeLink } from '../../../src/router/forwarding/node-link.js';
 import { ManualClock } from '../../support/manual-clock.js';
 import type { RedisClient } from '../../support/redis-client.js';
 import { ShardRedis } from './shard-redis.js';

@@ -8,8 +8,8 @@ import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js'
 import type { DispatchContext } from '../../../src/resp/execution/dispatch.js';
 import { JobRouter } from '../../../src/resp/execution/job-router.js';
 import { Store } from '../../../src/resp/execution/store.js';
-import { Deadlines } from '../../../src/router/deadlines.js';
-import { Dispatch, type DispatchOptions } from '../../../src/router/dispatch.js';
+import { Deadlines } from '../../../src/router/calls/deadlines.js';
+import { Dispatch, type DispatchOptions } from '../../../src/router/router.js';
 import { findScanStart } from '../../../src/shard/reads/scan-cursor.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { ServedShard } from '../../shard/support/served-shard.js';

@@ -12,7 +12,7 @@ import {
   RedisRoundExecutor,
   type RedisRoundJob,
 } from '../../../src/shard/transactions/redis/redis-round-executor.js';
-import type { Dispatch } from '../../../src/router/dispatch.js';
+import type { Dispatch } from '../../../src/router/router.js';
 import { findScanStart } from '../../../src/shard/reads/scan-cursor.js';
 import { noKey } from '../../../src/slots/slot.js';
 import { findFirstOwner, type World } from '../../shard/transactions/world.js';

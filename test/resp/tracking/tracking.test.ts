@@ -1,11 +1,11 @@
 import { once } from 'node:events';
 import { expect } from 'chai';
 import { Random } from '../../../raft/random.js';
-import { MiB } from '../../../src/bytes.js';
-import { KvError } from '../../../src/errors.js';
+import { MiB } from '../../../src/runtime/bytes.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import type { RespListenerOptions } from '../../../src/resp/connection/resp-listener.js';
 import { Tracker, type ChangeSink } from '../../../src/resp/tracking/tracker.js';
-import { isKeyChange, type KeyChange } from '../../../src/shard/watch/shard-event.js';
+import { isKeyChange, type KeyChange } from '../../../src/shard/history/shard-event.js';
 import { rightsOf, TestControl, tokenOf } from '../../auth/sample-permissions.js';
 import { cases } from '../../support/cases.js';
 import { RedisClient, type RedisValue } from '../../support/redis-client.js';

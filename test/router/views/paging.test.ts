@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import type { RangeRequest } from '../../../proto/messages.js';
-import { KiB, MiB } from '../../../src/bytes.js';
+import { KiB, MiB } from '../../../src/runtime/bytes.js';
 import type { Inserts } from '../../../src/shard/reads/views/recent-inserts.js';
 import { prefixInterval } from '../../../src/slots/key-interval.js';
 import { slotOf, type Slot } from '../../../src/slots/slot.js';

@@ -9,7 +9,7 @@ import { prefixInterval } from '../../../src/slots/key-interval.js';
 import { pinsOverlap, type PinRule } from '../../../src/slots/pins.js';
 import { slotOf, type Slot } from '../../../src/slots/slot.js';
 import { isServing } from '../../../src/shard/migration/slot-state.js';
-import type { CallContext } from '../../../src/router/unary.js';
+import type { CallContext } from '../../../src/router/calls/unary.js';
 import { GrpcStatus, toKvError, toStatusTrailers } from '../../../src/wire/status.js';
 import { rightsOf, TestControl, tokenOf } from '../../auth/sample-permissions.js';
 import { errorOf } from '../../client/support/fake-cluster.js';

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import { idleMsMax } from '../../../src/shard/checking/check-runs.js';
 import { slotCount, slotOf } from '../../../src/slots/slot.js';
 import { countSlots } from '../../../src/slots/slot-spans.js';

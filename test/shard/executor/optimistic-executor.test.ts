@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import type { KvError } from '../../../src/errors.js';
+import type { KvError } from '../../../src/runtime/errors.js';
 import type { TransactionKeyspace } from '../../../src/shard/values/keyspace.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { bytes, put, text, write } from '../support/command-texts.js';

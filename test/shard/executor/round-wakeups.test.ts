@@ -3,7 +3,7 @@ import { defaultLimits } from '../../../src/config/limits.js';
 import { JobRouter } from '../../../src/resp/execution/job-router.js';
 import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { encodeReply, type Reply } from '../../../src/resp/protocol/reply.js';
-import type { Dispatch, Done, JobRequest, RoundRequest } from '../../../src/router/dispatch.js';
+import type { Dispatch, Done, JobRequest, RoundRequest } from '../../../src/router/router.js';
 import type { Shard } from '../../../src/shard/shard.js';
 import { noKey, slotOf } from '../../../src/slots/slot.js';
 import { toKvError } from '../../../src/wire/status.js';

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { MiB } from '../../../src/bytes.js';
+import { MiB } from '../../../src/runtime/bytes.js';
 import type { TransactionKeyspace } from '../../../src/shard/values/keyspace.js';
 import { bytes } from '../support/command-texts.js';
 import { Call, ServedShard } from '../support/served-shard.js';

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { MiB } from '../../../src/bytes.js';
+import { MiB } from '../../../src/runtime/bytes.js';
 import { encodeFlushCommand } from '../../../src/shard/apply/codecs/command-codec.js';
 import {
   indexCheckIntervalMs,

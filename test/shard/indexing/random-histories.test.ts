@@ -3,7 +3,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { MiB } from '../../../src/bytes.js';
+import { MiB } from '../../../src/runtime/bytes.js';
 import { MemoryEngine, RocksEngine } from '../../../storage/index.js';
 import { cases, isFullSize, itAtFullSize } from '../../support/cases.js';
 import { IndexWorld } from './index-world.js';

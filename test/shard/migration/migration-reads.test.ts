@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import type { KvError } from '../../../src/errors.js';
+import type { KvError } from '../../../src/runtime/errors.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { encodeMigrationStep } from '../../../src/shard/apply/codecs/command-codec.js';
 import type { ReadLevel } from '../../../src/shard/shard.js';

@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { groupId, replicaId } from '../../../raft/index.js';
 import { KeyKind, replicaPrefix, RocksEngine, slotKey } from '../../../storage/index.js';
-import { MiB } from '../../../src/bytes.js';
+import { MiB } from '../../../src/runtime/bytes.js';
 import { clearOrphanedData } from '../../../src/shard/migration/orphaned-ranges.js';
 import { absentSlotState, SlotOwnership } from '../../../src/shard/migration/slot-state.js';
 import type { Slot } from '../../../src/slots/slot.js';

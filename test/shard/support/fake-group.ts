@@ -12,7 +12,7 @@ import type {
   ReadOutcome,
   ReplicaHash,
 } from '../../../src/group/group.js';
-import type { Clock } from '../../../src/observe/clock.js';
+import type { Clock } from '../../../src/runtime/clock.js';
 import type { CommandResult } from '../../../src/shard/apply/command.js';
 import type { Replica } from './replica.js';
 

@@ -1,5 +1,5 @@
 /** Builds packed chunks for tests, without an engine. */
-import { ByteWriter } from '../../../src/bytes.js';
+import { ByteWriter } from '../../../src/runtime/bytes.js';
 import {
   encodeRecord,
   type ChunkPart,

@@ -1,6 +1,6 @@
 /** Executes Redis commands directly on a shard, without a connection. */
 import { defaultLimits } from '../../../src/config/limits.js';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import { encodeReply } from '../../../src/resp/protocol/reply.js';
 import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { Call, type ServedShard } from './served-shard.js';

@@ -1,5 +1,5 @@
 /** A shard on a fake Raft group with a manual clock. */
-import type { KvError } from '../../../src/errors.js';
+import type { KvError } from '../../../src/runtime/errors.js';
 import type { Log } from '../../../src/observe/log.js';
 import type { Write } from '../../../src/shard/apply/command.js';
 import {

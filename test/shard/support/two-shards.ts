@@ -13,7 +13,7 @@ import { ShardMachine } from '../../../src/shard/apply/shard-machine.js';
 import { readChangesPart, readScanPart } from '../../../src/shard/export/slot-export.js';
 import type { SlotState } from '../../../src/shard/migration/slot-state.js';
 import type { Slot } from '../../../src/slots/slot.js';
-import type { HistoryRing } from '../../../src/shard/watch/history-ring.js';
+import type { HistoryRing } from '../../../src/shard/history/history-ring.js';
 import { Replica, WholeShard } from './replica.js';
 import { emptyStepArgs } from './step-args.js';
 

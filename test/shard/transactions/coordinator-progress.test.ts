@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import { groupId } from '../../../raft/index.js';
 import { KeyKind } from '../../../storage/index.js';
-import { KiB } from '../../../src/bytes.js';
-import { KvError } from '../../../src/errors.js';
+import { KiB } from '../../../src/runtime/bytes.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import { transactionCounts } from '../../../src/observe/transaction-counts.js';
 import type { ReserveRequest } from '../../../src/shard/transactions/calls.js';
 import { slotOf } from '../../../src/slots/slot.js';

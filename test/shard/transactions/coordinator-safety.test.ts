@@ -1,9 +1,9 @@
 import { expect } from 'chai';
 import { nodeId } from '../../../raft/index.js';
 import { KeyKind } from '../../../storage/index.js';
-import { KvError } from '../../../src/errors.js';
-import { RunQueue } from '../../../src/observe/run-queue.js';
-import { timeSliceMs } from '../../../src/observe/time-slice.js';
+import { KvError } from '../../../src/runtime/errors.js';
+import { RunQueue } from '../../../src/runtime/run-queue.js';
+import { timeSliceMs } from '../../../src/runtime/time-slice.js';
 import type { Finish, Prepare } from '../../../src/shard/apply/transactions/part.js';
 import { ReadOnlyRunner } from '../../../src/shard/transactions/coordinator/read-only-runner.js';
 import { RoundInterrupted } from '../../../src/shard/transactions/job.js';

@@ -1,6 +1,6 @@
 /** Plays a coordinator by hand, with direct calls to one participant. */
 import { groupId } from '../../../raft/index.js';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import type { Decision, RoundId } from '../../../src/shard/apply/transactions/part.js';
 import { decodeValue } from '../../../src/shard/apply/codecs/value-codec.js';
 import type { Shard } from '../../../src/shard/shard.js';

@@ -1,10 +1,10 @@
 import { expect } from 'chai';
 import { groupId, nodeId } from '../../../raft/index.js';
-import type { KvError } from '../../../src/errors.js';
-import { Dispatch } from '../../../src/router/dispatch.js';
+import type { KvError } from '../../../src/runtime/errors.js';
+import { Dispatch } from '../../../src/router/router.js';
 import { encodeTimeCommand } from '../../../src/shard/apply/codecs/command-codec.js';
 import type { ReadLevel } from '../../../src/shard/shard.js';
-import { lockWaitMsMax } from '../../../src/shard/locks/lock-waits.js';
+import { lockWaitMsMax } from '../../../src/shard/slot-waits/lock-waits.js';
 import type { ShardView } from '../../../src/shard/reads/views/shard-view.js';
 import { prefixInterval } from '../../../src/slots/key-interval.js';
 import { slotOf, type Slot } from '../../../src/slots/slot.js';

@@ -1,6 +1,6 @@
 /** A `TransactionLink` within one process, whose calls a test can hold, drop or repeat. */
 import type { GroupId } from '../../../raft/index.js';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import type { TransactionCalls, TransactionLink } from '../../../src/shard/transactions/calls.js';
 
 export type CallName = keyof TransactionCalls;

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { KeyKind } from '../../../storage/index.js';
-import { MiB } from '../../../src/bytes.js';
+import { MiB } from '../../../src/runtime/bytes.js';
 import { encodeTimeCommand } from '../../../src/shard/apply/codecs/command-codec.js';
 import type { SlotRead } from '../../../src/shard/apply/transactions/part.js';
 import type {

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { groupId } from '../../../raft/index.js';
-import { systemClock } from '../../../src/observe/clock.js';
+import { systemClock } from '../../../src/runtime/clock.js';
 import { TimeScale } from '../../../src/shard/base/time-scale.js';
 import { CoordinatorReader } from '../../../src/shard/transactions/coordinator/coordinator-reader.js';
 import { RoundCalls } from '../../../src/shard/transactions/coordinator/round-calls.js';

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { MiB } from '../../../src/bytes.js';
+import { MiB } from '../../../src/runtime/bytes.js';
 import type { ReserveReply } from '../../../src/shard/transactions/calls.js';
 import {
   idleWaitMsMax,
@@ -7,7 +7,7 @@ import {
   reserveWaitMsMax,
   waitingRequestsMax,
 } from '../../../src/shard/transactions/participant/reservations.js';
-import { slotWaitMsMax } from '../../../src/shard/locks/slot-turns.js';
+import { slotWaitMsMax } from '../../../src/shard/slot-waits/slot-turns.js';
 import { slotOf, type Slot } from '../../../src/slots/slot.js';
 import { bytes, put, write } from '../support/command-texts.js';
 import { ServedShard } from '../support/served-shard.js';

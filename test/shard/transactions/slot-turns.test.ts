@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { decodeCommand } from '../../../src/shard/apply/codecs/command-codec.js';
 import type { Job } from '../../../src/shard/shard.js';
-import { slotWaitMsMax } from '../../../src/shard/locks/slot-turns.js';
+import { slotWaitMsMax } from '../../../src/shard/slot-waits/slot-turns.js';
 import { bytes, increment, put, write } from '../support/command-texts.js';
 import { grant, numberKeys } from '../support/leases.js';
 import { lock, store } from '../support/planted-locks.js';

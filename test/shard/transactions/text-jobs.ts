@@ -1,5 +1,5 @@
 /** A minimal executor for tests of the protocol. Its jobs are functions that read and write strings. */
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import type { Mutation } from '../../../src/shard/apply/commands/optimistic-commit.js';
 import { isExpired } from '../../../src/shard/apply/state/stored-values.js';
 import type { Part } from '../../../src/shard/apply/transactions/part.js';

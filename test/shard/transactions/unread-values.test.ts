@@ -1,6 +1,6 @@
 /** Tests that a round loads only the values that its jobs read. */
 import { expect } from 'chai';
-import { KiB } from '../../../src/bytes.js';
+import { KiB } from '../../../src/runtime/bytes.js';
 import type { Transaction, WriteResult } from '../../../src/shard/apply/command.js';
 import type { ReserveRequest } from '../../../src/shard/transactions/calls.js';
 import { writeInRound } from '../../../src/shard/transactions/grpc/txn-executor.js';

@@ -4,9 +4,9 @@
  */
 import { expect } from 'chai';
 import { groupId, nodeId, replicaId, type GroupId, type NodeId } from '../../../raft/index.js';
-import { MiB } from '../../../src/bytes.js';
+import { MiB } from '../../../src/runtime/bytes.js';
 import { supportedClusterLevel } from '../../../src/config/level.js';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import type { Group } from '../../../src/group/group.js';
 import { Host } from '../../../src/group/host.js';
 import type { CommandResult, Write } from '../../../src/shard/apply/command.js';

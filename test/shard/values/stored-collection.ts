@@ -4,13 +4,13 @@
  */
 import { expect } from 'chai';
 import { groupId, replicaId } from '../../../raft/index.js';
+import { toMapKey } from '../../../src/runtime/bytes.js';
 import {
   collectionIdBytes,
   decodeElement,
   encodeElement,
   encodeScoreKey,
 } from '../../../src/shard/values/element-codec.js';
-import { toMapKey } from '../../../src/shard/values/packed.js';
 import { ElementReader } from '../../../src/shard/values/stored-elements.js';
 import type {
   CollectionType,

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { messageOf } from '../../../src/errors.js';
+import { messageOf } from '../../../src/runtime/errors.js';
 import { cases, isFullSize } from '../../support/cases.js';
 import { BootstrapSim, type Outcome } from './bootstrap-sim.js';
 

@@ -10,7 +10,7 @@ import { BackupRepository } from '../../../src/backup/repository.js';
 import type { Cut } from '../../../src/backup/slot-source.js';
 import { writeBackup } from '../../../src/backup/write-backup.js';
 import { hasFeature } from '../../../src/config/level.js';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import { MemoryStore } from '../../backup/support/memory-store.js';
 import { parse, type RedisValue } from '../../support/redis-client.js';
 import { createClusterAccess, fetchSlots, isBackupRefusal } from '../node/backup-access.js';

@@ -2,7 +2,7 @@
 import type { ClusterAccess } from '../../../src/backup/cut.js';
 import type { Cut, SlotSource } from '../../../src/backup/slot-source.js';
 import { Unhealthy } from '../../../src/cli/output.js';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import type { SimRandom } from '../random.js';
 import type { ClientCalls } from './clients/client-calls.js';
 import type { NodeOperator } from './node-operator.js';

@@ -4,14 +4,14 @@
  * write must contain all earlier writes of its chain. Each cut is also stored as an incremental
  * backup, which must then hold exactly the records of the cut.
  */
-import { ByteReader } from '../../../src/bytes.js';
+import { ByteReader } from '../../../src/runtime/bytes.js';
 import { takeClusterSnapshot } from '../../../src/backup/cut.js';
 import { BackupRepository } from '../../../src/backup/repository.js';
 import { SlotChainReader } from '../../../src/backup/slot-chain-reader.js';
 import type { Cut } from '../../../src/backup/slot-source.js';
 import { writeBackup } from '../../../src/backup/write-backup.js';
 import { Unhealthy } from '../../../src/cli/output.js';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import { KeyKind } from '../../../storage/index.js';
 import { MemoryStore } from '../../backup/support/memory-store.js';
 import { SimRandom } from '../random.js';

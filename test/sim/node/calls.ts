@@ -6,14 +6,14 @@
 import type { WatchEvent } from '../../../proto/messages.js';
 import { createCodec, serviceDefinition } from '../../../proto/definitions.js';
 import type { TopologyWatchOptions } from '../../../src/wire/topology-watch.js';
-import type { Deadlines, DeadlineWaiter } from '../../../src/router/deadlines.js';
-import type { ForwardRequest, RpcForwarder } from '../../../src/router/forwarder.js';
+import type { Deadlines, DeadlineWaiter } from '../../../src/router/calls/deadlines.js';
+import type { ForwardRequest, RpcForwarder } from '../../../src/router/forwarding/forwarder.js';
 import type { ReplySink } from '../../../src/api/grpc/stream-methods.js';
 import { toKvError } from '../../../src/wire/status.js';
 import { deadlineError, computeDeadline } from '../../../src/api/grpc/unary-call.js';
-import type { CallContext, UnaryDone } from '../../../src/router/unary.js';
+import type { CallContext, UnaryDone } from '../../../src/router/calls/unary.js';
 import type { ClientPortOptions } from '../../../src/node/client-port.js';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import type { SimRandom } from '../random.js';
 import type { Timeline } from '../timeline.js';
 import type { Life } from './process-lifetime.js';

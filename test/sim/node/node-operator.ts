@@ -10,7 +10,7 @@ import type {
   TakeHashRequest,
   TransferLeaderRequest,
 } from '../../../proto/messages.js';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import { isEnded } from '../../../src/meta/topology/migrations.js';
 import { isPinInTransition } from '../../../src/meta/topology/pins.js';
 import {

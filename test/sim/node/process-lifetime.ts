@@ -2,7 +2,7 @@
  * One run of a simulated process: its clock, and the gate through which all its events pass. Events
  * are queued while it is paused, and dropped after it has died.
  */
-import type { Cancel, Clock } from '../../../src/observe/clock.js';
+import type { Cancel, Clock } from '../../../src/runtime/clock.js';
 import type { Timeline } from '../timeline.js';
 
 export interface ClockSetting {

@@ -2,11 +2,11 @@
  * A simulated node: the disk, engine and identity that survive restarts, and its current process,
  * which is a real `QuorateNode` on simulated I/O.
  */
-import { KiB, MiB } from '../../../src/bytes.js';
+import { KiB, MiB } from '../../../src/runtime/bytes.js';
 import { EngineVariation, MemoryEngine } from '../../../storage/index.js';
 import { RaftLogDamaged } from '../../../storage/raft-log/failure.js';
 import type { Config } from '../../../src/config/config.js';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import type { Platform, NodeIdentity } from '../../../src/node/platform.js';
 import { parseTopology, type Topology } from '../../../src/meta/topology/topology.js';
 import type { ClientPortOptions } from '../../../src/node/client-port.js';

@@ -3,7 +3,7 @@
  * between their shards, even those within one node.
  */
 import type { GroupId } from '../../../raft/index.js';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import { formatRoundId, type RoundId } from '../../../src/shard/apply/transactions/part.js';
 import type { Life } from '../node/process-lifetime.js';
 import type { SimNode } from '../node/sim-node.js';

@@ -1,7 +1,7 @@
 /** Sends a simulated client's gRPC transactions with sessions, and its Redis transactions. */
 import type { TxnReply, TxnRequest } from '../../../proto/messages.js';
 import { SessionTracker } from '../../../src/client/session-tracker.js';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { parse, type RedisValue } from '../../support/redis-client.js';
 import { ClientCalls, get } from '../node/clients/client-calls.js';

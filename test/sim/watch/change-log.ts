@@ -6,14 +6,14 @@
 import { KeyEventKind, type KeyValueMessage } from '../../../proto/messages.js';
 import { collectionIdBytes } from '../../../src/shard/values/element-codec.js';
 import { readStringLength } from '../../../src/shard/values/string/chunk-codec.js';
-import type { EventBatch } from '../../../src/shard/watch/event-batch.js';
-import type { EventHistory } from '../../../src/shard/watch/event-history.js';
+import type { EventBatch } from '../../../src/shard/history/event-batch.js';
+import type { EventHistory } from '../../../src/shard/history/event-history.js';
 import {
   decodeEvents,
   isKeyChange,
   type EntryEvents,
   type KeyChange,
-} from '../../../src/shard/watch/shard-event.js';
+} from '../../../src/shard/history/shard-event.js';
 import type { NodeWorld, SimNode } from '../node/sim-node.js';
 
 export interface Change extends KeyChange {

@@ -4,7 +4,7 @@
  */
 import type { LeaseId } from '../../../proto/messages.js';
 import type { RpcMethod } from '../../../proto/definitions.js';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { ClientCalls } from '../node/clients/client-calls.js';
 import type { SimRandom } from '../random.js';

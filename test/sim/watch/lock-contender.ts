@@ -5,7 +5,7 @@
  */
 import type { LockRequest } from '../../../proto/messages.js';
 import type { RpcMethod } from '../../../proto/rpc-method.js';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { ClientCalls } from '../node/clients/client-calls.js';
 import { addressOf } from '../node/sim-node.js';

@@ -1,6 +1,6 @@
 /** Fills and deletes ranges on simulated nodes, under the faults and migrations of the watch simulation. */
 import { expect } from 'chai';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { ClientCalls } from '../node/clients/client-calls.js';
 import { runPlan, type Script } from '../node/node-sim.js';

@@ -3,7 +3,7 @@
  * order, none is missing, and each has a version from the time of the call.
  */
 import type { KeyValueMessage } from '../../../proto/messages.js';
-import { KvError } from '../../../src/errors.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import type { RangeQuery, RangeViews } from '../../../src/router/views/range-views.js';
 import { prefixInterval } from '../../../src/slots/key-interval.js';
 import type { SimRandom } from '../random.js';

@@ -2,8 +2,8 @@
  * A script that takes every replica's own history away in turn, as fast as an operator may. A strict
  * watch from before the first step must then still get every change, which `Replay` checks.
  */
-import { KiB } from '../../../src/bytes.js';
-import { KvError } from '../../../src/errors.js';
+import { KiB } from '../../../src/runtime/bytes.js';
+import { KvError } from '../../../src/runtime/errors.js';
 import { Readiness } from '../../../src/node/readiness.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { ClientCalls } from '../node/clients/client-calls.js';

@@ -3,7 +3,7 @@
  * because the client port adds nothing to a watch but framing.
  */
 import { KeyEventKind } from '../../../proto/messages.js';
-import { KvError, messageOf } from '../../../src/errors.js';
+import { KvError, messageOf } from '../../../src/runtime/errors.js';
 import type { Watch, WatchReply } from '../../../src/watch/watch-types.js';
 import type { SimNode } from '../node/sim-node.js';
 import type { SimRandom } from '../random.js';

@@ -2,9 +2,9 @@
  * Simulates watches, ranges, leases and locks on whole nodes, while slots migrate, keys are pinned, and
  * shards split and merge. After healing, every watcher must have replayed its way to the stored keys.
  */
-import { KiB } from '../../../src/bytes.js';
-import { KvError } from '../../../src/errors.js';
-import type { HistoryRetention } from '../../../src/shard/watch/stored/history-retention.js';
+import { KiB } from '../../../src/runtime/bytes.js';
+import { KvError } from '../../../src/runtime/errors.js';
+import type { HistoryRetention } from '../../../src/shard/history/stored/history-retention.js';
 import { keyspaceCounts } from '../../../src/observe/keyspace-counts.js';
 import { prefixInterval } from '../../../src/slots/key-interval.js';
 import { replicaWaitMsMax } from '../../../src/watch/replica-reader.js';

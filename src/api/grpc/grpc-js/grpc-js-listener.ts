@@ -17,10 +17,10 @@ import {
 } from 'node:http2';
 import type { Server, Socket } from 'node:net';
 import { status as statusCodes } from '@grpc/grpc-js';
-import { copyBytes } from '../../../bytes.js';
-import type { KvError } from '../../../errors.js';
-import { clusterHeader } from '../../../router/cluster-guard.js';
-import { forwardedHeader } from '../../../router/unary.js';
+import { copyBytes } from '../../../runtime/bytes.js';
+import type { KvError } from '../../../runtime/errors.js';
+import { clusterHeader } from '../../../router/admission/cluster-guard.js';
+import { forwardedHeader } from '../../../router/calls/unary.js';
 import { hasRedirectDetail, toKvError, toStatusTrailers } from '../../../wire/status.js';
 import { TokenBucket, describeResetLimit } from '../../http2/limits.js';
 import { AuthInterceptor, type ClosableConnection } from '../auth-interceptor.js';

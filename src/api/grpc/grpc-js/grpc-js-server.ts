@@ -13,8 +13,8 @@ import {
   type Metadata,
   type ServerInterceptor,
 } from '@grpc/grpc-js';
-import { isPublicRpc } from '../../../router/rpc-permissions.js';
-import { TransientMap } from '../../../transient-map.js';
+import { isPublicRpc } from '../../../router/admission/rpc-permissions.js';
+import { TransientMap } from '../../../runtime/transient-map.js';
 import { parseTimeoutMs } from '../../../wire/grpc-frame.js';
 import type { ListenerOptions } from '../listener.js';
 import type { MethodTable } from '../method-table.js';

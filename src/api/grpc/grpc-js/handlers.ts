@@ -9,9 +9,9 @@ import {
   type StatusObject,
   type UntypedHandleCall,
 } from '@grpc/grpc-js';
-import { asBuffer, KiB } from '../../../bytes.js';
-import { KvError } from '../../../errors.js';
-import { UnreadReplies } from '../../../router/call-memory.js';
+import { asBuffer, KiB } from '../../../runtime/bytes.js';
+import { KvError } from '../../../runtime/errors.js';
+import { UnreadReplies } from '../../../router/memory/call-memory.js';
 import { toKvError, toStatusTrailers } from '../../../wire/status.js';
 import { pushbackTrailer, tooLargeError, type CallStatus } from '../call-status.js';
 import type { ListenerOptions } from '../listener.js';

@@ -5,7 +5,7 @@
  * channel with client-side health checking (gRFC A17) sends no call on a connection whose watch is
  * refused. The connection budget bounds these first watches, and all further ones share one limit.
  */
-import { KvError } from '../../../errors.js';
+import { KvError } from '../../../runtime/errors.js';
 import type { ReplyFlowControl } from '../reply-flow.js';
 import type { AdmittedCall } from './handlers.js';
 

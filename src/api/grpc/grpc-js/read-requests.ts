@@ -1,6 +1,6 @@
 /** Reads the requests of a bidirectional grpc-js call. */
 import type { Readable } from 'node:stream';
-import { KvError } from '../../../errors.js';
+import { KvError } from '../../../runtime/errors.js';
 
 const wakeUpEvents = ['readable', 'end', 'close'] as const;
 

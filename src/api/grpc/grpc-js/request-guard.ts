@@ -3,9 +3,9 @@
  * messages without a deadline or memory budget. Both listeners pass each chunk through this guard
  * first.
  */
-import { KiB } from '../../../bytes.js';
-import { KvError } from '../../../errors.js';
-import { isPublicRpc } from '../../../router/rpc-permissions.js';
+import { KiB } from '../../../runtime/bytes.js';
+import { KvError } from '../../../runtime/errors.js';
+import { isPublicRpc } from '../../../router/admission/rpc-permissions.js';
 import { framePrefixBytes, parseTimeoutMs } from '../../../wire/grpc-frame.js';
 import { tooLargeError, toRejectionStatus, type CallStatus } from '../call-status.js';
 import type { ListenerOptions } from '../listener.js';

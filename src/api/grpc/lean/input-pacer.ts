@@ -4,8 +4,8 @@
  * input until a later tick, and the waiting sockets take turns.
  */
 import type { Duplex } from 'node:stream';
-import { KiB } from '../../../bytes.js';
-import type { Clock } from '../../../observe/clock.js';
+import { KiB } from '../../../runtime/bytes.js';
+import type { Clock } from '../../../runtime/clock.js';
 
 export const callsPerTickMax = 1024;
 /** A chunk up to this size is never deferred. It holds few calls, and one may be a lease renewal. */

@@ -2,7 +2,7 @@
  * Buffers the body of a streaming request and splits it into length-prefixed gRPC messages. Chunks
  * are copied, so tiny frames use no more memory than their content.
  */
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import { framePrefixBytes } from '../../../wire/grpc-frame.js';
 
 export class MessageQueue {

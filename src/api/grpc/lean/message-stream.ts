@@ -3,9 +3,9 @@
  * decompresses them, and frames the replies.
  */
 import { status as statusCodes } from '@grpc/grpc-js';
-import { copyBytes, copyIfShared, KiB } from '../../../bytes.js';
+import { copyBytes, copyIfShared, KiB } from '../../../runtime/bytes.js';
 import { recordValueBytesMax } from '../../../config/limits.js';
-import type { KvError } from '../../../errors.js';
+import type { KvError } from '../../../runtime/errors.js';
 import { framePrefixBytes, parseUnaryBody } from '../../../wire/grpc-frame.js';
 import { ErrorCode } from '../../http2/frames.js';
 import type { ServerStream, StreamConsumer } from '../../http2/server-stream.js';

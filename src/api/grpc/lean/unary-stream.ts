@@ -1,6 +1,6 @@
 /** Carries a unary call on a stream of the lean listener. */
-import { copyBytes } from '../../../bytes.js';
-import { isRedirect, KvError } from '../../../errors.js';
+import { copyBytes } from '../../../runtime/bytes.js';
+import { isRedirect, KvError } from '../../../runtime/errors.js';
 import { overloadError } from '../../../router/admission/admission-queue.js';
 import { frameMessage, encodeFramePrefix } from '../../../wire/grpc-frame.js';
 import { toGrpcStatusName, toStatusTrailers } from '../../../wire/status.js';

@@ -4,9 +4,9 @@
  * its pages could miss or repeat elements, and Redis refuses a file that repeats one.
  */
 import type { KeyValueMessage } from '../../../../proto/messages.js';
-import { asBuffer, noBytes } from '../../../bytes.js';
+import { asBuffer, noBytes } from '../../../runtime/bytes.js';
 import type { QuorateClient } from '../../../client/index.js';
-import { KvError, messageOf } from '../../../errors.js';
+import { KvError, messageOf } from '../../../runtime/errors.js';
 import type { Element } from '../../../rdb/format.js';
 import { hashName } from '../../../shard/values/named-elements.js';
 import { isCollectionType } from '../../kv/collection-parts.js';

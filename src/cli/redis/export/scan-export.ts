@@ -1,5 +1,5 @@
 /** Exports by scanning the live keys, which needs only the permission to read them, but is no snapshot. */
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import type { QuorateClient } from '../../../client/index.js';
 import { createElementServer } from '../../kv/collection-parts.js';
 import { createLeasedKeyTest } from '../../kv/leased-keys.js';

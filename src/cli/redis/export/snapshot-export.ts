@@ -12,7 +12,7 @@ import { listBackupRuns, listCutRuns, type RecordRun } from '../../../backup/rec
 import type { Cut } from '../../../backup/slot-source.js';
 import type { QuorateClient } from '../../../client/index.js';
 import { tuneRuntime } from '../../../config/runtime.js';
-import { KvError } from '../../../errors.js';
+import { KvError } from '../../../runtime/errors.js';
 import type { Element } from '../../../rdb/format.js';
 import { chooseBackup } from '../../backup/choose-backup.js';
 import { createClusterAccess } from '../../backup/cluster-calls.js';

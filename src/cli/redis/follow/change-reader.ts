@@ -1,5 +1,5 @@
 /** Parses the commands of a replication stream, and finds the keys that each has changed. */
-import { KiB, noBytes } from '../../../bytes.js';
+import { KiB, noBytes } from '../../../runtime/bytes.js';
 import { ByteInput } from '../../../rdb/byte-input.js';
 import { KeyRejected, type RedisConnection } from '../connection.js';
 import { describeFlush, HistoryLost } from './followed-server.js';

@@ -1,5 +1,5 @@
 /** Defines what `--follow` needs from one primary of the source, however it learns of that server's writes. */
-import { messageOf } from '../../../errors.js';
+import { messageOf } from '../../../runtime/errors.js';
 import type { KeyRejected, ServerOptions } from '../connection.js';
 import type { ImportSession } from '../import-session.js';
 import { RedisStore } from '../store.js';

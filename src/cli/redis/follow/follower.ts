@@ -7,8 +7,8 @@
  * turns many writes into one. Only large values are updated in place (`key-update.ts`). The offset at which
  * such a value was copied is recorded, so that earlier commands are not applied to it again (rule D461).
  */
-import { MiB } from '../../../bytes.js';
-import { runWorkers } from '../../../parallel.js';
+import { MiB } from '../../../runtime/bytes.js';
+import { runWorkers } from '../../../runtime/parallel.js';
 import type { KeySelection } from '../key-selection.js';
 import { applyUpdate } from './apply-update.js';
 import type { Change, ChangeReader } from './change-reader.js';

@@ -5,8 +5,8 @@
  */
 import { hash } from 'node:crypto';
 import { LRUCache } from 'lru-cache';
-import { KiB, MiB } from '../../../bytes.js';
-import { runWorkers } from '../../../parallel.js';
+import { KiB, MiB } from '../../../runtime/bytes.js';
+import { runWorkers } from '../../../runtime/parallel.js';
 import { RdbError, type ValueType } from '../../../rdb/format.js';
 import { openPayload } from '../../../rdb/payload.js';
 import { slotOf } from '../../../slots/slot.js';

@@ -5,7 +5,7 @@
  * For most types, the commands are replayed. For a hash, the changed fields are read from the source
  * instead, because a field may expire in Quorate before the command that extends its TTL arrives.
  */
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import type { ValueType } from '../../../rdb/format.js';
 import type { Change } from './change-reader.js';
 

@@ -6,8 +6,8 @@ import { randomUUID } from 'node:crypto';
 import { appendFileSync, closeSync, openSync, readSync, unlinkSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { KiB, MiB } from '../../../bytes.js';
-import { messageOf } from '../../../errors.js';
+import { KiB, MiB } from '../../../runtime/bytes.js';
+import { messageOf } from '../../../runtime/errors.js';
 import { formatBytes } from '../../output.js';
 
 /** The queue consists of files of up to about this size. Each is freed as soon as it has been read. */

@@ -3,8 +3,8 @@
  * file, the strings of a slot go into one MSET, and a collection's payload goes to RESTORE. Most changed keys
  * are tiny, and decoding them would cost the import more than sending them.
  */
-import { KiB } from '../../../bytes.js';
-import { runWorkers } from '../../../parallel.js';
+import { KiB } from '../../../runtime/bytes.js';
+import { runWorkers } from '../../../runtime/parallel.js';
 import { checksumBytes, Encoding, isKnownVersion } from '../../../rdb/format.js';
 import { readSmallKey } from '../../../rdb/small-keys.js';
 import { slotOf } from '../../../slots/slot.js';

@@ -1,7 +1,7 @@
 /**
  * BITFIELD and BITFIELD_RO, which treat a string as an array of integers of arbitrary bit width.
  */
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { WorkMeter } from '../../../shard/values/work-meter.js';
 import { CommandError, type SlotCommand } from '../../command.js';

@@ -2,7 +2,7 @@
  * The bitmap commands, which address single bits of a string. Bit 0 is the most significant bit of
  * the first byte.
  */
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { tightLoopUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
 import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
@@ -13,7 +13,7 @@ import { storeResult } from '../support/key-changes.js';
 import { skimString, writeStringRange } from '../support/strings.js';
 import { bitFieldCommands } from './bitfield.js';
 import { readBit, parseBitOffset, writeBit } from './bits.js';
-import type { Awaitable } from '../../../shard/values/awaitable.js';
+import type { Awaitable } from '../../../runtime/awaitable.js';
 import type { StringValue } from '../../../shard/values/value.js';
 
 const define = createCommandBuilder('bitmap');

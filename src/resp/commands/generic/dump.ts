@@ -6,7 +6,7 @@
  * all preceding bytes.
  */
 import { crc32 } from 'node:zlib';
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import { hasFeature } from '../../../config/level.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { getValueType, type Value, isString } from '../../../shard/values/value.js';

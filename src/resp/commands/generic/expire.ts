@@ -1,5 +1,5 @@
 /** The commands that set and read the expiry of keys, such as EXPIRE, PERSIST and TTL. */
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
 import { toUpperCase } from '../../protocol/arguments.js';

@@ -1,6 +1,6 @@
 /** The generic commands, which work on keys of any type, such as DEL, EXISTS and TYPE. */
-import { noBytes } from '../../../bytes.js';
-import { mapAwaitable, type Awaitable } from '../../../shard/values/awaitable.js';
+import { noBytes } from '../../../runtime/bytes.js';
+import { mapAwaitable, type Awaitable } from '../../../runtime/awaitable.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { allKeys, type Command, type ReplyMerger, type SlotHandler } from '../../command.js';
 import { integer, type Reply } from '../../protocol/reply.js';

@@ -1,5 +1,5 @@
 /** OBJECT, which reports the internal encoding that Redis would use for a value. */
-import { KiB, noBytes } from '../../../bytes.js';
+import { KiB, noBytes } from '../../../runtime/bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { Value } from '../../../shard/values/value.js';
 import { parseLong, toUpperCase, arityError } from '../../protocol/arguments.js';

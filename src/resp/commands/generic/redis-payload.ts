@@ -1,5 +1,5 @@
 /** Converts values to and from the payloads of Redis and Valkey, for DUMP, RESTORE and their MIGRATE. */
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import { requireWithinBudget } from '../../../config/job-budget.js';
 import {
   formatScore,

@@ -4,7 +4,7 @@
  * shards, so the job runs in a round, and the listing is no snapshot (see round-listing.ts).
  */
 import { LRUCache } from 'lru-cache';
-import { MiB, noBytes } from '../../../bytes.js';
+import { MiB, noBytes } from '../../../runtime/bytes.js';
 import { crossSlotError } from '../../../shard/base/shard-errors.js';
 import { SlotNeededError, type ScannedKey } from '../../../shard/values/key-source.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';

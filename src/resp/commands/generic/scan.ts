@@ -1,7 +1,7 @@
 /** SCAN, KEYS and RANDOMKEY, which iterate over the keyspace slot by slot. */
 import { randomInt } from 'node:crypto';
-import { MiB, noBytes } from '../../../bytes.js';
-import { KvError } from '../../../errors.js';
+import { MiB, noBytes } from '../../../runtime/bytes.js';
+import { KvError } from '../../../runtime/errors.js';
 import type { KeyValue } from '../../../shard/apply/command.js';
 import { decodeCursor, encodeCursor, type ScanPosition } from '../../../shard/reads/scan-cursor.js';
 import { WorkMeter } from '../../../shard/values/work-meter.js';

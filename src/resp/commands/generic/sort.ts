@@ -2,9 +2,9 @@
  * SORT and SORT_RO, which sort the elements of a list, set or sorted set. BY and GET patterns can
  * refer to other keys.
  */
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import { requireWithinBudget } from '../../../config/job-budget.js';
-import type { Awaitable } from '../../../shard/values/awaitable.js';
+import type { Awaitable } from '../../../runtime/awaitable.js';
 import { newCollection } from '../../../shard/values/collections.js';
 import { WrongTypeError, type TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { getValueType, type Values, isString } from '../../../shard/values/value.js';

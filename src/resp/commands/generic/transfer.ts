@@ -1,12 +1,12 @@
 /** RENAME, COPY and MOVE, which move or copy a value to another key or database. */
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import { requireWithinBudget } from '../../../config/job-budget.js';
-import { checkKey } from '../../../router/convert.js';
+import { checkKey } from '../../../router/messages/convert.js';
 import { copyCollection } from '../../../shard/values/collections.js';
 import type { KeyspaceEvent } from '../../../shard/values/keyspace-events.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { Value } from '../../../shard/values/value.js';
-import { finalValueBytesMax } from '../../../shard/watch/event-batch.js';
+import { finalValueBytesMax } from '../../../shard/history/event-batch.js';
 import { toStoredKey } from '../../../slots/databases.js';
 import {
   CommandError,

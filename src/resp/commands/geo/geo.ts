@@ -2,7 +2,7 @@
  * The geospatial commands. A geospatial index is a sorted set whose scores are the geohashes of its
  * members' coordinates.
  */
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { RangeBound, ScoredMember } from '../../../shard/values/score-order.js';
 import type { SortedSetValue } from '../../../shard/values/sorted-set-value.js';

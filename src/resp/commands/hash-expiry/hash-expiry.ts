@@ -1,5 +1,5 @@
 /** The commands of hash field expiry, such as HEXPIRE, HTTL and HSETEX, and the similar HGETDEL. */
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import type { HashValue } from '../../../shard/values/hash-value.js';
 import type { KeyspaceEvent } from '../../../shard/values/keyspace-events.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';

@@ -2,7 +2,7 @@
  * The HyperLogLog commands PFADD, PFCOUNT and PFMERGE, which estimate the number of distinct
  * elements.
  */
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { allKeys, CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
 import { integer, ok, type Reply } from '../../protocol/reply.js';

@@ -3,7 +3,7 @@
  * the prefix `shop:` has the rule `%R~shop:*`. Only `quorate auth` changes users.
  */
 import { allPermissions, UserPermissions } from '../../../auth/access.js';
-import { asBuffer } from '../../../bytes.js';
+import { asBuffer } from '../../../runtime/bytes.js';
 import {
   connectionScope,
   CommandError,

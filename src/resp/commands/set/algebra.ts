@@ -1,7 +1,7 @@
 /** The set commands that compute intersections, unions and differences. */
-import { noBytes } from '../../../bytes.js';
+import { noBytes, toMapKey } from '../../../runtime/bytes.js';
 import { requireWithinBudget } from '../../../config/job-budget.js';
-import type { Awaitable } from '../../../shard/values/awaitable.js';
+import type { Awaitable } from '../../../runtime/awaitable.js';
 import { newCollection } from '../../../shard/values/collections.js';
 import type { KeyspaceEvent } from '../../../shard/values/keyspace-events.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
@@ -27,7 +27,6 @@ import { createCommandBuilder } from '../support/command-builder.js';
 import { storeResult } from '../support/key-changes.js';
 import { findSetOrEmpty, toSetReply } from './members.js';
 import { buildPagedReply } from '../support/paged-reply.js';
-import { toMapKey } from '../../../shard/values/packed.js';
 import { countIntersection, filterMembers, iterateIntersection } from '../support/intersection.js';
 
 const define = createCommandBuilder('set');

@@ -1,5 +1,5 @@
 /** Helpers that the set commands share. */
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import { newCollection } from '../../../shard/values/collections.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { SetValue } from '../../../shard/values/set-value.js';

@@ -1,5 +1,5 @@
 /** The set commands, such as SADD, SMEMBERS and SPOP. */
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import { requireWithinBudget } from '../../../config/job-budget.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { SetValue } from '../../../shard/values/set-value.js';

@@ -1,5 +1,5 @@
 /** The commands on a stream's entries: XADD, XTRIM, XDEL, XLEN, XRANGE, XREVRANGE and XSETID. */
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import {
   idPartMax,
   joinId,

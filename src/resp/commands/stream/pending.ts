@@ -1,5 +1,5 @@
 /** The commands on a group's pending entries: XACK, XPENDING, XCLAIM and XAUTOCLAIM. */
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import type { ConsumerGroup } from '../../../shard/values/stream/consumer-group.js';
 import type { PendingEntry } from '../../../shard/values/stream/stream-codec.js';
 import type { StreamId } from '../../../shard/values/stream/stream-id.js';

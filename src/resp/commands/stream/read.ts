@@ -2,7 +2,7 @@
  * XREAD and XREADGROUP, which block if they have the option BLOCK. A waiting read that finds nothing
  * changes nothing, so the leader can repeat it whenever one of its streams has new entries.
  */
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import type { ConsumerGroup } from '../../../shard/values/stream/consumer-group.js';
 import type { StreamId } from '../../../shard/values/stream/stream-id.js';
 import {

@@ -8,7 +8,7 @@
  * | DELREF  | It is deleted, and is no longer pending.       |
  * | ACKED   | It is kept (rule D454).                        |
  */
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import { requireWithinBudget } from '../../../config/job-budget.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { ConsumerGroup } from '../../../shard/values/stream/consumer-group.js';

@@ -1,6 +1,6 @@
 /** The argument parsers, replies and limits that the stream commands share. */
-import { MiB } from '../../../bytes.js';
-import type { Awaitable } from '../../../shard/values/awaitable.js';
+import { MiB } from '../../../runtime/bytes.js';
+import type { Awaitable } from '../../../runtime/awaitable.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { ConsumerGroup } from '../../../shard/values/stream/consumer-group.js';
 import {

@@ -1,5 +1,5 @@
 /** XINFO, which describes a stream, its groups and their consumers. */
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { unknownCount, type ConsumerGroup } from '../../../shard/values/stream/consumer-group.js';
 import type { StreamValue } from '../../../shard/values/stream/stream-value.js';

@@ -4,7 +4,7 @@
  * Redis' commands cannot set when a consumer was last seen, nor make a deleted entry pending. Each
  * subcommand is also safe to repeat after an unknown outcome, which XADD is not.
  */
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import { unknownCount } from '../../../shard/values/stream/consumer-group.js';
 import { CommandError, type SlotHandler } from '../../command.js';
 import { parseCountArg, parseLongArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';

@@ -3,7 +3,7 @@
  * and DIGEST of Redis 8 and DELIFEQ of Valkey 9. For example, `DELEX lock IFEQ mine` releases only
  * one's own lock.
  */
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import { checkClusterLevel, features } from '../../../config/level.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { StringValue } from '../../../shard/values/value.js';

@@ -1,5 +1,5 @@
 /** The counter commands, such as INCR, which treat a string as a number. */
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { fitsInLong, parseLongArg, notFloatError, parseLong } from '../../protocol/arguments.js';
 import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';

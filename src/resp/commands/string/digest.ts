@@ -1,6 +1,6 @@
 /** The digest of a string, as in Redis 8: its 64-bit XXH3 hash in hexadecimal. */
 import type { IHasher } from 'hash-wasm';
-import { KiB } from '../../../bytes.js';
+import { KiB } from '../../../runtime/bytes.js';
 import type { StringValue } from '../../../shard/values/value.js';
 import { bytesPerUnit, type WorkMeter } from '../../../shard/values/work-meter.js';
 import { skimString } from '../support/strings.js';

@@ -1,5 +1,5 @@
 /** LCS, which finds the longest common subsequence of two strings by dynamic programming. */
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { tightLoopUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
 import { CommandError, firstTwoKeys, type SlotCommand } from '../../command.js';

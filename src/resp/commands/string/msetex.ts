@@ -1,5 +1,5 @@
 /** MSETEX, which sets several strings with one expiry time, as in `MSETEX 2 a 1 b 2 NX EX 60`. */
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import {
   CommandError,
   noKeys,

@@ -1,5 +1,5 @@
 /** The string commands, such as GET, SET, MGET and APPEND. */
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import type { KeyOperation } from '../../../shard/apply/command.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import {
@@ -18,7 +18,7 @@ import { changeExpiry, deleteKey, storeResult } from '../support/key-changes.js'
 import { readString, setKeepingExpiry, writeStringRange } from '../support/strings.js';
 import { counterCommands } from './counters.js';
 import { lcsCommand } from './lcs.js';
-import { mapAwaitable, type Awaitable } from '../../../shard/values/awaitable.js';
+import { mapAwaitable, type Awaitable } from '../../../runtime/awaitable.js';
 import {
   conditionCommands,
   meetsCondition,

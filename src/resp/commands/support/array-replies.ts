@@ -1,5 +1,5 @@
 /** Builds array replies of any length. The functions return a promise only if they yield. */
-import { mapAwaitable, type Awaitable } from '../../../shard/values/awaitable.js';
+import { mapAwaitable, type Awaitable } from '../../../runtime/awaitable.js';
 import { cheapStepUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
 import { array, bulkOrNil, type Reply } from '../../protocol/reply.js';
 

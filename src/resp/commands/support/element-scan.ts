@@ -2,7 +2,7 @@
  * The shared implementation of HSCAN, SSCAN and ZSCAN. A small collection is returned in a single
  * page.
  */
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import type { NamedElement } from '../../../shard/values/named-elements.js';
 import { CommandError, type SlotHandler } from '../../command.js';
 import { array, bulk, type Reply } from '../../protocol/reply.js';

@@ -5,7 +5,7 @@
  * only this node's slots, because cluster clients scan every master. A scan finishes the slots that
  * it started with, even if another node leads them by then (rule D68).
  */
-import { MiB, noBytes } from '../../../bytes.js';
+import { MiB, noBytes } from '../../../runtime/bytes.js';
 import { decodeCursor, encodeCursor, type ScanPosition } from '../../../shard/reads/scan-cursor.js';
 import type { ScanPageRequest } from '../../../shard/reads/shard-scans.js';
 import type { ScanPage } from '../../../shard/shard.js';

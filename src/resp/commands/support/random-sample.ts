@@ -1,8 +1,7 @@
 /** Random sampling for the count argument of HRANDFIELD, SPOP, SRANDMEMBER and ZRANDMEMBER. */
-import { MiB } from '../../../bytes.js';
-import type { Awaitable } from '../../../shard/values/awaitable.js';
+import { MiB, toMapKey } from '../../../runtime/bytes.js';
+import type { Awaitable } from '../../../runtime/awaitable.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
-import { toMapKey } from '../../../shard/values/packed.js';
 import { cheapStepUnits } from '../../../shard/values/work-meter.js';
 import { CommandError } from '../../command.js';
 import { ElementBudget, entryOverheadBytes } from '../../../shard/values/stored-elements.js';

@@ -2,8 +2,8 @@
 import type { KeyspaceEvent } from '../../../shard/values/keyspace-events.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { CommandError } from '../../command.js';
-import { noBytes } from '../../../bytes.js';
-import type { Awaitable } from '../../../shard/values/awaitable.js';
+import { noBytes } from '../../../runtime/bytes.js';
+import type { Awaitable } from '../../../runtime/awaitable.js';
 import { ExpandedString } from '../../../shard/values/string/expanded-string.js';
 import type { StringValue } from '../../../shard/values/value.js';
 

@@ -1,5 +1,5 @@
 /** Gives scripts and SORT access to keys that the request did not name. */
-import { KvError } from '../../../errors.js';
+import { KvError } from '../../../runtime/errors.js';
 import { crossSlotError } from '../../../shard/base/shard-errors.js';
 import { OutsideSlotError } from '../../../shard/values/key-source.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';

@@ -2,9 +2,9 @@
  * The sorted-set commands that compute unions, intersections and differences. A plain set may be an
  * input, and its members then have the score 1.
  */
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import { jobBudget, requireWithinBudget } from '../../../config/job-budget.js';
-import type { Awaitable } from '../../../shard/values/awaitable.js';
+import type { Awaitable } from '../../../runtime/awaitable.js';
 import { newCollection } from '../../../shard/values/collections.js';
 import { WrongTypeError, type TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { compareScoredMembers, type ScoredMember } from '../../../shard/values/score-order.js';

@@ -2,7 +2,7 @@
  * The sorted-set commands that address members by name, at random, or at either end, such as ZADD,
  * ZRANDMEMBER and ZPOPMIN.
  */
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { ScoredMember } from '../../../shard/values/score-order.js';
 import { toScoredMember } from '../../../shard/values/sorted-set-value.js';

@@ -2,8 +2,8 @@
  * The sorted-set commands that address a range by rank, by score or lexicographically, such as
  * ZRANGE and ZCOUNT.
  */
-import { noBytes } from '../../../bytes.js';
-import type { Awaitable } from '../../../shard/values/awaitable.js';
+import { noBytes } from '../../../runtime/bytes.js';
+import type { Awaitable } from '../../../runtime/awaitable.js';
 import {
   lowestBound,
   highestBound,

@@ -6,12 +6,12 @@
  * leaves room to execute what has been read. Connections wait in FIFO queues, and those that hold
  * memory without making progress are evicted, largest first.
  */
-import { KiB, MiB } from '../../../bytes.js';
-import type { Cancel, Clock } from '../../../observe/clock.js';
+import { KiB, MiB } from '../../../runtime/bytes.js';
+import type { Cancel, Clock } from '../../../runtime/clock.js';
 import { redisFlowCounts } from '../../../observe/keyspace-counts.js';
 import type { Log } from '../../../observe/log.js';
 import type { AdmissionQueue } from '../../../router/admission/admission-queue.js';
-import { unreservedBytesMax, type ReplyMemory } from '../../../router/reply-memory.js';
+import { unreservedBytesMax, type ReplyMemory } from '../../../router/memory/reply-memory.js';
 
 /**
  * What a connection can wait for: to start one small command, to start any commands, to receive the

@@ -4,7 +4,7 @@
  * Input is parsed on demand, because a parsed command takes up to a hundred times the memory of its
  * bytes. Input that arrives while commands wait goes to a backlog, as in Redis' query buffer.
  */
-import { KiB, noBytes } from '../../../bytes.js';
+import { KiB, noBytes } from '../../../runtime/bytes.js';
 import {
   CommandReader,
   measureArgv,

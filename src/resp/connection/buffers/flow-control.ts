@@ -7,7 +7,7 @@
  * clients write a whole pipeline before they read, so a pause would be a deadlock.
  */
 import type { Socket } from 'node:net';
-import { KiB, MiB } from '../../../bytes.js';
+import { KiB, MiB } from '../../../runtime/bytes.js';
 import { redisFlowCounts } from '../../../observe/keyspace-counts.js';
 import {
   ConnectionQueue,

@@ -4,7 +4,7 @@
  * connection has had in flight. For example, a client that has sent single GETs and now pipelines 32
  * is expected to read 30 large values.
  */
-import { KiB, MiB } from '../../../bytes.js';
+import { KiB, MiB } from '../../../runtime/bytes.js';
 import type { Argv, Command } from '../../command.js';
 
 /** The assumed size of a value about which nothing is known. */

@@ -36,7 +36,7 @@
  *   condition   = kind u8: none (0), absent (1), revision (2) u64
  *   key, value  = length u32, bytes
  */
-import { ByteReader, ByteWriter, noBytes } from '../../../bytes.js';
+import { ByteReader, ByteWriter, noBytes } from '../../../runtime/bytes.js';
 import { databaseCount } from '../../../slots/databases.js';
 import type { SlotSpan } from '../../../slots/slot-spans.js';
 import { decodeCheckpoint, encodeCheckpoint } from '../../migration/lease-checkpoint.js';

@@ -1,6 +1,6 @@
 /** Reads the state machine's own records, which belong to no slot. */
 import { prefixUpperBound, type Engine } from '../../../../storage/index.js';
-import { asBuffer, KiB } from '../../../bytes.js';
+import { asBuffer, KiB } from '../../../runtime/bytes.js';
 
 /** Calls `onRecord` for each record whose key begins with `start`, with the rest of its key. */
 export async function readMachineRecords(

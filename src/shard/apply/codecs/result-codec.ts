@@ -1,5 +1,5 @@
 /** Encodes write results for session records, so that a retry receives the original result. */
-import { ByteReader, ByteWriter } from '../../../bytes.js';
+import { ByteReader, ByteWriter } from '../../../runtime/bytes.js';
 import type { KeyValue, OperationResult, RejectionReason, WriteResult } from '../command.js';
 import { encodeType, parseStoredType, decodeStoredType } from '../../values/collection-type.js';
 

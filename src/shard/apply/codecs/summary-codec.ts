@@ -8,7 +8,7 @@
  * means that it also has a slot journal, and version 4 that it has taken part in a round or
  * buffered a session.
  */
-import { ByteReader, ByteWriter } from '../../../bytes.js';
+import { ByteReader, ByteWriter } from '../../../runtime/bytes.js';
 import type { ShardSummary } from '../state/working-state.js';
 
 const summaryVersions = [1, 2, 3, 4] as const;

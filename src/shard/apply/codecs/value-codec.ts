@@ -14,7 +14,7 @@
  *                result (length u32, bytes)
  */
 import { allocateScratch } from '../../../../storage/index.js';
-import { asBuffer, ByteReader, ByteWriter, readU64 } from '../../../bytes.js';
+import { asBuffer, ByteReader, ByteWriter, readU64 } from '../../../runtime/bytes.js';
 import { encodeType, decodeStoredType, type StoredType } from '../../values/collection-type.js';
 import { collectionIdBytes } from '../../values/element-codec.js';
 import type { LeaseId } from '../command.js';

@@ -17,8 +17,8 @@ import {
   type Engine,
   type KeyRange,
 } from '../../../../storage/index.js';
-import { KiB, noBytes } from '../../../bytes.js';
-import type { Pause } from '../../../observe/time-slice.js';
+import { KiB, noBytes } from '../../../runtime/bytes.js';
+import type { Pause } from '../../../runtime/time-slice.js';
 import { getDatabasePrefix, getDatabaseSlot } from '../../../slots/databases.js';
 import { prefixInterval } from '../../../slots/key-interval.js';
 import { isPin } from '../../../slots/pins.js';

@@ -17,7 +17,7 @@
  *              or, from cluster level 5, for a session (see receipts.ts):
  *                receipt (6) session id, sequence u64, result
  */
-import { ByteWriter, type ByteReader } from '../../../bytes.js';
+import { ByteWriter, type ByteReader } from '../../../runtime/bytes.js';
 import {
   decodeElementType,
   decodeStoredType,

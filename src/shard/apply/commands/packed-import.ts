@@ -19,7 +19,7 @@ import {
   type TaskStore,
   type SlotInstance,
 } from '../../../../storage/index.js';
-import { ByteReader, noBytes } from '../../../bytes.js';
+import { ByteReader, noBytes } from '../../../runtime/bytes.js';
 import type { Slot } from '../../../slots/slot.js';
 import { acceptPackedPart } from './apply-migration.js';
 import { addChecksum, computeRecordChecksum } from '../codecs/content-checksum.js';

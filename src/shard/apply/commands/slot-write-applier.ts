@@ -2,9 +2,8 @@
  * Evaluates a gRPC write: a put, delete, increment, transaction or lease operation. Its operations
  * share one change number in each slot.
  */
-import { encodeAscii, noBytes } from '../../../bytes.js';
+import { encodeAscii, noBytes, toMapKey } from '../../../runtime/bytes.js';
 import { noKey } from '../../../slots/slot.js';
-import { toMapKey } from '../../values/packed.js';
 import { type ApplySteps, awaitRead } from '../apply-steps.js';
 import type {
   Compare,

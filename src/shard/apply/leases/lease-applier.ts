@@ -7,7 +7,7 @@
  * detaches it at no cost. For example, after `put k` with a lease at revision 5 and a plain `put k`
  * at 6, revoking the lease leaves `k`.
  */
-import { toMapKey } from '../../values/packed.js';
+import { toMapKey } from '../../../runtime/bytes.js';
 import type { ApplySteps } from '../apply-steps.js';
 import type {
   LeaseId,

@@ -9,7 +9,7 @@
  *   bucket     = count u32, then each member: key (length u32, bytes), revision u64, ordinal u16
  */
 import { crc32 } from 'node:zlib';
-import { ByteReader, ByteWriter, KiB } from '../../../bytes.js';
+import { ByteReader, ByteWriter, KiB } from '../../../runtime/bytes.js';
 import type { Slot } from '../../../slots/slot.js';
 import { collectionIdBytes, decodeElement, encodeElement } from '../../values/element-codec.js';
 import type { StoredValue } from '../codecs/value-codec.js';

@@ -7,8 +7,8 @@
  * example, a slot that leaves and returns does not find its earlier checkpoints.
  */
 import { stateMachineKey, type Engine, type EngineBatch } from '../../../../storage/index.js';
-import { ByteReader, ByteWriter, copyBytes } from '../../../bytes.js';
-import type { Pause } from '../../../observe/time-slice.js';
+import { ByteReader, ByteWriter, copyBytes, toMapKey } from '../../../runtime/bytes.js';
+import type { Pause } from '../../../runtime/time-slice.js';
 import { isPin, pinCoversKey } from '../../../slots/pins.js';
 import { slotOf, type Slot } from '../../../slots/slot.js';
 import {
@@ -19,7 +19,6 @@ import {
 import type { MigrationStep } from '../../migration/migration-step.js';
 import { findSlotOfKey, type SlotStates } from '../../migration/slot-lookup.js';
 import { isServing, SlotOwnership } from '../../migration/slot-state.js';
-import { toMapKey } from '../../values/packed.js';
 import type { CheckpointChange } from '../command.js';
 import { readMachineRecords } from '../codecs/machine-records.js';
 

@@ -17,7 +17,7 @@ import {
   type Engine,
   type EngineBatch,
 } from '../../../../storage/index.js';
-import { asBuffer, ByteReader, ByteWriter, copyBytes } from '../../../bytes.js';
+import { asBuffer, ByteReader, ByteWriter, copyBytes } from '../../../runtime/bytes.js';
 import { toSlotOrPin, type Slot } from '../../../slots/slot.js';
 import type { Session, WriteResult } from '../command.js';
 import { readMachineRecords } from '../codecs/machine-records.js';

@@ -5,7 +5,7 @@
  * retry whose result has been dropped is rejected.
  */
 import { crc32 } from 'node:zlib';
-import { MiB, type ByteReader, type ByteWriter } from '../../../bytes.js';
+import { MiB, type ByteReader, type ByteWriter } from '../../../runtime/bytes.js';
 import {
   type Operation,
   type RejectionReason,

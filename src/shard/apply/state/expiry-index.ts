@@ -18,7 +18,7 @@ import {
 import { decodeDueKind, dueKinds, type DueRecord } from '../codecs/command-codec.js';
 import type { GarbageMarker } from '../../values/element-codec.js';
 import type { StoredValue } from '../codecs/value-codec.js';
-import { asBuffer, readU64 } from '../../../bytes.js';
+import { asBuffer, readU64 } from '../../../runtime/bytes.js';
 import { findNextExpiry, readExpirySummary } from '../../values/field-expiry/field-codec.js';
 
 const headerBytes = 17;

@@ -21,7 +21,7 @@ import {
   type KeyRange,
   type SlotInstance,
 } from '../../../../storage/index.js';
-import { ByteReader, ByteWriter, noBytes } from '../../../bytes.js';
+import { ByteReader, ByteWriter, noBytes } from '../../../runtime/bytes.js';
 
 /**
  * Nothing maintains an `absent` index. While it is `building`, `apply` maintains it, but older keys may

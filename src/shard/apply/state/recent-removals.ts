@@ -6,10 +6,9 @@
  * evicted entries only the highest revision per slot is kept, so a lookup may overestimate a
  * revision but never underestimates it.
  */
-import { KiB } from '../../../bytes.js';
+import { KiB, toMapKey } from '../../../runtime/bytes.js';
 import type { Slot } from '../../../slots/slot.js';
 import type { SlotState } from '../../migration/slot-state.js';
-import { toMapKey } from '../../values/packed.js';
 
 /** The limits of one generation of the cache, which keeps two generations. */
 export const removalsMax = 4096;

@@ -11,7 +11,7 @@
  *   journal record = version u8, then for each state: slot u16, state as in slot-state.ts
  */
 import { stateMachineKey, type Engine, type EngineBatch } from '../../../../storage/index.js';
-import { ByteReader, ByteWriter, MiB } from '../../../bytes.js';
+import { ByteReader, ByteWriter, MiB } from '../../../runtime/bytes.js';
 import { toSlotOrPin, type Slot } from '../../../slots/slot.js';
 import type { SlotStates } from '../../migration/slot-lookup.js';
 import {

@@ -6,16 +6,15 @@
  * class, so a key that only moves causes none (W1).
  */
 import { KeyKind } from '../../../../storage/index.js';
-import { copyBytes } from '../../../bytes.js';
+import { copyBytes, toMapKey } from '../../../runtime/bytes.js';
 import type { Slot } from '../../../slots/slot.js';
-import { toMapKey } from '../../values/packed.js';
 import {
   collectionIdBytes,
   encodeGarbageMarker,
   metadataBytes,
 } from '../../values/element-codec.js';
-import { chunkRetentionMs } from '../../watch/recent-strings.js';
-import type { ChangeCause } from '../../watch/shard-event.js';
+import { chunkRetentionMs } from '../../history/recent-strings.js';
+import type { ChangeCause } from '../../history/shard-event.js';
 import { buildFieldsExpiry, buildGarbageExpiry, listValueExpiries } from './expiry-index.js';
 import type { Mutation } from '../commands/optimistic-commit.js';
 import {

@@ -16,7 +16,7 @@ import {
   type KeyRange,
   type SlotInstance,
 } from '../../../../storage/index.js';
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import { isPin } from '../../../slots/pins.js';
 import { slotOf, type Slot } from '../../../slots/slot.js';
 import type { SlotSpan } from '../../../slots/slot-spans.js';
@@ -46,7 +46,7 @@ import {
   type SessionRecord,
   type StoredValue,
 } from '../codecs/value-codec.js';
-import type { EventBatch } from '../../watch/event-batch.js';
+import type { EventBatch } from '../../history/event-batch.js';
 import { findSlotOfKey } from '../../migration/slot-lookup.js';
 import { encodeChangeKey, getChangeRange, type RecordKind } from '../../migration/change-index.js';
 import {

@@ -4,8 +4,8 @@
  * the same results.
  */
 import { KeyKind } from '../../../../storage/index.js';
+import { toMapKey } from '../../../runtime/bytes.js';
 import type { Slot } from '../../../slots/slot.js';
-import { toMapKey } from '../../values/packed.js';
 import type { ApplySteps } from '../apply-steps.js';
 import { decodeLease } from '../leases/lease-codec.js';
 import type { StoredValues } from './stored-values.js';

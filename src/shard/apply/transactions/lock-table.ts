@@ -1,6 +1,6 @@
 /** The rounds that a shard has prepared, and the slots that they have locked (rule T2). */
 import type { Slot } from '../../../slots/slot.js';
-import { TransientMap } from '../../../transient-map.js';
+import { TransientMap } from '../../../runtime/transient-map.js';
 import type { Footprint } from './footprint.js';
 import { formatRoundId, isHeavyRound, type Part, type RoundId } from './part.js';
 import type { StageProgress } from './stage.js';

@@ -1,9 +1,9 @@
 /** Validates and applies one part: what a round has read from a slot, and what it writes there. */
 import { KeyKind } from '../../../../storage/index.js';
+import { toMapKey } from '../../../runtime/bytes.js';
 import type { Slot } from '../../../slots/slot.js';
 import type { RecordKind } from '../../migration/change-index.js';
 import { isServing } from '../../migration/slot-state.js';
-import { toMapKey } from '../../values/packed.js';
 import { applyElementMutation, applyKeyMutation } from '../commands/apply-mutation.js';
 import type { ApplySteps, RecordStep } from '../apply-steps.js';
 import { decodeLease } from '../leases/lease-codec.js';

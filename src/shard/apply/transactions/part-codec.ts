@@ -14,7 +14,7 @@
  * Mutations and receipts are as in optimistic-commit.ts, and a session is as in command-codec.ts.
  */
 import { groupId, type GroupId } from '../../../../raft/index.js';
-import { ByteReader, ByteWriter } from '../../../bytes.js';
+import { ByteReader, ByteWriter } from '../../../runtime/bytes.js';
 import { toSlotOrPin } from '../../../slots/slot.js';
 import {
   decodeMutation,

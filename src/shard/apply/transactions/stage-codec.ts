@@ -9,7 +9,7 @@
  *                   time (2) log time u64
  *                   piece (3) is last u8, list of parts, list of collection ids
  */
-import type { ByteReader, ByteWriter } from '../../../bytes.js';
+import type { ByteReader, ByteWriter } from '../../../runtime/bytes.js';
 import { toSlotOrPin } from '../../../slots/slot.js';
 import {
   readFinish,

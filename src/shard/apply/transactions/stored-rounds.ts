@@ -10,8 +10,8 @@
  */
 import type { GroupId } from '../../../../raft/index.js';
 import { stateMachineKey, type Engine, type EngineBatch } from '../../../../storage/index.js';
-import { ByteReader, ByteWriter } from '../../../bytes.js';
-import type { Pause } from '../../../observe/time-slice.js';
+import { ByteReader, ByteWriter } from '../../../runtime/bytes.js';
+import type { Pause } from '../../../runtime/time-slice.js';
 import { readMachineRecords } from '../codecs/machine-records.js';
 import { Footprint } from './footprint.js';
 import { LockTable, type PreparedRound } from './lock-table.js';

@@ -7,12 +7,12 @@
  * revision of the latest renewal in the log, so the next one invalidates it. A renewal without a log entry
  * (unlogged-renewals.ts) calls `clear` instead. test/models/renewal.pml checks this protocol.
  */
-import { MiB } from '../../../bytes.js';
+import { MiB, toMapKey } from '../../../runtime/bytes.js';
 import { hasFeature } from '../../../config/level.js';
 import type { Group } from '../../../group/group.js';
-import type { Cancel, Clock } from '../../../observe/clock.js';
+import type { Cancel, Clock } from '../../../runtime/clock.js';
 import { keyspaceCounts } from '../../../observe/keyspace-counts.js';
-import { timeSlice } from '../../../observe/time-slice.js';
+import { timeSlice } from '../../../runtime/time-slice.js';
 import type { Slot } from '../../../slots/slot.js';
 import { encodeCheckpointsCommand } from '../../apply/codecs/command-codec.js';
 import type { CheckpointChange, CommandResult, LeaseId } from '../../apply/command.js';
@@ -20,7 +20,6 @@ import type { ShardMachine } from '../../apply/shard-machine.js';
 import { ProposalBatcher } from '../../base/proposal-batcher.js';
 import { measureCheckpoint, type LeaseCheckpoint } from '../../migration/lease-checkpoint.js';
 import { isServing } from '../../migration/slot-state.js';
-import { toMapKey } from '../../values/packed.js';
 import type { LeaseTimer, LeaseTimers } from './lease-timers.js';
 
 /** The leader looks for due checkpoints this often. */

@@ -8,12 +8,13 @@
  * A new leader also starts a full TTL, which lease-checkpointer.ts shortens if an earlier leader has
  * logged that less time was left.
  */
-import type { KvError } from '../../../errors.js';
+import { toMapKey } from '../../../runtime/bytes.js';
+import type { KvError } from '../../../runtime/errors.js';
 import type { Group } from '../../../group/group.js';
-import type { Cancel, Clock } from '../../../observe/clock.js';
+import type { Cancel, Clock } from '../../../runtime/clock.js';
 import { keyspaceCounts } from '../../../observe/keyspace-counts.js';
 import type { Log } from '../../../observe/log.js';
-import { timeSlice } from '../../../observe/time-slice.js';
+import { timeSlice } from '../../../runtime/time-slice.js';
 import { isPin } from '../../../slots/pins.js';
 import { slotOf, type Slot } from '../../../slots/slot.js';
 import { toKvError } from '../../../wire/status.js';
@@ -25,8 +26,7 @@ import { isServing } from '../../migration/slot-state.js';
 import { writeError } from '../../base/shard-errors.js';
 import type { RoundRunner } from '../../transactions/job.js';
 import { writeInRound } from '../../transactions/grpc/txn-executor.js';
-import { toMapKey } from '../../values/packed.js';
-import type { SlotTurns } from '../../locks/slot-turns.js';
+import type { SlotTurns } from '../../slot-waits/slot-turns.js';
 import { readLeases, type StoredLease } from './stored-leases.js';
 
 /** The delay before an expiry is proposed again, for example after a full queue. */

@@ -1,5 +1,5 @@
 /** Reads the leases of a slot from the engine, outside `apply`. The expiry index lists them. */
-import type { Pause } from '../../../observe/time-slice.js';
+import type { Pause } from '../../../runtime/time-slice.js';
 import type { Slot } from '../../../slots/slot.js';
 import { decodeExpiryKey, getLeaseIndexRange } from '../../apply/state/expiry-index.js';
 import { decodeLease, type Lease } from '../../apply/leases/lease-codec.js';

@@ -14,7 +14,7 @@ import { decodeValue } from '../../apply/codecs/value-codec.js';
 import type { LeaseId } from '../../apply/command.js';
 import { findLeaseIn } from '../../apply/leases/lease-applier.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
-import type { SlotTurns } from '../../locks/slot-turns.js';
+import type { SlotTurns } from '../../slot-waits/slot-turns.js';
 import type { ReadGate } from '../../reads/read-gate.js';
 import { checkOwnershipAfterRead } from '../../reads/shard-reads.js';
 import type { ShardWrites } from '../../writes/shard-writes.js';

@@ -1,9 +1,9 @@
 /** Lists the keys that a shard has created between two log indexes, from its in-memory watch history. */
-import { asBuffer, KiB } from '../../../bytes.js';
-import type { Pause } from '../../../observe/time-slice.js';
+import { asBuffer, KiB } from '../../../runtime/bytes.js';
+import type { Pause } from '../../../runtime/time-slice.js';
 import type { KeyInterval } from '../../../slots/key-interval.js';
-import type { EventHistory } from '../../watch/event-history.js';
-import type { EntryEvents, ShardEvent } from '../../watch/shard-event.js';
+import type { EventHistory } from '../../history/event-history.js';
+import type { EntryEvents, ShardEvent } from '../../history/shard-event.js';
 
 /** The history is read in steps of this size, between which other work can run. */
 const stepBytes = 32 * KiB;

@@ -7,10 +7,10 @@
  * holds every write that was acknowledged before it was opened, and no part of a later entry.
  */
 import { EngineClosed } from '../../../../storage/index.js';
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import type { Group } from '../../../group/group.js';
-import type { Clock } from '../../../observe/clock.js';
-import { timeSlice, type Pause } from '../../../observe/time-slice.js';
+import type { Clock } from '../../../runtime/clock.js';
+import { timeSlice, type Pause } from '../../../runtime/time-slice.js';
 import { findIntervalSlot, type KeyInterval } from '../../../slots/key-interval.js';
 import type { Slot } from '../../../slots/slot.js';
 import type { KeyValue } from '../../apply/command.js';

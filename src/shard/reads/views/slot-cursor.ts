@@ -17,7 +17,7 @@ import {
 } from '../../../../storage/index.js';
 import { resumeInterval, type KeyInterval } from '../../../slots/key-interval.js';
 import type { Slot } from '../../../slots/slot.js';
-import { mapAwaitable, type Awaitable } from '../../values/awaitable.js';
+import { mapAwaitable, type Awaitable } from '../../../runtime/awaitable.js';
 
 /** The memory that a buffered record takes besides its key and value. */
 const recordOverheadBytes = 100;

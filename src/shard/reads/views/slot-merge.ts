@@ -3,8 +3,8 @@
  * serves the intervals within one hash tag, and all others while the key index is incomplete.
  */
 import { instanceRange, type EngineSnapshot } from '../../../../storage/index.js';
-import { MiB } from '../../../bytes.js';
-import type { Pause } from '../../../observe/time-slice.js';
+import { MiB } from '../../../runtime/bytes.js';
+import type { Pause } from '../../../runtime/time-slice.js';
 import {
   findCommonPrefix,
   findIntervalSlot,

@@ -5,11 +5,11 @@
  * round is interrupted. Different slots may still be inconsistent until the round is validated.
  */
 import type { GroupId } from '../../../../raft/index.js';
-import { MiB } from '../../../bytes.js';
+import { MiB, toMapKey } from '../../../runtime/bytes.js';
 import { jobBudget } from '../../../config/job-budget.js';
-import { KvError } from '../../../errors.js';
-import type { Clock } from '../../../observe/clock.js';
-import { timeSlice, type Pause } from '../../../observe/time-slice.js';
+import { KvError } from '../../../runtime/errors.js';
+import type { Clock } from '../../../runtime/clock.js';
+import { timeSlice, type Pause } from '../../../runtime/time-slice.js';
 import type { Slot } from '../../../slots/slot.js';
 import type { Part, RoundId, SlotRead } from '../../apply/transactions/part.js';
 import type { SlotVersion } from '../../apply/transactions/stage.js';
@@ -17,7 +17,6 @@ import { isLeaseRecord, isStreamRecord, readExpiry } from '../../apply/codecs/va
 import { notBootstrappedError } from '../../base/shard-errors.js';
 import type { ShardTime } from '../../base/time-scale.js';
 import { readLastPin } from '../../executor/slot-history.js';
-import { toMapKey } from '../../values/packed.js';
 import {
   measureAnswer,
   needsWholeSlot,

@@ -9,9 +9,9 @@
  */
 import { jobBudget, oneEntryLimits, overBudgetError } from '../../../config/job-budget.js';
 import { checkClusterLevel, features, hasFeature } from '../../../config/level.js';
-import type { KvError } from '../../../errors.js';
+import type { KvError } from '../../../runtime/errors.js';
 import type { Group, ReadOutcome } from '../../../group/group.js';
-import type { Cancel } from '../../../observe/clock.js';
+import type { Cancel } from '../../../runtime/clock.js';
 import type { Log } from '../../../observe/log.js';
 import { noKey } from '../../../slots/slot.js';
 import type { CommandResult } from '../../apply/command.js';

@@ -7,8 +7,8 @@
  */
 import type { GroupId } from '../../../../raft/index.js';
 import type { Group } from '../../../group/group.js';
-import type { Cancel, Clock } from '../../../observe/clock.js';
-import { TransientMap } from '../../../transient-map.js';
+import type { Cancel, Clock } from '../../../runtime/clock.js';
+import { TransientMap } from '../../../runtime/transient-map.js';
 import type { CommandResult } from '../../apply/command.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
 import { encodeForgetCommand } from '../../apply/transactions/commands.js';

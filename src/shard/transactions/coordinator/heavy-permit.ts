@@ -2,7 +2,7 @@
  * A node runs one heavy job at a time, for all the shards that it leads, which bounds the memory of
  * such jobs. A job takes the permit before it reserves any slot, so it holds none while it waits.
  */
-import type { Clock } from '../../../observe/clock.js';
+import type { Clock } from '../../../runtime/clock.js';
 
 export class HeavyPermit {
   private static readonly byClock = new WeakMap<Clock, HeavyPermit>();

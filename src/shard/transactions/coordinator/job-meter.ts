@@ -2,8 +2,8 @@
  * Watches the jobs of a light round while they execute, and interrupts the round for one that turns
  * out to be large or slow. That job restarts in the heavy lane, and the others go on without it (T15).
  */
-import { MiB } from '../../../bytes.js';
-import type { Clock } from '../../../observe/clock.js';
+import { MiB } from '../../../runtime/bytes.js';
+import type { Clock } from '../../../runtime/clock.js';
 import { RoundInterrupted, type RoundJob } from '../job.js';
 import type { RoundLimits } from '../round-limits.js';
 import type { RoundCalls } from './round-calls.js';

@@ -6,9 +6,9 @@
  * round takes no new jobs, and each further one halves the round. A wound does neither, because
  * contention would then destroy batching; the round's age already guarantees its progress.
  */
-import { KvError } from '../../../errors.js';
-import type { Clock } from '../../../observe/clock.js';
-import { TransientSet } from '../../../transient-map.js';
+import { KvError } from '../../../runtime/errors.js';
+import type { Clock } from '../../../runtime/clock.js';
+import { TransientSet } from '../../../runtime/transient-map.js';
 import { findGiveUpMs } from '../../../wire/give-up-time.js';
 import type { RoundLane } from '../../apply/transactions/part.js';
 import { isAbandonedWait, listDeclaredKeys, type RoundExecutor, type RoundJob } from '../job.js';

@@ -3,8 +3,8 @@
  * answer. Only the jobs that need one wait in the queue, so a dead shard delays no other job.
  */
 import { hasFeature } from '../../../config/level.js';
-import type { KvError } from '../../../errors.js';
-import type { Cancel, Clock } from '../../../observe/clock.js';
+import type { KvError } from '../../../runtime/errors.js';
+import type { Cancel, Clock } from '../../../runtime/clock.js';
 import type { TransactionLink } from '../calls.js';
 import { toSetback, type Blockage } from './round-calls.js';
 

@@ -1,4 +1,5 @@
 /** Measures the writes of a round, and cuts those of one shard into the pieces of a staged round. */
+import { toMapKey } from '../../../runtime/bytes.js';
 import type { Slot } from '../../../slots/slot.js';
 import { decodeValue, getCollectionId } from '../../apply/codecs/value-codec.js';
 import { isElementMutation, type Mutation } from '../../apply/commands/optimistic-commit.js';
@@ -6,7 +7,6 @@ import { isTransient, listCollectionIds } from '../../apply/state/stored-values.
 import type { Part, PartChange } from '../../apply/transactions/part.js';
 import type { Piece } from '../../apply/transactions/stage.js';
 import { measureMutation } from '../../executor/write-set.js';
-import { toMapKey } from '../../values/packed.js';
 import type { RoundReader } from '../job.js';
 
 type KeyFinder = Pick<RoundReader, 'find'>;

@@ -4,10 +4,10 @@
  *
  * If that fails, the job is rejected with `RoundInterrupted`, and must be sent to its coordinator.
  */
-import { KiB } from '../../../bytes.js';
+import { KiB } from '../../../runtime/bytes.js';
 import { requireWithinBudget } from '../../../config/job-budget.js';
-import type { Clock } from '../../../observe/clock.js';
-import { RunQueue } from '../../../observe/run-queue.js';
+import type { Clock } from '../../../runtime/clock.js';
+import { RunQueue } from '../../../runtime/run-queue.js';
 import { abandonedError } from '../../base/shard-errors.js';
 import { TimeScale, type ShardTime } from '../../base/time-scale.js';
 import type { TransactionLink } from '../calls.js';

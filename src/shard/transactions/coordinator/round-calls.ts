@@ -5,7 +5,7 @@
  * no further call except to release what it holds.
  */
 import type { GroupId } from '../../../../raft/index.js';
-import type { KvError } from '../../../errors.js';
+import type { KvError } from '../../../runtime/errors.js';
 import { toKvError } from '../../../wire/status.js';
 import type { RoundVote } from '../calls.js';
 import { RoundInterrupted, type RoundJob } from '../job.js';

@@ -1,7 +1,7 @@
 /** Builds the errors with which a coordinator rejects jobs. None of them has applied anything. */
 import type { GroupId } from '../../../../raft/index.js';
 import { upgradeRemedy } from '../../../config/job-budget.js';
-import { KvError } from '../../../errors.js';
+import { KvError } from '../../../runtime/errors.js';
 import { movingRetryMs, writeError } from '../../base/shard-errors.js';
 
 const retryAfterMs = 50;

@@ -17,9 +17,9 @@
 import type { GroupId } from '../../../../raft/index.js';
 import { jobBudget, overBudgetError } from '../../../config/job-budget.js';
 import { hasFeature } from '../../../config/level.js';
-import type { KvError } from '../../../errors.js';
+import { asError, type KvError } from '../../../runtime/errors.js';
 import type { ProposeOutcome } from '../../../group/group.js';
-import type { Clock } from '../../../observe/clock.js';
+import type { Clock } from '../../../runtime/clock.js';
 import { noKey } from '../../../slots/slot.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
 import {
@@ -31,7 +31,6 @@ import {
   type RoundId,
 } from '../../apply/transactions/part.js';
 import type { Decide } from '../../apply/transactions/stage.js';
-import { asError } from '../../executor/optimistic-executor.js';
 import { checkWriteSetSize } from '../../executor/write-set.js';
 import { writeError } from '../../base/shard-errors.js';
 import type { ShardTime } from '../../base/time-scale.js';

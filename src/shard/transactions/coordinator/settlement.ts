@@ -1,13 +1,13 @@
 /** Answers the jobs that a round has ended, and decides when and in which lane the others run again. */
 import type { GroupId } from '../../../../raft/index.js';
-import type { Clock } from '../../../observe/clock.js';
+import { toMapKey } from '../../../runtime/bytes.js';
+import type { Clock } from '../../../runtime/clock.js';
 import { transactionCounts } from '../../../observe/transaction-counts.js';
 import { noKey } from '../../../slots/slot.js';
 import { findGiveUpMs } from '../../../wire/give-up-time.js';
 import { toKvError } from '../../../wire/status.js';
 import { isHeavyRound, type RoundLane } from '../../apply/transactions/part.js';
 import { slotInUseError } from '../../base/shard-errors.js';
-import { toMapKey } from '../../values/packed.js';
 import type { ProbeRequest, TransactionLink } from '../calls.js';
 import { isAbandonedWait, listDeclaredKeys, type RoundJob } from '../job.js';
 import { reserveWaitMsMax } from '../participant/reservations.js';

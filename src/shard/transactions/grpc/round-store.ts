@@ -3,13 +3,13 @@
  * write has its own change number in each slot, because a shared one would break compare-and-set.
  */
 import { KeyKind } from '../../../../storage/index.js';
+import { toMapKey } from '../../../runtime/bytes.js';
 import type { Slot } from '../../../slots/slot.js';
 import type { ApplySteps } from '../../apply/apply-steps.js';
 import type { PartMutation, SessionResult } from '../../apply/transactions/part.js';
 import type { StoredValue } from '../../apply/codecs/value-codec.js';
 import { computeExpiry, type StoreCause, type WriteStore } from '../../apply/state/write-store.js';
 import { decodeElement } from '../../values/element-codec.js';
-import { toMapKey } from '../../values/packed.js';
 import type { WorkingSet, SlotChange } from './working-set.js';
 import { joinChunks } from '../../values/string/chunk-codec.js';
 

@@ -7,8 +7,8 @@
  * joined the keys.
  */
 import { KeyKind } from '../../../../storage/index.js';
-import { ByteWriter } from '../../../bytes.js';
-import { KvError } from '../../../errors.js';
+import { ByteWriter } from '../../../runtime/bytes.js';
+import { KvError } from '../../../runtime/errors.js';
 import { noKey } from '../../../slots/slot.js';
 import { encodeOperation } from '../../apply/codecs/command-codec.js';
 import type { LeaseId, Write, WriteResult } from '../../apply/command.js';

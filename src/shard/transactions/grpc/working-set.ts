@@ -3,6 +3,7 @@
  * the round's parts describe them all.
  */
 import { KeyKind } from '../../../../storage/index.js';
+import { toMapKey } from '../../../runtime/bytes.js';
 import type { Slot } from '../../../slots/slot.js';
 import { isExpired } from '../../apply/state/stored-values.js';
 import type { Part, PartMutation, SessionResult } from '../../apply/transactions/part.js';
@@ -14,7 +15,6 @@ import {
 } from '../../apply/codecs/value-codec.js';
 import type { SlotPosition } from '../../reads/slot-position.js';
 import type { LoadedKey, RoundJob, RoundReader, SlotSnapshot } from '../job.js';
-import { toMapKey } from '../../values/packed.js';
 
 /** What one write changes in one slot. */
 export interface SlotChange {

@@ -3,12 +3,12 @@
  * needs. It also reports when the rounds that already hold those slots have ended.
  */
 import { heavyRoundWaitMsMax } from '../../../config/job-budget.js';
-import type { KvError } from '../../../errors.js';
-import type { Cancel, Clock } from '../../../observe/clock.js';
+import type { KvError } from '../../../runtime/errors.js';
+import type { Cancel, Clock } from '../../../runtime/clock.js';
 import type { Slot } from '../../../slots/slot.js';
 import { formatRoundId, isHeavyRound, type RoundId } from '../../apply/transactions/part.js';
 import { slotLockedError } from '../../base/shard-errors.js';
-import { slotWaitMsMax } from '../../locks/slot-turns.js';
+import { slotWaitMsMax } from '../../slot-waits/slot-turns.js';
 
 export type SlotFilter = (slot: Slot) => boolean;
 

@@ -7,9 +7,9 @@
  * between keys. Invariant (D291): `release` returns true only if the fence has been in force without
  * interruption since `close`.
  */
-import { KvError } from '../../../errors.js';
+import { KvError } from '../../../runtime/errors.js';
 import type { Group } from '../../../group/group.js';
-import type { Cancel, Clock } from '../../../observe/clock.js';
+import type { Cancel, Clock } from '../../../runtime/clock.js';
 import type { Slot } from '../../../slots/slot.js';
 import { writeError } from '../../base/shard-errors.js';
 import type { ReadGate } from '../../reads/read-gate.js';

@@ -2,7 +2,7 @@
  * Serves `Await`, with which the coordinator of a blocked command waits for a key of this shard. A
  * wait only reads: it never removes an element, and it holds no reservation.
  */
-import type { Clock } from '../../../observe/clock.js';
+import type { Clock } from '../../../runtime/clock.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
 import { isServing } from '../../migration/slot-state.js';
 import { readError } from '../../base/shard-errors.js';

@@ -4,8 +4,8 @@
  * Invariant (T4): a participant never decides alone. For example, if the coordinator's shard has no
  * leader for a minute, the slots stay locked for that minute. No timer runs without a lock.
  */
-import { KvError } from '../../../errors.js';
-import type { Cancel, Clock } from '../../../observe/clock.js';
+import { KvError } from '../../../runtime/errors.js';
+import type { Cancel, Clock } from '../../../runtime/clock.js';
 import type { Log } from '../../../observe/log.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
 import type { PreparedRound } from '../../apply/transactions/lock-table.js';

@@ -12,11 +12,11 @@ import {
   readPageInSteps,
   slotKey,
 } from '../../../../storage/index.js';
-import { MiB } from '../../../bytes.js';
+import { MiB } from '../../../runtime/bytes.js';
 import { hasFeature } from '../../../config/level.js';
-import { KvError } from '../../../errors.js';
-import type { Clock } from '../../../observe/clock.js';
-import { timeSlice } from '../../../observe/time-slice.js';
+import { KvError } from '../../../runtime/errors.js';
+import type { Clock } from '../../../runtime/clock.js';
+import { timeSlice } from '../../../runtime/time-slice.js';
 import type { Slot } from '../../../slots/slot.js';
 import { keysPerTick } from '../../apply/state/overlay.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';

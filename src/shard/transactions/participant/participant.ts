@@ -9,14 +9,14 @@
  * reservation, and is refused without a log entry.
  */
 import { KeyKind } from '../../../../storage/index.js';
-import { MiB } from '../../../bytes.js';
+import { MiB } from '../../../runtime/bytes.js';
 import { hasFeature } from '../../../config/level.js';
-import { KvError } from '../../../errors.js';
+import { KvError } from '../../../runtime/errors.js';
 import type { Group, ProposeOutcome } from '../../../group/group.js';
-import type { Clock } from '../../../observe/clock.js';
+import type { Clock } from '../../../runtime/clock.js';
 import type { Log } from '../../../observe/log.js';
 import type { Slot } from '../../../slots/slot.js';
-import { TransientMap } from '../../../transient-map.js';
+import { TransientMap } from '../../../runtime/transient-map.js';
 import type { CommandResult } from '../../apply/command.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
 import { encodePrepare } from '../../apply/transactions/part-codec.js';

@@ -8,13 +8,13 @@
  * first call of round 8 ends the reservation of round 7, and a late call of round 7 is refused.
  */
 import { hasFeature } from '../../../config/level.js';
-import { runAsMicrotask, type Cancel, type Clock } from '../../../observe/clock.js';
+import { runAsMicrotask, type Cancel, type Clock } from '../../../runtime/clock.js';
 import type { Slot } from '../../../slots/slot.js';
-import { TransientMap, TransientSet } from '../../../transient-map.js';
+import { TransientMap, TransientSet } from '../../../runtime/transient-map.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
 import { isHeavyRound, type RoundId } from '../../apply/transactions/part.js';
 import { writeError } from '../../base/shard-errors.js';
-import type { SlotTurns } from '../../locks/slot-turns.js';
+import type { SlotTurns } from '../../slot-waits/slot-turns.js';
 import type { Claim } from '../calls.js';
 import { Exclusions, type Exclusion, type SlotFilter, type SlotHolder } from './exclusions.js';
 

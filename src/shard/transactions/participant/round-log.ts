@@ -3,7 +3,7 @@
  * its finishes. Each prepare is still validated on its own.
  */
 import type { Group, ProposeOutcome } from '../../../group/group.js';
-import type { Clock } from '../../../observe/clock.js';
+import type { Clock } from '../../../runtime/clock.js';
 import type { CommandResult } from '../../apply/command.js';
 import {
   encodeCommitCommand,

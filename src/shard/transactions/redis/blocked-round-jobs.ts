@@ -8,10 +8,11 @@
  *
  * Only a round removes elements, so a lost or spurious wakeup costs time, but never an element.
  */
-import type { Clock } from '../../../observe/clock.js';
+import { toMapKey } from '../../../runtime/bytes.js';
+import type { Clock } from '../../../runtime/clock.js';
+import { asError } from '../../../runtime/errors.js';
 import type { AwaitRequest, TransactionCalls, TransactionLink } from '../calls.js';
 import type { TransactionKeyspace } from '../../values/keyspace.js';
-import { toMapKey } from '../../values/packed.js';
 import { type Value, isString } from '../../values/value.js';
 import {
   BlockedJobs,
@@ -20,7 +21,6 @@ import {
   type BlockingOptions,
 } from '../../executor/blocked-jobs.js';
 import type { Job, JobCall } from '../../executor/job.js';
-import { asError } from '../../executor/optimistic-executor.js';
 
 /** Executes a job in a round, and settles once the round is validated. */
 export type RunInRound = <T>(job: Job<T>, call: JobCall) => Promise<T>;

@@ -7,6 +7,7 @@
  * keys starts again too, once the round has prefetched them (see reconnaissance.ts).
  */
 import { KeyKind } from '../../../../storage/index.js';
+import { asError } from '../../../runtime/errors.js';
 import { noKey, type Slot } from '../../../slots/slot.js';
 import type { Part } from '../../apply/transactions/part.js';
 import { hasExpiryBy } from '../../apply/state/stored-values.js';
@@ -20,7 +21,6 @@ import {
 } from '../job.js';
 import { JobReceipts } from '../../executor/job-receipts.js';
 import type { Job } from '../../executor/job.js';
-import { asError } from '../../executor/optimistic-executor.js';
 import { PredictionDue, predictKeys } from './reconnaissance.js';
 import { RoundKeyspace } from './round-keyspace.js';
 import { buildParts, type PlacedReceipt } from './round-parts.js';

@@ -4,10 +4,9 @@
  * For example, HMGET of 1,000 fields needs one call.
  */
 import { KeyKind, prefixUpperBound } from '../../../../storage/index.js';
-import { asBuffer, MiB, noBytes } from '../../../bytes.js';
+import { asBuffer, MiB, noBytes, toMapKey } from '../../../runtime/bytes.js';
 import type { SlotSnapshot } from '../job.js';
 import { collectionIdBytes, decodeElementContent } from '../../values/element-codec.js';
-import { toMapKey } from '../../values/packed.js';
 import {
   readBytesPerJobMax,
   type CleanupBudget,

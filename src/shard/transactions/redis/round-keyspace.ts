@@ -1,10 +1,10 @@
 /** A keyspace whose keys may lie in any slots. Redis command handlers use it like a single-slot one. */
+import { toMapKey } from '../../../runtime/bytes.js';
 import { findDatabase } from '../../../slots/databases.js';
 import { slotOf } from '../../../slots/slot.js';
 import { decodeCursor, type ScanPosition } from '../../reads/scan-cursor.js';
 import type { KeyPage, KeyPageRange } from '../../values/key-source.js';
-import { toMapKey } from '../../values/packed.js';
-import type { Awaitable } from '../../values/awaitable.js';
+import type { Awaitable } from '../../../runtime/awaitable.js';
 import { TransactionKeyspace } from '../../values/keyspace.js';
 import type { SlotSnapshot } from '../job.js';
 import type { ConfinedJob, RoundSource } from './round-source.js';

@@ -5,16 +5,16 @@
  * expired on the coordinator's clock is still visible if its shard's clock is behind.
  */
 import { KeyKind, prefixUpperBound } from '../../../../storage/index.js';
+import { toMapKey } from '../../../runtime/bytes.js';
 import { keySuccessor } from '../../../slots/pins.js';
 import { isExpired } from '../../apply/state/stored-values.js';
 import { decodeValue, type StoredValue } from '../../apply/codecs/value-codec.js';
 import type { LoadedKey, RoundJob, RoundReader, SlotSnapshot } from '../job.js';
-import type { Awaitable } from '../../values/awaitable.js';
+import type { Awaitable } from '../../../runtime/awaitable.js';
 import { readAverageElementBytes } from '../../values/collections.js';
 import { readExpirySummary } from '../../values/field-expiry/field-codec.js';
 import type { FoundKey, KeyPage, KeyPageRange, KeySource } from '../../values/key-source.js';
 import type { ReadBudget } from '../../values/keyspace.js';
-import { toMapKey } from '../../values/packed.js';
 import { ElementBudget, type OpenOptions } from '../../values/stored-elements.js';
 import { toKeyEntry, type SnapshotEntry } from '../../executor/key-snapshot.js';
 import type { JobCall } from '../../executor/job.js';

@@ -4,9 +4,8 @@
  * instead of 300.
  */
 import { prefixUpperBound } from '../../../../storage/index.js';
-import { asBuffer, KiB } from '../../../bytes.js';
+import { asBuffer, KiB, toMapKey } from '../../../runtime/bytes.js';
 import { keySuccessor } from '../../../slots/pins.js';
-import { toMapKey } from '../../values/packed.js';
 import { isLastElementPage } from '../../values/page-end.js';
 import {
   type ElementId,

@@ -1,7 +1,7 @@
 /** Lazy expiry of hash fields: before a command runs, the due fields of its keys expire. */
-import { KiB } from '../../../bytes.js';
+import { KiB } from '../../../runtime/bytes.js';
 import { checkClusterLevel, features, hasFeature } from '../../../config/level.js';
-import { KvError } from '../../../errors.js';
+import { KvError } from '../../../runtime/errors.js';
 import { HashValue } from '../hash-value.js';
 import type { TransactionKeyspace } from '../keyspace.js';
 import type { Value } from '../value.js';

@@ -9,7 +9,7 @@
  *
  * The summary follows the hash's other metadata (collections.ts), unless both counts are 0.
  */
-import { asBuffer, ByteReader, ByteWriter, noBytes } from '../../../bytes.js';
+import { asBuffer, ByteReader, ByteWriter, noBytes } from '../../../runtime/bytes.js';
 import { decodeElement, decodeSortableScore, metadataBytes } from '../element-codec.js';
 
 const expiryBytes = 8;

@@ -1,5 +1,5 @@
 /** Reads the score index of a hash, which lists the stored fields that have an expiry, earliest first. */
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import { encodeSortableScore, successorId } from '../element-codec.js';
 import type { ElementId, ElementRange, StoredElements } from '../stored-elements.js';
 

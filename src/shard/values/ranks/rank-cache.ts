@@ -5,10 +5,9 @@
  * Invariant (D421): a table has seen every change of its score index since it was created. Flushes,
  * imports and snapshot installs write to the engine directly, so they drop the tables of their slots.
  */
-import { asBuffer, MiB } from '../../../bytes.js';
+import { asBuffer, MiB, toMapKey } from '../../../runtime/bytes.js';
 import type { Slot } from '../../../slots/slot.js';
 import { collectionIdBytes } from '../element-codec.js';
-import { toMapKey } from '../packed.js';
 import { LaterChanges, type CountDelta } from './change-log.js';
 import { LandmarkTable } from './landmark-table.js';
 import { rankPageLength, type KnownLandmarks } from './rank-search.js';

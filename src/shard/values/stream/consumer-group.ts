@@ -5,7 +5,7 @@
  * that owner and by the group. For example, XCLAIM moves the index record and changes both owners'
  * counts in one commit.
  */
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import { damageError, requireCount } from '../damage.js';
 import {
   consumerPrefix,

@@ -5,7 +5,7 @@
  *
  * The pages come from the job's snapshot, so they never become stale.
  */
-import { KiB } from '../../../bytes.js';
+import { KiB } from '../../../runtime/bytes.js';
 import type { StoredElement, StoredElements } from '../stored-elements.js';
 import type { KeyRange } from './stream-codec.js';
 

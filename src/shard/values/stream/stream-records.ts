@@ -2,7 +2,7 @@
  * The records of one stream as an ordered map. A job's changes are buffered in memory and shadow the
  * stored records. For example, after XADD a scan returns the stored entries and then the new one.
  */
-import type { Awaitable } from '../awaitable.js';
+import type { Awaitable } from '../../../runtime/awaitable.js';
 import type { CollectionMetadata, ElementChange } from '../collection-value.js';
 import { SortedList } from '../sorted-list.js';
 import type { ElementRange, StoredElement, StoredElements } from '../stored-elements.js';

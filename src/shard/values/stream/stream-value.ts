@@ -5,7 +5,7 @@
  * a million entries only moves the first id and marks their range as *garbage*. This and later
  * writes each delete a part of the garbage, and no read sees it in between (rule D131).
  */
-import { KiB } from '../../../bytes.js';
+import { KiB } from '../../../runtime/bytes.js';
 import type { CollectionMetadata, CollectionValue, ElementChange } from '../collection-value.js';
 import { damageError, requireCount } from '../damage.js';
 import { PackedReader } from '../packed.js';

@@ -11,7 +11,7 @@
  *
  * Every byte that no record holds is zero. For example, `SETBIT k 100000000 1` stores one chunk.
  */
-import { asBuffer, KiB } from '../../../bytes.js';
+import { asBuffer, KiB } from '../../../runtime/bytes.js';
 import { collectionIdBytes, decodeElementContent } from '../element-codec.js';
 
 export const chunkBytes = 8 * KiB;

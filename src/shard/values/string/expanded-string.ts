@@ -5,7 +5,7 @@
  * Invariant (D430): reading or writing a range touches only the chunks in that range. For example,
  * SETBIT logs one chunk and the metadata, however long the bitmap is.
  */
-import { noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../runtime/bytes.js';
 import type { CollectionMetadata, CollectionValue, ElementChange } from '../collection-value.js';
 import { requireCount } from '../damage.js';
 import { type StoredElements, ElementBudget } from '../stored-elements.js';

@@ -10,7 +10,7 @@
  *
  *   delta = previous version u64, count u32, then each: offset u32, XOR (length u32, bytes)
  */
-import { asBuffer, ByteReader, ByteWriter, copyBytes, MiB } from '../../../bytes.js';
+import { asBuffer, ByteReader, ByteWriter, copyBytes, MiB } from '../../../runtime/bytes.js';
 import { collectionIdBytes, metadataBytes } from '../element-codec.js';
 
 /** A commit whose delta would be larger than this logs none. */

@@ -3,7 +3,7 @@ import { RedisConnection } from '../../../../src/cli/redis/connection.js';
 import { toStoredPattern } from '../../../../src/cli/redis/key-selection.js';
 import { parseRedisUrl } from '../../../../src/cli/redis/redis-commands.js';
 import { RedisStore } from '../../../../src/cli/redis/store.js';
-import { commandTimeoutMs } from '../../../../src/router/command-deadline.js';
+import { commandTimeoutMs } from '../../../../src/router/calls/command-deadline.js';
 import { parsePort } from '../../../../src/testing/ports.js';
 import { useTarget } from './support.js';
 

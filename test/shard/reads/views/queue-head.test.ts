@@ -6,7 +6,7 @@ import { expect } from 'chai';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { MiB } from '../../../../src/bytes.js';
+import { MiB } from '../../../../src/runtime/bytes.js';
 import type { ViewQuery } from '../../../../src/shard/reads/views/shard-view.js';
 import { prefixInterval } from '../../../../src/slots/key-interval.js';
 import { RocksEngine } from '../../../../storage/index.js';

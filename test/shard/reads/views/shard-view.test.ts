@@ -2,7 +2,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect } from 'chai';
-import { MiB } from '../../../../src/bytes.js';
+import { MiB } from '../../../../src/runtime/bytes.js';
 import { prefixBitmapsMax } from '../../../../src/shard/apply/state/prefix-bitmaps.js';
 import type { ShardView, ViewQuery } from '../../../../src/shard/reads/views/shard-view.js';
 import { prefixInterval } from '../../../../src/slots/key-interval.js';

@@ -1,7 +1,7 @@
 /** Tests gRPC transactions and leases over real shards, with two-phase commit. */
 import { expect } from 'chai';
-import { MiB } from '../../../../src/bytes.js';
-import { KvError } from '../../../../src/errors.js';
+import { MiB } from '../../../../src/runtime/bytes.js';
+import { KvError } from '../../../../src/runtime/errors.js';
 import { encodeTimeCommand } from '../../../../src/shard/apply/codecs/command-codec.js';
 import type { LeaseId, Write, WriteResult } from '../../../../src/shard/apply/command.js';
 import { listWriteKeys } from '../../../../src/shard/apply/commands/write-slot.js';

@@ -1,7 +1,7 @@
 /** Compares random writes that `apply` evaluates on one slot with the same writes in rounds. */
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { MiB } from '../../../../src/bytes.js';
+import { MiB } from '../../../../src/runtime/bytes.js';
 import type {
   Compare,
   Condition,
@@ -10,8 +10,8 @@ import type {
   Write,
   WriteResult,
 } from '../../../../src/shard/apply/command.js';
-import { HistoryRing } from '../../../../src/shard/watch/history-ring.js';
-import { isKeyChange } from '../../../../src/shard/watch/shard-event.js';
+import { HistoryRing } from '../../../../src/shard/history/history-ring.js';
+import { isKeyChange } from '../../../../src/shard/history/shard-event.js';
 import { cases, isFullSize } from '../../../support/cases.js';
 import {
   bytes,

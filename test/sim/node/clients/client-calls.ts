@@ -13,7 +13,7 @@ import { Routes } from '../../../../src/client/routing/routes.js';
 import type { RpcMethod } from '../../../../proto/definitions.js';
 import { rpc } from '../../../../src/wire/rpc.js';
 import type { OperationKind, ReplyOf, RequestOf } from '../../../../src/wire/operations.js';
-import { KvError } from '../../../../src/errors.js';
+import { KvError } from '../../../../src/runtime/errors.js';
 import { isPin } from '../../../../src/slots/pins.js';
 import { toSlotOrPin, type Slot } from '../../../../src/slots/slot.js';
 import type { SimRandom } from '../../random.js';

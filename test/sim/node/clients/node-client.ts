@@ -7,7 +7,7 @@ import {
   type ScanRequest,
 } from '../../../../proto/messages.js';
 import { SessionTracker } from '../../../../src/client/session-tracker.js';
-import { KvError } from '../../../../src/errors.js';
+import { KvError } from '../../../../src/runtime/errors.js';
 import { toSlotOrPin, slotOf, type Slot } from '../../../../src/slots/slot.js';
 import type { SimRandom } from '../../random.js';
 import {

@@ -2,7 +2,7 @@
  * The Redis commands of a simulated client: strings, collections, transactions and blocking pops. Every write to a
  * string or collection adds one and returns the new total, so the history of each key is checked as a counter.
  */
-import { KvError } from '../../../../src/errors.js';
+import { KvError } from '../../../../src/runtime/errors.js';
 import { parse, type RedisValue } from '../../../support/redis-client.js';
 import type { SimRandom } from '../../random.js';
 import type { ClientCalls } from './client-calls.js';

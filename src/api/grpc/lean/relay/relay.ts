@@ -5,9 +5,9 @@
 import type { ClientHttp2Stream, OutgoingHttpHeaders } from 'node:http2';
 import { tmpdir } from 'node:os';
 import type { Server } from '@grpc/grpc-js';
-import { KiB, MiB } from '../../../../bytes.js';
-import { KvError, messageOf } from '../../../../errors.js';
-import { isPublicRpc } from '../../../../router/rpc-permissions.js';
+import { KiB, MiB } from '../../../../runtime/bytes.js';
+import { KvError, messageOf } from '../../../../runtime/errors.js';
+import { isPublicRpc } from '../../../../router/admission/rpc-permissions.js';
 import { rpc } from '../../../../wire/rpc.js';
 import type { GrpcJsServer } from '../../grpc-js/grpc-js-server.js';
 import { LoopbackSession } from './loopback-session.js';

@@ -8,7 +8,7 @@
 import { closeSync, mkdtempSync, openSync, rmSync } from 'node:fs';
 import { connect, createServer, type Socket } from 'node:net';
 import { join, resolve } from 'node:path';
-import { messageOf } from '../../../../errors.js';
+import { messageOf } from '../../../../runtime/errors.js';
 
 /**
  * The longest Unix socket path that all systems accept. Node.js silently truncates longer paths.

@@ -3,7 +3,7 @@
  * key is queued only once, however often it changes. It is removed before it is read from the source, so
  * that a change during its copy queues it again.
  */
-import { MiB } from '../../../../bytes.js';
+import { MiB } from '../../../../runtime/bytes.js';
 import { formatCount } from '../../../output.js';
 import type { SourceKey } from '../key-copier.js';
 

@@ -4,7 +4,7 @@
  * causes an event of each class instead, and checks that they arrive.
  */
 import { randomUUID } from 'node:crypto';
-import { messageOf } from '../../../../errors.js';
+import { messageOf } from '../../../../runtime/errors.js';
 import { slotOf } from '../../../../slots/slot.js';
 import { UsageError } from '../../../output.js';
 import { isCluster, KeyRejected, type RedisArgv, type RedisConnection } from '../../connection.js';

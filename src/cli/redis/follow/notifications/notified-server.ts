@@ -9,7 +9,7 @@
  */
 import { setTimeout } from 'node:timers/promises';
 import { formatAddress } from '../../../../config/address.js';
-import { Mutex } from '../../../../parallel.js';
+import { Mutex } from '../../../../runtime/parallel.js';
 import type { ServerOptions } from '../../connection.js';
 import type { ImportSession } from '../../import-session.js';
 import type { KeySelection } from '../../key-selection.js';

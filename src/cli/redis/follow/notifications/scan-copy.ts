@@ -1,5 +1,5 @@
 /** Makes the first copy of an import that follows notifications, by scanning all primaries of the source. */
-import { runWorkers } from '../../../../parallel.js';
+import { runWorkers } from '../../../../runtime/parallel.js';
 import { findDatabase, getDatabasePrefix } from '../../../../slots/databases.js';
 import { rejectUnsafeDelete } from '../../import-session.js';
 import { emptySourceMessage, toStoredPattern } from '../../key-selection.js';

@@ -4,7 +4,7 @@
  */
 import { Redis } from 'ioredis';
 import { formatAddress } from '../../../../config/address.js';
-import { messageOf } from '../../../../errors.js';
+import { messageOf } from '../../../../runtime/errors.js';
 import type { ServerOptions } from '../../connection.js';
 import { HistoryLost } from '../followed-server.js';
 

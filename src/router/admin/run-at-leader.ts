@@ -1,0 +1,58 @@
+/** Runs a leader-only request on the current leader of a group, from any node. */
+import type { KvError } from '../../runtime/errors.js';
+import type { Clock } from '../../runtime/clock.js';
+import { toKvError } from '../../wire/status.js';
+
+/** The delay between two attempts to reach a leader. */
+const retryDelayMs = 100;
+const defaultTimeoutMs = 5000;
+
+export interface LeaderRequest<T> {
+  /**
+   * True if another node forwarded the request, which must then not be forwarded again (rule D41).
+   */
+  readonly forwarded: boolean;
+  /** The total timeout for all attempts. */
+  readonly timeoutMs?: number;
+  /** Executes the request on this node, or returns undefined if it is not the leader. */
+  executeLocally(): Promise<T> | undefined;
+  /** Forwards the request to another node, which must reply within `remainingMs`. */
+  forwardTo(address: string, remainingMs: number): Promise<T>;
+  /** Returns the client addresses of the group's nodes, with the likeliest leader first. */
+  addresses(): readonly string[];
+  /** Builds the error for a request that can be neither executed here nor forwarded. */
+  notLeaderError(): KvError;
+}
+
+/**
+ * Executes the request locally if this node leads, and otherwise forwards it one hop. Retries while
+ * there is no leader, provided that the attempt certainly had no effect. Rejects with KvError.
+ */
+export async function runAtLeader<T>(clock: Clock, call: LeaderRequest<T>): Promise<T> {
+  const { forwarded, timeoutMs = defaultTimeoutMs } = call;
+  const deadline = clock.monotonicMs() + timeoutMs;
+  for (let attempt = 0; ; attempt++) {
+    try {
+      const localResult = call.executeLocally();
+      if (localResult !== undefined) return await localResult;
+      const addresses = forwarded ? [] : call.addresses();
+      const address = addresses[attempt % Math.max(1, addresses.length)];
+      if (address === undefined) throw call.notLeaderError();
+      return await call.forwardTo(address, Math.max(1, deadline - clock.monotonicMs()));
+    } catch (error) {
+      const problem = toKvError(error);
+      if (forwarded || !isRetryable(problem) || clock.monotonicMs() > deadline) throw problem;
+      await new Promise<void>((resolve) => {
+        clock.after(retryDelayMs, resolve);
+      });
+    }
+  }
+}
+
+/**
+ * Returns true if no leader was reached and nothing was applied. An unknown outcome is left to the
+ * caller.
+ */
+function isRetryable({ code, outcome }: KvError): boolean {
+  return outcome === 'notApplied' && (code === 'KV_NOT_LEADER' || code === 'KV_UNAVAILABLE');
+}

@@ -1,0 +1,237 @@
+/**
+ * Request forwarding: proxies a unary RPC to the leader, for at most one hop (rule D41) and with
+ * the remaining deadline. It uses one HTTP/2 connection per node, plus separate ones for blocking
+ * commands.
+ *
+ * Invariant: a request is never sent twice. For example, if the connection breaks after a put may
+ * have been sent, the outcome is reported as unknown (rule D04).
+ */
+import type { Dial } from '../../../proto/dial.js';
+import { KvError, messageOf } from '../../runtime/errors.js';
+import type { Clock } from '../../runtime/clock.js';
+import { GrpcCall, type CallEnd } from '../../wire/grpc-call.js';
+import { NodeConnections } from '../../wire/node-connections.js';
+import { statusToError } from '../../wire/status.js';
+import { clusterHeader } from '../admission/cluster-guard.js';
+import { formatTimeout } from '../../wire/grpc-frame.js';
+import { forwardedHeader, type CallContext, type UnaryDone } from '../calls/unary.js';
+
+export interface ForwardRequest {
+  /** The leader's client address, as host:port. */
+  readonly address: string;
+  /** The gRPC method path, such as "/quorate.v1.KV/Put". */
+  readonly path: string;
+  readonly request: Uint8Array;
+  /** The rest of a large request. It stays separate, because joining the two would block the event loop. */
+  readonly tail?: Uint8Array | undefined;
+  readonly call: CallContext;
+  /**
+   * True if the request originates on this node, so that the receiver may still forward it once.
+   */
+  readonly asOrigin?: boolean;
+  /** Set only for a blocking command, such as BLPOP, so that it can be unblocked early. */
+  readonly blocking?: BlockingControl | undefined;
+}
+
+/**
+ * Controls a forwarded blocking command, such as BLPOP, which may wait at the leader for seconds.
+ */
+export interface BlockingControl {
+  /**
+   * Aborted when the client stops waiting. The RPC is not cancelled, and still ends with the
+   * leader's reply.
+   */
+  readonly signal: AbortSignal;
+  /**
+   * Encodes a second request to the same RPC method, which tells the leader to stop blocking and
+   * reply now.
+   */
+  readonly encodeUnblockRequest: () => Uint8Array;
+}
+
+/** Connections reserved for blocking requests, with the number of requests in flight on them. */
+interface BlockingPool {
+  readonly connections: NodeConnections;
+  calls: number;
+}
+
+/**
+ * The limit on blocking calls per pool. A node serves 1,024 concurrent RPCs per connection, and
+ * `node:http2` queues any further ones.
+ */
+const callsPerPoolMax = 1000;
+
+/** Sends RPCs from this node to the client ports of other nodes. */
+export interface RpcForwarder {
+  /**
+   * Sends a request, and calls `done` exactly once with the reply, the remote error or a local
+   * KvError.
+   */
+  forward(request: ForwardRequest, done: UnaryDone): void;
+  /** The number of requests forwarded for other callers since the start. */
+  readonly forwarded: number;
+  /**
+   * Returns this node's cluster identity, so that a receiver in another cluster can reject the
+   * request.
+   */
+  cluster?: () => string;
+  close(): void;
+}
+
+export class Forwarder implements RpcForwarder {
+  private readonly connections: NodeConnections;
+  private readonly blockingPools: BlockingPool[] = [];
+  private readonly createConnectionPool: () => NodeConnections;
+  private readonly clock: Clock;
+  private closed = false;
+  forwarded = 0;
+  cluster = (): string => '';
+
+  constructor(clock: Clock, dial?: Dial) {
+    this.clock = clock;
+    this.createConnectionPool = () =>
+      new NodeConnections((ms, fire) => clock.after(ms, fire), dial);
+    this.connections = this.createConnectionPool();
+  }
+
+  forward(request: ForwardRequest, done: UnaryDone): void {
+    if (request.blocking === undefined) {
+      this.send(this.connections, request, done);
+      return;
+    }
+    const pool = this.findFreePool();
+    const onReply = sendUnblockOnAbort(request, done, (unblock, ignore) => {
+      this.send(this.connections, unblock, ignore);
+    });
+    pool.calls++;
+    this.send(pool.connections, request, (error, reply) => {
+      pool.calls--;
+      onReply(error, reply);
+    });
+  }
+
+  /**
+   * Returns a pool with spare capacity. The Redis client limit bounds the number of pools, since a
+   * client blocks on one command at most.
+   */
+  private findFreePool(): BlockingPool {
+    const free = this.blockingPools.find(({ calls }) => calls < callsPerPoolMax);
+    if (free !== undefined) return free;
+    const pool = { connections: this.createConnectionPool(), calls: 0 };
+    this.blockingPools.push(pool);
+    return pool;
+  }
+
+  private send(
+    connections: NodeConnections,
+    { address, path, request, tail, call, asOrigin = false }: ForwardRequest,
+    done: UnaryDone,
+  ): void {
+    const remainingMs = call.deadlineMs - this.clock.monotonicMs();
+    const headers = {
+      ':path': path,
+      'grpc-timeout': formatTimeout(remainingMs),
+      [clusterHeader]: this.cluster(),
+      ...(asOrigin ? {} : { [forwardedHeader]: '1' }),
+    };
+    let reply: Uint8Array | undefined;
+    let sent: GrpcCall;
+    try {
+      if (this.closed) throw new Error('this node is stopping');
+      sent = new GrpcCall(connections.getConnection(address), headers, {
+        onMessage: (message) => {
+          reply = message;
+        },
+        onEnd: (end) => {
+          const error = toForwardingError(end, address, reply);
+          if (error?.outcome === 'notApplied') call.mayHaveApplied = false;
+          done(error, error === undefined ? reply : undefined);
+        },
+      });
+    } catch (cause) {
+      done(unreachableError(address, cause), undefined);
+      return;
+    }
+    if (!asOrigin) this.forwarded++;
+    // Set this even while still connecting: the request may be sent at any moment, so a later
+    // timeout must not report `notApplied`.
+    call.mayHaveApplied = true;
+    if (tail === undefined) sent.finish(request);
+    else sent.finishInParts([request, tail]);
+  }
+
+  /** Closes all connections. Requests in flight and all later ones fail. */
+  close(): void {
+    this.closed = true;
+    this.connections.close();
+    for (const { connections } of this.blockingPools) connections.close();
+  }
+}
+
+/**
+ * Sends the request to unblock if the client of a blocking command stops waiting. Returns the callback
+ * for the command's own reply, which is `done` itself if the command does not block.
+ */
+export function sendUnblockOnAbort(
+  request: ForwardRequest,
+  done: UnaryDone,
+  send: RpcForwarder['forward'],
+): UnaryDone {
+  const { blocking } = request;
+  if (blocking === undefined) return done;
+  const unblock = (): void => {
+    const { deadlineMs } = request.call;
+    const call = { deadlineMs, forwarded: false, ended: false, mayHaveApplied: false };
+    // Ignore errors of the unblock request, which a leader on version 0.2.0 rejects. The blocked
+    // RPC then times out and reports the outcome.
+    send(
+      { ...request, request: blocking.encodeUnblockRequest(), tail: undefined, call },
+      () => undefined,
+    );
+  };
+  blocking.signal.addEventListener('abort', unblock);
+  return (error, reply) => {
+    blocking.signal.removeEventListener('abort', unblock);
+    done(error, reply);
+  };
+}
+
+/** Converts the end of a forwarded RPC to an error, or returns undefined if it succeeded. */
+function toForwardingError(end: CallEnd, address: string, reply: unknown): KvError | undefined {
+  if (end.kind === 'broken')
+    return end.neverProcessed
+      ? unreachableError(address, end.tlsProblem ?? end.cause)
+      : connectionLostError(address, end.cause);
+  if (end.status['grpc-status'] !== '0') {
+    const error = statusToError(end.status, address);
+    // These two errors are not the client's fault: the peer rejects this node's certificate, or is
+    // in another cluster.
+    if (error.code === 'KV_UNAUTHENTICATED')
+      return unreachableError(address, certificateRejectedText);
+    return error.code === 'KV_WRONG_CLUSTER' ? unreachableError(address, error) : error;
+  }
+  return reply === undefined
+    ? connectionLostError(address, new Error('the reply has no message'))
+    : undefined;
+}
+
+const certificateRejectedText =
+  'it does not accept the certificate of the node that asks it: see whether that has expired (quorate cluster status)';
+
+export function connectionLostError(address: string, cause: Error): KvError {
+  const text = `connection to the leader at ${address} broke while a request was under way`;
+  return new KvError(`${text}: ${cause.message}`, {
+    code: 'KV_UNKNOWN_OUTCOME',
+    outcome: 'unknown',
+    cause,
+  });
+}
+
+export function unreachableError(address: string, cause: unknown): KvError {
+  const detail = messageOf(cause);
+  return new KvError(`cannot reach the leader at ${address}: ${detail}`, {
+    code: 'KV_UNAVAILABLE',
+    outcome: 'notApplied',
+    cause,
+  });
+}

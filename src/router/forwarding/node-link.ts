@@ -1,0 +1,83 @@
+/** The client for admin RPCs to other nodes. It shares its connections with forwarded requests. */
+import type {
+  ChangeClusterReply,
+  ChangeClusterRequest,
+  DiscoverReply,
+  JoinReply,
+  JoinRequest,
+  TopologyReply,
+} from '../../../proto/messages.js';
+import type { RpcMethod } from '../../../proto/rpc-method.js';
+import { KvError } from '../../runtime/errors.js';
+import type { Clock } from '../../runtime/clock.js';
+import type { RpcForwarder } from './forwarder.js';
+import { toKvError } from '../../wire/status.js';
+import { rpc, type RpcOptions } from '../../wire/rpc.js';
+
+const defaultTimeoutMs = 2000;
+
+/**
+ * Sends admin RPCs without retrying. Every method rejects with KvError. `call` sends any RPC, and
+ * the named methods exist only for components whose tests replace the link.
+ */
+export class NodeLink {
+  private readonly forwarder: RpcForwarder;
+  private readonly clock: Clock;
+
+  constructor(forwarder: RpcForwarder, clock: Clock) {
+    this.forwarder = forwarder;
+    this.clock = clock;
+  }
+
+  discover(address: string): Promise<DiscoverReply> {
+    return this.call(address, rpc.discover, {});
+  }
+
+  join(address: string, request: JoinRequest): Promise<JoinReply> {
+    return this.call(address, rpc.join, request);
+  }
+
+  changeCluster(address: string, request: ChangeClusterRequest): Promise<ChangeClusterReply> {
+    return this.call(address, rpc.changeCluster, request);
+  }
+
+  /** Fetches the topology. The reply omits the document if the peer's version is `knownVersion`. */
+  getTopology(address: string, knownVersion = 0, knownDigest = 0): Promise<TopologyReply> {
+    return this.call(address, rpc.getTopology, { knownVersion, knownDigest });
+  }
+
+  /** Sends an RPC, and waits for its reply for `withinMs`, or else for the timeout of its row. */
+  call<Q extends object, R extends object>(
+    address: string,
+    method: RpcMethod<Q, R> & Partial<RpcOptions>,
+    message: Q,
+    { withinMs = method.timeoutMs ?? defaultTimeoutMs }: { readonly withinMs?: number } = {},
+  ): Promise<R> {
+    const { path, request, reply, asOrigin = false } = method;
+    return new Promise((resolve, reject) => {
+      const call = {
+        deadlineMs: this.clock.monotonicMs() + withinMs,
+        forwarded: false,
+        ended: false,
+        mayHaveApplied: false,
+      };
+      const bytes = request.encode(message);
+      // Use a local timer, because a connection to a partitioned node can take minutes to fail.
+      const cancel = this.clock.after(withinMs, () => {
+        const text = `node at ${address}: no answer within ${Math.round(withinMs)} ms`;
+        reject(new KvError(text, { code: 'KV_DEADLINE', outcome: 'unknown' }));
+      });
+      const forwardRequest = { address, path, request: bytes, call, asOrigin };
+      this.forwarder.forward(forwardRequest, (error, answer) => {
+        cancel();
+        if (error !== undefined) reject(error);
+        else
+          try {
+            resolve(reply.decode(answer ?? new Uint8Array()));
+          } catch (malformed) {
+            reject(toKvError(malformed));
+          }
+      });
+    });
+  }
+}
