@@ -1,6 +1,6 @@
 /**
  * Reads and writes the leases and tickets of locks, from any node. Each step is an ordinary request that
- * `Dispatch` routes. A step whose outcome is unknown is repeated. That is safe without a session, because
+ * `Router` routes. A step whose outcome is unknown is repeated. That is safe without a session, because
  * a second renewal only extends the lease, and every other write requires a revision or an absent key.
  */
 import { KiB } from '../runtime/bytes.js';
@@ -8,12 +8,7 @@ import { KvError } from '../runtime/errors.js';
 import type { Clock } from '../runtime/clock.js';
 import { missingResultError } from '../router/messages/convert.js';
 import { isReplyLost } from '../router/forwarding/delivery-errors.js';
-import {
-  isTransientError,
-  type Dispatch,
-  type Done,
-  type RequestContext,
-} from '../router/router.js';
+import { isTransientError, type Router, type Done, type RequestContext } from '../router/router.js';
 import { expectKind, type WriteOutcome, type WriteResults } from '../router/messages/outcomes.js';
 import { routeWrite } from '../router/round-writes.js';
 import type { CallContext } from '../router/calls/unary.js';
@@ -38,7 +33,7 @@ const scanPageBytes = 64 * KiB;
 const level = { kind: 'linearizable' } as const;
 
 export interface LockStoreOptions {
-  readonly dispatch: Dispatch;
+  readonly router: Router;
   readonly clock: Clock;
 }
 
@@ -46,12 +41,12 @@ type StoreCaller = Pick<CallContext, 'ended' | 'mayHaveApplied'>;
 
 /** Executes the steps of one call, and starts none after the call has ended. All methods reject with KvError. */
 export class LockStore {
-  private readonly dispatch: Dispatch;
+  private readonly router: Router;
   private readonly clock: Clock;
   private readonly caller: StoreCaller;
 
-  constructor({ dispatch, clock }: LockStoreOptions, caller: StoreCaller) {
-    this.dispatch = dispatch;
+  constructor({ router, clock }: LockStoreOptions, caller: StoreCaller) {
+    this.router = router;
     this.clock = clock;
     this.caller = caller;
   }
@@ -117,11 +112,11 @@ export class LockStore {
 
   /** Reads a ticket linearizably. A Redis collection under its key counts as no ticket. */
   async readTicket(key: Uint8Array, { withoutValue = true } = {}): Promise<KeyValue | undefined> {
-    const destination = this.dispatch.findDestination(key);
+    const destination = this.router.findDestination(key);
     try {
       const { values } = await this.runStep<ReadResult>((context, done) => {
         const request = { ...context, destination, keys: [key], level, withoutValue };
-        this.dispatch.read(request, (error, result) => {
+        this.router.read(request, (error, result) => {
           done(error ?? result?.keyErrors.get(0), result);
         });
       });
@@ -149,7 +144,7 @@ export class LockStore {
     for (let cursor: Uint8Array | undefined; ;) {
       const page = { ...query, cursor, afterKey: undefined, lengthMax: 1, bytesMax: scanPageBytes };
       const found: ScanPage = await this.runStep<ScanPage>((context, done) => {
-        this.dispatch.scan({ ...context, page }, done);
+        this.router.scan({ ...context, page }, done);
       });
       if (found.done || found.kvs.length > 0) return found.kvs[0];
       cursor = found.cursor;
@@ -157,7 +152,7 @@ export class LockStore {
   }
 
   private async write(firstKey: Uint8Array, operation: Write['operation']): Promise<WriteOutcome> {
-    const destination = this.dispatch.findDestination(firstKey);
+    const destination = this.router.findDestination(firstKey);
     const write = { operation, session: undefined };
     return this.runStep<WriteOutcome>((context, done) => {
       const onWritten: Done<WriteResults> = (error, written) => {
@@ -165,7 +160,7 @@ export class LockStore {
         done(outcome?.kind === 'failed' ? outcome.error : error, outcome);
       };
       this.caller.mayHaveApplied = true;
-      routeWrite(this.dispatch, { ...context, destination, writes: [write] }, write, onWritten);
+      routeWrite(this.router, { ...context, destination, writes: [write] }, write, onWritten);
     });
   }
 

@@ -12,7 +12,7 @@ import { AdmissionQueue } from '../router/admission/admission-queue.js';
 import { CallMemory } from '../router/memory/call-memory.js';
 import { ReplyMemory } from '../router/memory/reply-memory.js';
 import { Deadlines } from '../router/calls/deadlines.js';
-import { Dispatch, type OwnerHint, type Route } from '../router/router.js';
+import { Router, type OwnerHint, type Route } from '../router/router.js';
 import type { StreamMethods } from '../api/grpc/stream-methods.js';
 import { toMethodLabel } from '../api/grpc/method-labels.js';
 import { PeerEndpoint } from '../api/grpc/peer-endpoint.js';
@@ -82,7 +82,7 @@ export class ClientServices {
   readonly unaryMethods: UnaryMethods;
   readonly streamMethods: StreamMethods;
   /** Routes each request to the local or remote shard that owns its key. */
-  readonly dispatch: Dispatch;
+  readonly router: Router;
   readonly jobs: JobRouter;
   /** The pub/sub broker, which relays messages between the Redis clients of all nodes. */
   readonly messages: PubSubBroker;
@@ -112,13 +112,13 @@ export class ClientServices {
     const memory = (this.callMemory = createCallMemory(components));
     const replyMemory = new ReplyMemory(divideMemory(components.config).redisRunningBytes, clock);
     this.replyMemory = replyMemory;
-    const dispatch = this.createDispatch();
+    const router = this.createRouter();
     const txnAdmission = new TxnAdmission(memory.bytesMax / 2, clock);
     const { meters } = components.infrastructure;
     const onUnsafeRetry = createUnsafeRetryReporter(meters, components.log, clock);
-    const kv = new KvService({ dispatch, limits, clock, txnAdmission, replyMemory, onUnsafeRetry });
+    const kv = new KvService({ router, limits, clock, txnAdmission, replyMemory, onUnsafeRetry });
     const admission = (this.admission = new AdmissionQueue(clock, () => measureIdleMs(clock)));
-    const terms = { dispatch, limits, clock, deadlines, memory, admission, onUnsafeRetry };
+    const terms = { router, limits, clock, deadlines, memory, admission, onUnsafeRetry };
     const batches = new BatchService({ ...terms, onBatch: () => meters.startBatch() });
     const scans = new ScanService(terms);
     const relay = this.createRelay(clusterLevel);
@@ -126,22 +126,22 @@ export class ClientServices {
     this.relay = relay;
     this.keyCounts = new KeyCounts(components, options.leaderCalls);
     const views = createRangeViews(components);
-    const ranges = { views, limits, clusterLevel, mapVersion: dispatch.mapVersion };
+    const ranges = { views, limits, clusterLevel, mapVersion: router.mapVersion };
     this.views = views;
     this.watches = createWatchService(components, views, limits);
     this.backfill = startHistoryBackfill(components);
     this.messages = messages;
     this.notifications = new KeyspaceNotifications(components, messages, options.metadataCalls);
     this.limits = limits;
-    this.dispatch = dispatch;
-    this.jobs = createJobRouter(dispatch, components);
+    this.router = router;
+    this.jobs = createJobRouter(router, components);
     this.deadlines = deadlines;
     this.locks = this.createLockService();
     this.unaryMethods = new Map([
       ...kv.unaryMethods,
       ...this.locks.unaryMethods,
-      ...new LeaseService({ dispatch, limits, clock }).unaryMethods,
-      ...createRangeMethods({ ...ranges, dispatch, clock }),
+      ...new LeaseService({ router, limits, clock }).unaryMethods,
+      ...createRangeMethods({ ...ranges, router, clock }),
       [rpc.batch.path, batches.handleUnaryBatch] as const,
       [rpc.scanPage.path, scans.handleScanPage] as const,
       [rpc.shardView.path, views.server.handle] as const,
@@ -150,7 +150,7 @@ export class ClientServices {
       [
         rpc.command.path,
         createCommandMethod({
-          dispatch,
+          router,
           jobs: this.jobs,
           limits,
           broker: messages,
@@ -174,10 +174,10 @@ export class ClientServices {
   }
 
   private createLockService(): LockService {
-    const { dispatch, limits, watches, callMemory: memory } = this;
+    const { router, limits, watches, callMemory: memory } = this;
     const { clock, config, view } = this.options.components;
     return new LockService({
-      dispatch,
+      router,
       limits,
       watches,
       memory,
@@ -279,10 +279,10 @@ export class ClientServices {
     });
   }
 
-  private createDispatch(): Dispatch {
+  private createRouter(): Router {
     const { components, feed } = this.options;
     const { config, clock, infrastructure, view, shards, findClientAddress } = components;
-    return new Dispatch({
+    return new Router({
       clock,
       forwarder: infrastructure.peerForwarder,
       findRoute: (slot) => this.findRoute(slot),
@@ -393,9 +393,9 @@ function noShardError(mapVersion: number): KvError {
   return new KvError(message, { code: 'KV_UNAVAILABLE', outcome: 'notApplied', retryAfterMs: 200 });
 }
 
-function createJobRouter(dispatch: Dispatch, components: NodeComponents): JobRouter {
+function createJobRouter(router: Router, components: NodeComponents): JobRouter {
   const { clock, log, transactionLink: link } = components;
   const { random, valueThresholds: thresholds } = components.infrastructure.platform;
   const atEndOfTick = clock.atEndOfTick.bind(clock);
-  return new JobRouter(dispatch, { clock, log, link, atEndOfTick, random, thresholds });
+  return new JobRouter(router, { clock, log, link, atEndOfTick, random, thresholds });
 }

@@ -305,10 +305,10 @@ export class RedisPorts {
   }
 
   private createStore(servesPlainClients: () => boolean): Store {
-    const { dispatch, jobs, limits, deadlines } = this.options.services;
+    const { router, jobs, limits, deadlines } = this.options.services;
     const { clock, infrastructure } = this.options.components;
     const atEndOfTick = infrastructure.host.beforePass.bind(infrastructure.host);
-    return new Store({ dispatch, jobs, limits, clock, deadlines, atEndOfTick, servesPlainClients });
+    return new Store({ router, jobs, limits, clock, deadlines, atEndOfTick, servesPlainClients });
   }
 
   private listen(

@@ -7,33 +7,33 @@ import type { Write } from '../shard/apply/command.js';
 import { findLease, listChangedKeys, listWriteKeys } from '../shard/apply/commands/write-slot.js';
 import { writeInRound } from '../shard/transactions/grpc/txn-executor.js';
 import { slotOf, type Slot } from '../slots/slot.js';
-import type { Dispatch, Done, RoutedRequest, WriteRequest } from './router.js';
+import type { Router, Done, RoutedRequest, WriteRequest } from './router.js';
 import { buildForwardedWrites } from './forwarding/forwarded-request.js';
 import { roundNeeded, toWriteResults, type WriteResults } from './messages/outcomes.js';
 
 /** Executes the only write of a request, as a distributed transaction if it needs one. */
 export function routeWrite(
-  dispatch: Dispatch,
+  router: Router,
   request: WriteRequest,
   write: Write,
   done: Done<WriteResults>,
 ): void {
-  if (isKnownToSpanSlots(dispatch, write)) coordinateWrite(dispatch, request, write, done);
+  if (isKnownToSpanSlots(router, write)) coordinateWrite(router, request, write, done);
   else
-    dispatch.write(request, (error, result) => {
-      if (result?.results[0] === roundNeeded && dispatch.hasTransactions) {
+    router.write(request, (error, result) => {
+      if (result?.results[0] === roundNeeded && router.hasTransactions) {
         request.call.mayHaveApplied = false;
-        coordinateWrite(dispatch, request, write, done);
+        coordinateWrite(router, request, write, done);
       } else done(error, result);
     });
 }
 
 /** Returns whether this node knows that the keys of a write are in several slots. */
-export function isKnownToSpanSlots(dispatch: Dispatch, { operation }: Write): boolean {
+export function isKnownToSpanSlots(router: Router, { operation }: Write): boolean {
   if (operation.kind !== 'transaction' && findLease(operation) === undefined) return false;
   // Without rounds, ignore pins: the write may be a retry from before a pin split its keys.
-  const findSlot: (key: Uint8Array) => Slot = dispatch.hasTransactions
-    ? (key) => dispatch.findSlot(key)
+  const findSlot: (key: Uint8Array) => Slot = router.hasTransactions
+    ? (key) => router.findSlot(key)
     : slotOf;
   const slots = listWriteKeys(operation).map(findSlot);
   return slots.some((slot) => slot !== slots[0]);
@@ -41,21 +41,21 @@ export function isKnownToSpanSlots(dispatch: Dispatch, { operation }: Write): bo
 
 /** Executes one write in a round. The request's destination must be the write's first key. */
 export function coordinateWrite(
-  dispatch: Dispatch,
+  router: Router,
   request: RoutedRequest,
   write: Write,
   done: Done<WriteResults>,
 ): void {
   const { call } = request;
-  dispatch.coordinate(
+  router.coordinate(
     {
       ...request,
       isRead: listChangedKeys(write.operation).length === 0,
       run: async (runner) => {
         const marked = {
           ...write,
-          keepsLargeResult: dispatch.keepsLargeResults,
-          namesLeases: dispatch.hasLeasedValues,
+          keepsLargeResult: router.keepsLargeResults,
+          namesLeases: router.hasLeasedValues,
         };
         return toWriteResults(await writeInRound(runner, marked, call), call.replyBudget);
       },

@@ -1,4 +1,4 @@
-/** The requests that `Dispatch` routes, and what it needs to know of shards and nodes. */
+/** The requests that `Router` routes, and what it needs to know of shards and nodes. */
 import type { KvError } from '../runtime/errors.js';
 import type { Clock } from '../runtime/clock.js';
 import type { Write } from '../shard/apply/command.js';
@@ -16,7 +16,7 @@ import type { CallContext } from './calls/unary.js';
 
 export type { ReadResult, ScanPage, ScanPageRequest } from '../shard/shard.js';
 
-/** The local replica of a shard, as `Dispatch` uses it. Each callback is called exactly once. */
+/** The local replica of a shard, as `Router` uses it. Each callback is called exactly once. */
 export interface ShardAccess {
   readonly id: number;
   readonly isLeader: boolean;
@@ -68,7 +68,7 @@ export type Route =
   /** No route is known yet; `error` gives the reason. */
   | { readonly kind: 'none'; readonly error: KvError };
 
-export interface DispatchOptions {
+export interface RouterOptions {
   readonly clock: Clock;
   readonly forwarder: Pick<PeerForwarder, 'forward'>;
   /** Returns a slot's route. All slots of one shard share the same `shard` object. */

@@ -26,7 +26,7 @@ import {
 } from './forwarding/delivery-errors.js';
 import type {
   Destination,
-  DispatchOptions,
+  RouterOptions,
   Done,
   JobRequest,
   ReadRequest,
@@ -76,12 +76,12 @@ interface RetryState<Q, T> {
 }
 
 /** Routes each request to the shard that owns its slot, and retries transient errors. */
-export class Dispatch {
+export class Router {
   readonly clusterId: string;
   readonly mapVersion: () => number;
-  private readonly options: DispatchOptions;
+  private readonly options: RouterOptions;
 
-  constructor(options: DispatchOptions) {
+  constructor(options: RouterOptions) {
     this.options = options;
     this.clusterId = options.clusterId;
     this.mapVersion = options.mapVersion;

@@ -11,7 +11,7 @@ import {
 import { BatchService } from '../../src/api/services/batch-service.js';
 import { getReplyBytesMax } from '../../src/api/services/reply-size.js';
 import { Deadlines } from '../../src/router/calls/deadlines.js';
-import { Dispatch, type ShardAccess } from '../../src/router/router.js';
+import { Router, type ShardAccess } from '../../src/router/router.js';
 import { Forwarder } from '../../src/router/forwarding/forwarder.js';
 import { defaultLimits } from '../../src/config/limits.js';
 import { systemClock } from '../../src/runtime/clock.js';
@@ -107,7 +107,7 @@ function ask(
 ): Promise<BatchReply> {
   const clock = systemClock;
   const nowhere = slotOf(key(''));
-  const dispatch = new Dispatch({
+  const router = new Router({
     clock,
     forwarder: new Forwarder(clock),
     findRoute: (slot) => ({ kind: 'local', shard: shardOf(slot) }),
@@ -122,7 +122,7 @@ function ask(
     isDiskFull: () => isDiskFull,
   });
   const deadlines = new Deadlines(clock);
-  const service = new BatchService({ dispatch, limits: defaultLimits, clock, deadlines });
+  const service = new BatchService({ router, limits: defaultLimits, clock, deadlines });
   const deadlineMs = clock.monotonicMs() + 10_000;
   const call = { deadlineMs, forwarded: false, ended: false, mayHaveApplied: false };
   return new Promise((resolve, reject) => {

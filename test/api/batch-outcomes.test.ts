@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { BatchService } from '../../src/api/services/batch-service.js';
 import { Deadlines } from '../../src/router/calls/deadlines.js';
-import { Dispatch, type Route, type ShardAccess } from '../../src/router/router.js';
+import { Router, type Route, type ShardAccess } from '../../src/router/router.js';
 import { Forwarder } from '../../src/router/forwarding/forwarder.js';
 import { defaultLimits } from '../../src/config/limits.js';
 import type { CallContext } from '../../src/router/calls/unary.js';
@@ -33,7 +33,7 @@ const silentShard: ShardAccess = {
 
 function serviceOf(routeOf: (slot: number) => Route, onAsked: () => void): BatchService {
   const clock = systemClock;
-  const dispatch = new Dispatch({
+  const router = new Router({
     clock,
     forwarder: new Forwarder(clock),
     findRoute: routeOf,
@@ -51,7 +51,7 @@ function serviceOf(routeOf: (slot: number) => Route, onAsked: () => void): Batch
     isDiskFull: () => false,
   });
   return new BatchService({
-    dispatch,
+    router,
     limits: defaultLimits,
     clock,
     deadlines: new Deadlines(clock),

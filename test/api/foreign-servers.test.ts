@@ -5,7 +5,7 @@ import { createCodec } from '../../proto/definitions.js';
 import { OutcomeCode, type BatchReply, type BatchRequest } from '../../proto/messages.js';
 import { BatchService } from '../../src/api/services/batch-service.js';
 import { Deadlines } from '../../src/router/calls/deadlines.js';
-import { Dispatch } from '../../src/router/router.js';
+import { Router } from '../../src/router/router.js';
 import { Forwarder } from '../../src/router/forwarding/forwarder.js';
 import { frameMessage } from '../../src/wire/grpc-frame.js';
 import { defaultLimits } from '../../src/config/limits.js';
@@ -116,7 +116,7 @@ async function batchAt(address: string, forwarder: Forwarder): Promise<BatchRepl
   const clock = systemClock;
   const key = Buffer.from('k');
   const home = slotOf(key);
-  const dispatch = new Dispatch({
+  const router = new Router({
     clock,
     forwarder,
     findRoute: () => ({
@@ -134,7 +134,7 @@ async function batchAt(address: string, forwarder: Forwarder): Promise<BatchRepl
     isDiskFull: () => false,
   });
   const deadlines = new Deadlines(clock);
-  const service = new BatchService({ dispatch, limits: defaultLimits, clock, deadlines });
+  const service = new BatchService({ router, limits: defaultLimits, clock, deadlines });
   // The deadline has passed, so there is only one attempt.
   const call = {
     deadlineMs: clock.monotonicMs() + 10_000,

@@ -1,7 +1,7 @@
 import { createServer, type Http2Server } from 'node:http2';
 import type { AddressInfo } from 'node:net';
 import { expect } from 'chai';
-import { Dispatch, type OwnerHint } from '../../src/router/router.js';
+import { Router, type OwnerHint } from '../../src/router/router.js';
 import { Forwarder } from '../../src/router/forwarding/forwarder.js';
 import { toStatusTrailers } from '../../src/wire/status.js';
 import { KvError, type KvErrorFields } from '../../src/runtime/errors.js';
@@ -60,7 +60,7 @@ async function passedOn(
   const learned = new Map<Slot, Omit<OwnerHint, 'node'>>();
   const place = { hashSlot: home, slot: () => home };
   const { port } = server.address() as AddressInfo;
-  const dispatch = new Dispatch({
+  const router = new Router({
     clock: systemClock,
     forwarder,
     findRoute: () => ({
@@ -78,7 +78,7 @@ async function passedOn(
     isDiskFull: () => false,
   });
   const error = await new Promise<KvError | undefined>((resolve) => {
-    dispatch.read(
+    router.read(
       {
         destination: place,
         keys: [key],
@@ -132,7 +132,7 @@ describe('a node that forwards a request and gets an error back', () => {
       [home, { shard: 4, epoch: 1, node: undefined }],
       [toSlotOrPin(0), { shard: 9, epoch: 9, node: undefined }],
     ]);
-    const dispatch = new Dispatch({
+    const router = new Router({
       clock: systemClock,
       forwarder: { forward: () => undefined },
       findRoute: () => ({ kind: 'none', error: new KvError('', elsewhere) }),
@@ -147,7 +147,7 @@ describe('a node that forwards a request and gets an error back', () => {
       isDiskFull: () => false,
     });
     const bare = { code: 'KV_UNAVAILABLE', outcome: 'notApplied', pinSlot: 0 } as const;
-    const { fields } = dispatch.addOwnerHint(new KvError('', bare), {
+    const { fields } = router.addOwnerHint(new KvError('', bare), {
       hashSlot: home,
       slot: () => home,
     });

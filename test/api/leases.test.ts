@@ -7,7 +7,7 @@ import { LeaseService } from '../../src/api/services/lease-service.js';
 import { Caller, type UserPermissions } from '../../src/auth/access.js';
 import { defaultLimits as limits } from '../../src/config/limits.js';
 import { Deadlines } from '../../src/router/calls/deadlines.js';
-import { Dispatch, type ShardAccess } from '../../src/router/router.js';
+import { Router, type ShardAccess } from '../../src/router/router.js';
 import type { UnaryMethods } from '../../src/router/calls/unary.js';
 import type { Write, WriteResult } from '../../src/shard/apply/command.js';
 import { slotOf } from '../../src/slots/slot.js';
@@ -38,7 +38,7 @@ class ScriptedNode {
     };
     const answering = { id: 1, isLeader: true, write } as ShardAccess;
     const silent = { ...answering, write: () => undefined };
-    const dispatch = new Dispatch({
+    const router = new Router({
       clock,
       forwarder: { forward: () => undefined },
       findRoute: (slot) => ({
@@ -57,15 +57,15 @@ class ScriptedNode {
       isDiskFull: () => true,
     });
     const contents = { ttlMs: 1000, keys: [bytes('{a}hidden'), bytes('{a}key')] };
-    const coordinate = dispatch.coordinate.bind(dispatch);
-    dispatch.coordinate = (request, done) => {
+    const coordinate = router.coordinate.bind(router);
+    router.coordinate = (request, done) => {
       if (request.isRead) done(undefined, contents as never);
       else coordinate(request, done);
     };
-    const batches = new BatchService({ dispatch, limits, clock, deadlines: new Deadlines(clock) });
+    const batches = new BatchService({ router, limits, clock, deadlines: new Deadlines(clock) });
     this.methods = new Map([
-      ...new KvService({ dispatch, limits, clock }).unaryMethods,
-      ...new LeaseService({ dispatch, limits, clock }).unaryMethods,
+      ...new KvService({ router, limits, clock }).unaryMethods,
+      ...new LeaseService({ router, limits, clock }).unaryMethods,
       [rpc.batch.path, batches.handleUnaryBatch],
     ]);
   }

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { Dispatch, type ReadResult, type ShardAccess } from '../../src/router/router.js';
+import { Router, type ReadResult, type ShardAccess } from '../../src/router/router.js';
 import { Forwarder } from '../../src/router/forwarding/forwarder.js';
 import type { KvError } from '../../src/runtime/errors.js';
 import { slotOf } from '../../src/slots/slot.js';
@@ -14,7 +14,7 @@ function read(
   wantLogTime: boolean,
 ): { answer: { error: KvError | undefined; result: ReadResult | undefined } | undefined } {
   const place = { hashSlot: slotOf(key), slot: () => slotOf(key) };
-  const dispatch = new Dispatch({
+  const router = new Router({
     clock,
     forwarder: new Forwarder(clock),
     findRoute: () => ({ kind: 'local', shard }),
@@ -30,7 +30,7 @@ function read(
   });
   const call = { deadlineMs: 60_000, forwarded: false, ended: false, mayHaveApplied: false };
   const asked: ReturnType<typeof read> = { answer: undefined };
-  dispatch.read(
+  router.read(
     {
       destination: place,
       keys: [key],

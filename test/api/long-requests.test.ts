@@ -11,7 +11,7 @@ import { batchWaves, renewalWaves } from '../../src/api/services/waves.js';
 import { defaultLimits as limits } from '../../src/config/limits.js';
 import type { KvError } from '../../src/runtime/errors.js';
 import { Deadlines } from '../../src/router/calls/deadlines.js';
-import { Dispatch, type ShardAccess } from '../../src/router/router.js';
+import { Router, type ShardAccess } from '../../src/router/router.js';
 import { Forwarder } from '../../src/router/forwarding/forwarder.js';
 import type { Level } from '../../src/router/messages/read-level.js';
 import {
@@ -58,7 +58,7 @@ class HeldNode {
 
   constructor() {
     const { clock, shard } = this;
-    const dispatch = new Dispatch({
+    const router = new Router({
       clock,
       forwarder: new Forwarder(clock),
       findRoute: () => ({ kind: 'local', shard }),
@@ -73,7 +73,7 @@ class HeldNode {
       onMapVersion: () => undefined,
       isDiskFull: () => false,
     });
-    const options = { dispatch, limits, clock, deadlines: new Deadlines(clock) };
+    const options = { router, limits, clock, deadlines: new Deadlines(clock) };
     this.batches = new BatchService(options);
     this.methods = new Map([
       ...new KvService(options).unaryMethods,

@@ -7,7 +7,7 @@ import { Caller, type UserPermissions } from '../../src/auth/access.js';
 import { defaultLimits } from '../../src/config/limits.js';
 import { KvError } from '../../src/runtime/errors.js';
 import { CallMemory } from '../../src/router/memory/call-memory.js';
-import { Dispatch } from '../../src/router/router.js';
+import { Router } from '../../src/router/router.js';
 import type { CallContext, UnaryMethods } from '../../src/router/calls/unary.js';
 import { listWriteKeys } from '../../src/shard/apply/commands/write-slot.js';
 import { slotOf } from '../../src/slots/slot.js';
@@ -47,8 +47,8 @@ class RangeNode extends TwoNodes {
     const { clock, limits, local } = this;
     local.group.lead();
     const node = { clock, mapVersion: () => 1, clusterLevel: () => this.level };
-    const createDispatch = (): Dispatch =>
-      new Dispatch({
+    const createRouter = (): Router =>
+      new Router({
         ...node,
         forwarder: { forward: () => expect.fail('this node leads') },
         findRoute: () => ({ kind: 'local', shard: local.shard }),
@@ -61,8 +61,8 @@ class RangeNode extends TwoNodes {
         onMapVersion: () => undefined,
         isDiskFull: () => this.isDiskFull,
       });
-    const [direct, dispatch] = [createDispatch(), createDispatch()];
-    dispatch.write = (request, done) => {
+    const [direct, router] = [createRouter(), createRouter()];
+    router.write = (request, done) => {
       let answer: Parameters<typeof done> = [undefined, undefined];
       const apply = async (): Promise<void> => {
         answer = await new Promise((resolve) => direct.write(request, (...all) => resolve(all)));
@@ -73,8 +73,8 @@ class RangeNode extends TwoNodes {
       );
     };
     this.methods = new Map([
-      ...new KvService({ dispatch: direct, limits: defaultLimits, clock }).unaryMethods,
-      ...createRangeMethods({ ...node, dispatch, limits, views: this.entry }),
+      ...new KvService({ router: direct, limits: defaultLimits, clock }).unaryMethods,
+      ...createRangeMethods({ ...node, router, limits, views: this.entry }),
     ]);
   }
 

@@ -4,7 +4,7 @@ import { ScanService } from '../../src/api/services/scan-service.js';
 import { noBytes } from '../../src/runtime/bytes.js';
 import { defaultLimits as limits } from '../../src/config/limits.js';
 import { Deadlines } from '../../src/router/calls/deadlines.js';
-import type { Dispatch } from '../../src/router/router.js';
+import type { Router } from '../../src/router/router.js';
 import { encodeCursor } from '../../src/shard/reads/scan-cursor.js';
 import { slot, slotOf, type Slot } from '../../src/slots/slot.js';
 import { ManualClock } from '../support/manual-clock.js';
@@ -12,13 +12,13 @@ import { ManualClock } from '../support/manual-clock.js';
 /** Runs a Scan, and returns the slot to which the service has restricted its page. */
 async function findRequestedSlot(request: ScanRequest): Promise<Slot | undefined> {
   let requested: Slot | undefined;
-  const scan: Dispatch['scan'] = ({ page }, done) => {
+  const scan: Router['scan'] = ({ page }, done) => {
     requested = page.slot;
     done(undefined, { kvs: [], cursor: noBytes, done: true, positions: [], logTimeMs: 1 });
   };
-  const dispatch = { scan, clusterId: 'test', mapVersion: () => 1 } as unknown as Dispatch;
+  const router = { scan, clusterId: 'test', mapVersion: () => 1 } as unknown as Router;
   const clock = new ManualClock();
-  const service = new ScanService({ dispatch, limits, clock, deadlines: new Deadlines(clock) });
+  const service = new ScanService({ router, limits, clock, deadlines: new Deadlines(clock) });
   await service.scan(request, {
     ended: false,
     access: () => undefined,

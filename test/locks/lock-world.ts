@@ -7,7 +7,7 @@ import { MiB, noBytes, toMapKey } from '../../src/runtime/bytes.js';
 import { defaultLimits as limits } from '../../src/config/limits.js';
 import type { KvError } from '../../src/runtime/errors.js';
 import { CallMemory } from '../../src/router/memory/call-memory.js';
-import { Dispatch, type ShardAccess } from '../../src/router/router.js';
+import { Router, type ShardAccess } from '../../src/router/router.js';
 import type { CallContext } from '../../src/router/calls/unary.js';
 import type { KeyValue, LeaseId, Write, WriteResult } from '../../src/shard/apply/command.js';
 import { refused } from '../../src/shard/apply/commands/write-slot.js';
@@ -116,7 +116,7 @@ export class LockNode {
       limits,
       canWatch,
       memory: this.memory,
-      dispatch: this.createDispatch(),
+      router: this.createRouter(),
       listPins: () => world.pins,
       watches: {
         open: ({ key }, sink) => {
@@ -198,7 +198,7 @@ export class LockNode {
     else run();
   }
 
-  private createDispatch(): Dispatch {
+  private createRouter(): Router {
     const { world } = this;
     const shard: Partial<ShardAccess> = {
       isLeader: true,
@@ -228,7 +228,7 @@ export class LockNode {
         });
       },
     };
-    return new Dispatch({
+    return new Router({
       clock: world.clock,
       clusterId: 'test',
       clusterLevel: () => world.level,

@@ -7,7 +7,7 @@ import { KvError } from '../../src/runtime/errors.js';
 import { JobRouter } from '../../src/resp/execution/job-router.js';
 import { Store } from '../../src/resp/execution/store.js';
 import { Deadlines } from '../../src/router/calls/deadlines.js';
-import { Dispatch, type DispatchOptions } from '../../src/router/router.js';
+import { Router, type RouterOptions } from '../../src/router/router.js';
 import type { CallContext } from '../../src/router/calls/unary.js';
 import { mergedWaitMsMax } from '../../src/shard/slot-waits/lock-waits.js';
 import { slotOf } from '../../src/slots/slot.js';
@@ -44,12 +44,12 @@ describe('requests that are merged with one for a locked slot', () => {
   } {
     const { clock, shard, link } = served;
     const remote = { bestNode: 1, learnLeader: () => undefined, avoid: () => undefined };
-    const forward: DispatchOptions['forwarder']['forward'] = ({ path, request }, done) => {
+    const forward: RouterOptions['forwarder']['forward'] = ({ path, request }, done) => {
       // Any other RPC is a lone request for the locked slot, which gets no answer.
       if (path === rpc.batch.path)
         createNode(true).batches.handleUnaryBatch(request, createCall(true), done);
     };
-    const dispatch = new Dispatch({
+    const router = new Router({
       clock,
       forwarder: { forward },
       findRoute: () => (isLeader ? { kind: 'local', shard } : { kind: 'remote', shard: remote }),
@@ -64,14 +64,14 @@ describe('requests that are merged with one for a locked slot', () => {
       isDiskFull: () => false,
     });
     const atEndOfTick = clock.atEndOfTick.bind(clock);
-    const jobs = new JobRouter(dispatch, {
+    const jobs = new JobRouter(router, {
       log: () => undefined,
       random: createSeededRandom(),
       atEndOfTick,
       clock,
       link,
     });
-    const options = { dispatch, limits, clock, deadlines: new Deadlines(clock) };
+    const options = { router, limits, clock, deadlines: new Deadlines(clock) };
     return {
       batches: new BatchService(options),
       redis: new Store({ ...options, jobs, atEndOfTick }),

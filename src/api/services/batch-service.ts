@@ -37,7 +37,7 @@ import {
   isLeftToCaller,
   isRoutingError,
   isTransientError,
-  type Dispatch,
+  type Router,
   type ReadResult,
   type RequestContext,
   type Destination,
@@ -99,7 +99,7 @@ interface RoutedOperation<T> {
 
 export interface BatchServiceOptions extends RpcEnvironment {
   /** Routes each sub-batch to its shard. */
-  readonly dispatch: Dispatch;
+  readonly router: Router;
   /** Called when a client's batch starts. Returns a callback for the end of the batch. */
   readonly onBatch?: () => (operations: number, errors: number) => void;
   readonly onUnsafeRetry?: UnsafeRetryReporter;
@@ -187,7 +187,7 @@ export class BatchService {
     } else if (call.reservation?.isRefused === true) {
       reject(call.reservation.createError(), undefined);
     } else {
-      const { dispatch, limits, clock, onBatch } = this.options;
+      const { router, limits, clock, onBatch } = this.options;
       const record = call.forwarded ? undefined : onBatch?.();
       const onReply = (reply: BatchReply): void => {
         let [answered, errors] = [operations.length, 0];
@@ -199,7 +199,7 @@ export class BatchService {
         record?.(answered, errors);
         done(reply);
       };
-      new BatchExecution(dispatch, limits, request, call, onReply).start(clock, (error) => {
+      new BatchExecution(router, limits, request, call, onReply).start(clock, (error) => {
         if (!isRedirect(error?.code ?? '', error?.fields ?? {}))
           record?.(operations.length, operations.length);
         reject(error, undefined);
@@ -275,7 +275,7 @@ class BatchExecution {
   private requestPositions: Positions = new Map();
   /** The slot positions collected so far for the session token in the reply. */
   private readonly replyPositions = new Map<Slot, SlotPosition>();
-  private readonly dispatch: Dispatch;
+  private readonly router: Router;
   private readonly limits: ApiLimits;
   private readonly operations: readonly OperationMessage[];
   private readonly request: BatchRequest;
@@ -283,13 +283,13 @@ class BatchExecution {
   private readonly onReply: (reply: BatchReply) => void;
 
   constructor(
-    dispatch: Dispatch,
+    router: Router,
     limits: ApiLimits,
     request: BatchRequest,
     call: CallContext,
     done: (reply: BatchReply) => void,
   ) {
-    this.dispatch = dispatch;
+    this.router = router;
     this.limits = limits;
     this.request = request;
     this.isMerged = request.merged === true;
@@ -306,7 +306,7 @@ class BatchExecution {
   start(clock: Clock, reject: UnaryDone): void {
     this.rejectBatch = reject;
     try {
-      this.requestPositions = decodeToken(this.request.header, this.dispatch.clusterId);
+      this.requestPositions = decodeToken(this.request.header, this.router.clusterId);
     } catch (error) {
       reject(toKvError(error), undefined);
       return;
@@ -353,13 +353,13 @@ class BatchExecution {
     if (this.call.access !== undefined) authorizeOperation(this.call.access, body);
     const { key, header } = body.request;
     const home = slotOf(key);
-    const slot = this.dispatch.findSlot(key);
-    const own = decodeToken(header, this.dispatch.clusterId, home);
+    const slot = this.router.findSlot(key);
+    const own = decodeToken(header, this.router.clusterId, home);
     if (isWrite(body)) {
       const write = parseWrite(body, this.limits);
-      if (readsLeaseMembers(write.operation)) this.dispatch.requireLeases();
+      if (readsLeaseMembers(write.operation)) this.router.requireLeases();
       const routed = { index, operation: write, key, home, slot };
-      if (isKnownToSpanSlots(this.dispatch, write)) this.writeInRound(routed);
+      if (isKnownToSpanSlots(this.router, write)) this.writeInRound(routed);
       else writes.push(routed);
       return;
     }
@@ -379,7 +379,7 @@ class BatchExecution {
   ): readonly (readonly RoutedOperation<T>[])[] {
     const subBatches = new Map<unknown, RoutedOperation<T>[]>();
     for (const each of routed) {
-      const owner = this.dispatch.getOwnerIdentity(each.slot);
+      const owner = this.router.getOwnerIdentity(each.slot);
       const subBatch = subBatches.get(owner);
       if (subBatch === undefined) subBatches.set(owner, [each]);
       else subBatch.push(each);
@@ -393,7 +393,7 @@ class BatchExecution {
     const request = Object.assign(this.buildSubBatchRequest(subBatch, this.writeBudget), {
       writes: subBatch.map(({ operation }) => operation),
     });
-    this.dispatch.write(request, (error, result) => {
+    this.router.write(request, (error, result) => {
       if (error?.code === 'KV_DISK_FULL') this.retryDeletesOnFullDisk(subBatch, error);
       else if (error !== undefined)
         this.failOrSplit(subBatch, error, (each) => {
@@ -406,7 +406,7 @@ class BatchExecution {
   /** Executes a put whose lease is in another slot, or has keys there. */
   private writeInRound(routed: RoutedOperation<Write>): void {
     const request = this.buildSubBatchRequest([routed], this.writeBudget);
-    coordinateWrite(this.dispatch, request, routed.operation, (error, result) => {
+    coordinateWrite(this.router, request, routed.operation, (error, result) => {
       if (error !== undefined) this.failSubBatch([routed], error);
       else if (result !== undefined) this.collectWriteResults([routed], result);
     });
@@ -484,7 +484,7 @@ class BatchExecution {
       keys: subBatch.map(({ operation }) => operation.key),
       level: mergeReadLevels(subBatch, this.requestPositions),
     });
-    this.dispatch.read(request, (error, result) => {
+    this.router.read(request, (error, result) => {
       // Retry the reads one by one, so that only the read with the mismatched session token fails.
       if (error?.code === 'KV_TOKEN_MISMATCH' && subBatch.length > 1)
         for (const each of subBatch) this.dispatchReads([each]);
@@ -527,7 +527,7 @@ class BatchExecution {
     if (!ofBatch && header?.returnToken !== true) return undefined;
     const positions = seen();
     if (ofBatch) for (const position of positions) mergePosition(this.replyPositions, position);
-    const token = buildReplyToken(header, this.dispatch.clusterId, () => positions);
+    const token = buildReplyToken(header, this.router.clusterId, () => positions);
     return token.token === undefined ? undefined : token;
   }
 
@@ -579,7 +579,7 @@ class BatchExecution {
   }
 
   private addRoutingHint(error: KvError, { home, slot }: RoutedOperation<unknown>): KvError {
-    return this.dispatch.addOwnerHint(error, { hashSlot: home, slot: () => slot });
+    return this.router.addOwnerHint(error, { hashSlot: home, slot: () => slot });
   }
 
   /**
@@ -588,10 +588,9 @@ class BatchExecution {
    */
   private reroute(
     routed: RoutedOperation<unknown>,
-    hint: Parameters<Dispatch['findHintedSlot']>[1],
+    hint: Parameters<Router['findHintedSlot']>[1],
   ): void {
-    routed.slot =
-      this.dispatch.findHintedSlot(routed.home, hint) ?? this.dispatch.findSlot(routed.key);
+    routed.slot = this.router.findHintedSlot(routed.home, hint) ?? this.router.findSlot(routed.key);
   }
 
   private failOperation(index: number, error: KvError): void {
@@ -612,9 +611,9 @@ class BatchExecution {
       return;
     }
     const header: ReplyHeader = {
-      mapVersion: this.dispatch.mapVersion(),
+      mapVersion: this.router.mapVersion(),
       logTimeMs: this.logTimeMs,
-      ...buildReplyToken(this.request.header, this.dispatch.clusterId, () =>
+      ...buildReplyToken(this.request.header, this.router.clusterId, () =>
         this.replyPositions.values(),
       ),
     };

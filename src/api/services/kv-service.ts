@@ -26,7 +26,7 @@ import {
   authorizeOperation,
   authorizeTransaction,
 } from '../../router/admission/rpc-permissions.js';
-import type { Dispatch, Done } from '../../router/router.js';
+import type { Router, Done } from '../../router/router.js';
 import type { ApiLimits } from '../../config/limits.js';
 import { toKvError } from '../../wire/status.js';
 import { parseReadLevel } from '../../router/messages/read-level.js';
@@ -97,7 +97,7 @@ const writeRpcs: Readonly<Record<WriteKind, RpcMethod<WriteBody['request'], obje
 
 export class KvService {
   readonly unaryMethods: UnaryMethods;
-  private readonly dispatch: Dispatch;
+  private readonly router: Router;
   private readonly txnAdmission: TxnAdmission | undefined;
   private readonly replyMemory: ReplyMemory | undefined;
   private readonly limits: ApiLimits;
@@ -105,14 +105,14 @@ export class KvService {
   private readonly onUnsafeRetry: UnsafeRetryReporter | undefined;
 
   constructor(options: {
-    readonly dispatch: Dispatch;
+    readonly router: Router;
     readonly limits: ApiLimits;
     readonly clock: Clock;
     readonly txnAdmission?: TxnAdmission;
     readonly replyMemory?: ReplyMemory;
     readonly onUnsafeRetry?: UnsafeRetryReporter;
   }) {
-    this.dispatch = options.dispatch;
+    this.router = options.router;
     this.txnAdmission = options.txnAdmission;
     this.replyMemory = options.replyMemory;
     this.limits = options.limits;
@@ -134,13 +134,13 @@ export class KvService {
     const request = decodeRequest(rpc.get, bytes);
     checkKey(request.key, this.limits);
     const mayRead = call.access === undefined || authorizeGet(call.access, request);
-    const destination = this.dispatch.findDestination(request.key);
-    const positions = decodeToken(request.header, this.dispatch.clusterId, destination.hashSlot);
+    const destination = this.router.findDestination(request.key);
+    const positions = decodeToken(request.header, this.router.clusterId, destination.hashSlot);
     const level = parseReadLevel(request, positions);
     const { redirect, mapVersion, wantPositions } = readRequestOptions(request.header, call);
     if (call.forwarded) call.isReadOnly = true;
     if (request.withoutValue === true) call.ignoresValues = true;
-    this.dispatch.read(
+    this.router.read(
       {
         // List the fields explicitly: an object spread here costs 8 % of a read's CPU time.
         call,
@@ -156,7 +156,7 @@ export class KvService {
       (error, result) => {
         const failed = error ?? result?.keyErrors.get(0);
         if (failed !== undefined || result === undefined) {
-          done(failed && this.dispatch.addOwnerHint(failed, destination), undefined);
+          done(failed && this.router.addOwnerHint(failed, destination), undefined);
           return;
         }
         const { values, logTimeMs, positionsAt } = result;
@@ -297,7 +297,7 @@ export class KvService {
     const { key } = request;
     const operation = parseGrant(request, this.limits);
     call.access?.requireKey('write', key);
-    this.dispatch.requireLeases();
+    this.router.requireLeases();
     const reply: WriteCall['reply'] = (result, header, send) => {
       const { applied, revision } = expectKind(result, 'grant');
       const lease = applied ? { key, revision } : null;
@@ -321,18 +321,18 @@ export class KvService {
   private dispatchWrite(call: CallContext, writeCall: WriteCall, done: UnaryDone): void {
     const { header, write, key, reply, reservation } = writeCall;
     if (call.previousAttempts && lacksSession(write)) this.onUnsafeRetry?.(call.access?.user);
-    if (readsLeaseMembers(write.operation)) this.dispatch.requireLeases();
+    if (readsLeaseMembers(write.operation)) this.router.requireLeases();
     // A write ignores the positions in a session token, but must still reject a token from another
     // cluster.
-    decodeToken(header, this.dispatch.clusterId);
-    const destination = this.dispatch.findDestination(key);
+    decodeToken(header, this.router.clusterId);
+    const destination = this.router.findDestination(key);
     const { redirect, mapVersion, wantPositions } = readRequestOptions(header, call);
     const writes = [write];
     const request = { call, redirect, mapVersion, wantPositions, destination, writes, reservation };
     const onWritten: Done<WriteResults> = (error, result) => {
       const first = result?.results[0];
       const failed = first?.kind === 'failed' ? first.error : error;
-      if (failed !== undefined) done(this.dispatch.addOwnerHint(failed, destination), undefined);
+      if (failed !== undefined) done(this.router.addOwnerHint(failed, destination), undefined);
       else if (result === undefined || first === undefined)
         done(toKvError(new Error('a command of one write has no result')), undefined);
       else {
@@ -340,7 +340,7 @@ export class KvService {
         reply(first, this.buildReplyHeader(header, result.logTimeMs, seen), done);
       }
     };
-    routeWrite(this.dispatch, request, write, onWritten);
+    routeWrite(this.router, request, write, onWritten);
   }
 
   private buildReplyHeader(
@@ -348,8 +348,8 @@ export class KvService {
     logTimeMs: number,
     seen: () => readonly SlotPosition[],
   ): ReplyHeader {
-    const { token } = buildReplyToken(asked, this.dispatch.clusterId, seen);
-    const mapVersion = this.dispatch.mapVersion();
+    const { token } = buildReplyToken(asked, this.router.clusterId, seen);
+    const mapVersion = this.router.mapVersion();
     return token === undefined ? { mapVersion, logTimeMs } : { mapVersion, logTimeMs, token };
   }
 }

@@ -7,7 +7,7 @@ import type { ApiLimits } from '../../config/limits.js';
 import { invalid, KvError, type ErrorCode } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
 import { missingResultError, parseLeaseId, tooManyError } from '../../router/messages/convert.js';
-import type { Dispatch, RequestContext } from '../../router/router.js';
+import type { Router, RequestContext } from '../../router/router.js';
 import { buildForwardedLeaseRead } from '../../router/forwarding/forwarded-request.js';
 import { toRejectionError } from '../../router/messages/rejections.js';
 import { decodeToken } from '../../router/messages/session-token.js';
@@ -39,7 +39,7 @@ const routingCodes: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
 ]);
 
 export interface LeaseServiceOptions {
-  readonly dispatch: Dispatch;
+  readonly router: Router;
   readonly limits: ApiLimits;
   readonly clock: Clock;
 }
@@ -59,14 +59,14 @@ export class LeaseService {
   }
 
   private readonly handleShow = catchErrors((bytes, call, done) => {
-    const { dispatch, limits } = this.options;
+    const { router, limits } = this.options;
     const request = decodeRequest(rpc.showLease, bytes);
     const lease = parseLeaseId(request.lease, limits);
     call.access?.requireKey('read', lease.key);
-    decodeToken(request.header, dispatch.clusterId);
-    dispatch.requireLeases();
-    const destination = dispatch.findDestination(lease.key);
-    dispatch.coordinate(
+    decodeToken(request.header, router.clusterId);
+    router.requireLeases();
+    const destination = router.findDestination(lease.key);
+    router.coordinate(
       {
         ...readRequestOptions(request.header, call),
         destination,
@@ -83,13 +83,10 @@ export class LeaseService {
       },
       (error, found) => {
         if (found === undefined) {
-          done(
-            dispatch.addOwnerHint(error ?? toRejectionError('leaseGone'), destination),
-            undefined,
-          );
+          done(router.addOwnerHint(error ?? toRejectionError('leaseGone'), destination), undefined);
           return;
         }
-        const header = { mapVersion: dispatch.mapVersion(), logTimeMs: 0 };
+        const header = { mapVersion: router.mapVersion(), logTimeMs: 0 };
         const keys = found.keys.filter((key) => call.access?.covers('read', key) ?? true);
         done(undefined, rpc.showLease.reply.encode({ ...found, header, keys }));
       },
@@ -97,14 +94,14 @@ export class LeaseService {
   });
 
   private readonly handleRenew = catchErrors((bytes, call, done) => {
-    const { dispatch, limits } = this.options;
+    const { router, limits } = this.options;
     const length = findExcessLength.renew(bytes, limits.batchLengthMax);
     if (length !== undefined) throw tooManyError('leases', length, limits);
     const { header, leases = [] } = decodeRequest(rpc.renew, bytes);
     if (leases.length === 0) throw invalid('leases is empty: name at least one lease');
     if (leases.length > limits.batchLengthMax) throw tooManyError('leases', leases.length, limits);
-    decodeToken(header, dispatch.clusterId);
-    dispatch.requireLeases();
+    decodeToken(header, router.clusterId);
+    router.requireLeases();
     const context = readRequestOptions(header, call);
     const [first] = leases;
     if (!call.forwarded || first === undefined || leases.length > 1) {
@@ -158,7 +155,7 @@ export class LeaseService {
     context: RequestContext,
     done: (result: number | KvError) => void,
   ): void {
-    const { dispatch, limits } = this.options;
+    const { router, limits } = this.options;
     let lease: LeaseId;
     try {
       lease = parseLeaseId(id, limits);
@@ -167,13 +164,13 @@ export class LeaseService {
       done(toKvError(error));
       return;
     }
-    const destination = dispatch.findDestination(lease.key);
+    const destination = router.findDestination(lease.key);
     const writes = [{ operation: { kind: 'renew', ...lease }, session: undefined } as const];
-    dispatch.write({ ...context, destination, writes }, (error, written) => {
+    router.write({ ...context, destination, writes }, (error, written) => {
       const result = written?.results[0];
       const failed = result?.kind === 'failed' ? result.error : error;
       if (result?.kind === 'renew') done(result.ttlMs);
-      else done(dispatch.addOwnerHint(failed ?? missingResultError(), destination));
+      else done(router.addOwnerHint(failed ?? missingResultError(), destination));
     });
   }
 
@@ -181,7 +178,7 @@ export class LeaseService {
     const results = outcomes.map((each): RenewResult =>
       each instanceof KvError ? { error: toErrorDetail(each) } : { ttlMs: each },
     );
-    const header = { mapVersion: this.options.dispatch.mapVersion(), logTimeMs: 0 };
+    const header = { mapVersion: this.options.router.mapVersion(), logTimeMs: 0 };
     return rpc.renew.reply.encode({ header, results });
   }
 }

@@ -177,14 +177,14 @@ export class LockService {
     method: RpcMethod<Q, R>,
     handle: (request: Q, call: LockCall) => Promise<NoInfer<R>>,
   ): [string, UnaryMethod] {
-    const { dispatch } = this.options;
+    const { router } = this.options;
     const serve = async (bytes: Uint8Array, call: CallContext): Promise<Uint8Array> => {
       const request = decodeRequest(method, bytes);
-      decodeToken(request.header, dispatch.clusterId);
-      dispatch.requireFeature('lockRpcs', 'a lock RPC');
+      decodeToken(request.header, router.clusterId);
+      router.requireFeature('lockRpcs', 'a lock RPC');
       const store = new LockStore(this.options, call);
       const reply = await handle(request, { call, store, requestBytes: bytes.length });
-      return method.reply.encode({ ...reply, header: { mapVersion: dispatch.mapVersion() } });
+      return method.reply.encode({ ...reply, header: { mapVersion: router.mapVersion() } });
     };
     const handler: UnaryMethod = (bytes, call, done) => {
       serve(bytes, call).then(

@@ -18,7 +18,7 @@ import type { ApiLimits } from '../../config/limits.js';
 import { invalid, KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
 import { timeSlice } from '../../runtime/time-slice.js';
-import type { Dispatch } from '../../router/router.js';
+import type { Router } from '../../router/router.js';
 import { buildReplyToken, decodeToken } from '../../router/messages/session-token.js';
 import type { CallContext, UnaryMethod, UnaryMethods } from '../../router/calls/unary.js';
 import { isLeaseOrTicket } from '../../slots/lock-tickets.js';
@@ -43,7 +43,7 @@ const workMsMax = 1000;
 const workFractionMax = 1 / 4;
 
 export interface RangeCallOptions extends RangeServiceOptions {
-  readonly dispatch: Dispatch;
+  readonly router: Router;
   readonly limits: ApiLimits;
   readonly clock: Clock;
 }
@@ -55,7 +55,7 @@ export function createRangeMethods(options: RangeCallOptions): UnaryMethods {
   ): [string, UnaryMethod] => [
     method.path,
     catchErrors((bytes, call, done) => {
-      options.dispatch.requireFeature('rangeRpcs', method.name);
+      options.router.requireFeature('rangeRpcs', method.name);
       serve(options, decodeRequest(method, bytes), call).then(
         (reply) => done(undefined, method.reply.encode(reply)),
         (error: unknown) => done(toKvError(error), undefined),
@@ -119,7 +119,7 @@ async function deleteRange(
   request: DeleteRangeRequest,
   call: CallContext,
 ): Promise<DeleteRangeReply> {
-  const { clusterId } = options.dispatch;
+  const { clusterId } = options.router;
   checkDeletion(request, call);
   // The token is decoded only to reject one from another cluster.
   decodeToken(request.header, clusterId);

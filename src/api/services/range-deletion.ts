@@ -19,7 +19,7 @@ import { requestOverheadBytes, type ApiLimits } from '../../config/limits.js';
 import { KvError } from '../../runtime/errors.js';
 import { missingResultError } from '../../router/messages/convert.js';
 import { isReplyLost } from '../../router/forwarding/delivery-errors.js';
-import type { Dispatch, Done, ReadResult, RoutedRequest } from '../../router/router.js';
+import type { Router, Done, ReadResult, RoutedRequest } from '../../router/router.js';
 import { expectKind, type WriteOutcome } from '../../router/messages/outcomes.js';
 import { routeWrite } from '../../router/round-writes.js';
 import type { CallContext } from '../../router/calls/unary.js';
@@ -49,7 +49,7 @@ const stepLifetimeMs = 45_000;
 const clientIdBytes = 16;
 
 export interface RangeDeletionOptions {
-  readonly dispatch: Dispatch;
+  readonly router: Router;
   readonly limits: ApiLimits;
   readonly request: DeleteRangeRequest;
   readonly call: CallContext;
@@ -188,14 +188,14 @@ export class RangeDeletion {
     const level = { kind: 'linearizable' } as const;
     const read = { keys: [key], level, wantLogTime: true, withoutValue: true };
     const { logTimeMs } = await this.route<ReadResult>(key, (request, done) => {
-      this.options.dispatch.read({ ...request, ...read }, done);
+      this.options.router.read({ ...request, ...read }, done);
     });
     return logTimeMs;
   }
 
   private sendWrite(key: Uint8Array, write: Write): Promise<WriteOutcome> {
     return this.route(key, (request, done) => {
-      routeWrite(this.options.dispatch, { ...request, writes: [write] }, write, (error, reply) => {
+      routeWrite(this.options.router, { ...request, writes: [write] }, write, (error, reply) => {
         const outcome = reply?.results[0];
         if (outcome?.kind === 'transaction' && request.wantPositions)
           for (const each of reply?.getPositions(key) ?? []) mergePosition(this.positions, each);
@@ -212,7 +212,7 @@ export class RangeDeletion {
     key: Uint8Array,
     send: (request: RoutedRequest, done: Done<T>) => void,
   ): Promise<T> {
-    const { call: caller, dispatch, request } = this.options;
+    const { call: caller, router, request } = this.options;
     const call: CallContext = {
       deadlineMs: caller.deadlineMs,
       forwarded: false,
@@ -224,14 +224,14 @@ export class RangeDeletion {
     };
     const routed: RoutedRequest = {
       call,
-      destination: dispatch.findDestination(key),
+      destination: router.findDestination(key),
       redirect: false,
       mapVersion: 0,
       wantPositions: request.header?.returnToken === true,
       waitsForRoom: true,
     };
     return new Promise((resolve, reject) => {
-      // `Dispatch` may never answer a call that has ended, but the listing must close its views.
+      // `Router` may never answer a call that has ended, but the listing must close its views.
       caller.onEnded = () => reject(deadlineError(caller.mayHaveApplied));
       if (caller.ended) caller.onEnded();
       else

@@ -12,7 +12,7 @@ import { findOnlySlot } from '../../slots/scan-slot.js';
 import { slot, slotCount, type Slot } from '../../slots/slot.js';
 import { checkKey } from '../../router/messages/convert.js';
 import type { Deadlines, DeadlineWaiter } from '../../router/calls/deadlines.js';
-import type { Dispatch, ScanPage, ScanPageRequest } from '../../router/router.js';
+import type { Router, ScanPage, ScanPageRequest } from '../../router/router.js';
 import type { ReplySink } from '../grpc/stream-methods.js';
 import type { ApiLimits } from '../../config/limits.js';
 import { parseReadLevel } from '../../router/messages/read-level.js';
@@ -36,7 +36,7 @@ export const pageBytesMax = 1024 * 1024;
 export const keysPerPageMax = 10_000;
 
 export interface ScanServiceOptions {
-  readonly dispatch: Dispatch;
+  readonly router: Router;
   readonly limits: ApiLimits;
   readonly clock: Clock;
   readonly deadlines: Deadlines;
@@ -75,9 +75,9 @@ export class ScanService {
 
   private buildReply(page: ScanPage, { header: asked }: ScanRequest): ScanReply {
     const { kvs, cursor, done, positions, logTimeMs, leftOut = 0 } = page;
-    const { dispatch } = this.options;
-    const token = buildReplyToken(asked, dispatch.clusterId, () => positions);
-    const header = { mapVersion: dispatch.mapVersion(), logTimeMs, ...token };
+    const { router } = this.options;
+    const token = buildReplyToken(asked, router.clusterId, () => positions);
+    const header = { mapVersion: router.mapVersion(), logTimeMs, ...token };
     const next = cursor.byteLength === 0 ? {} : { nextSlot: this.findNextSlot(cursor) };
     return { header, kvs: [...kvs], cursor, done, leftOut, ...next };
   }
@@ -87,7 +87,7 @@ export class ScanService {
    * dedicated slot, returns that slot.
    */
   private findNextSlot(cursor: Uint8Array): Slot {
-    return this.options.dispatch.findScanSlot({ cursor, slot: undefined, afterKey: undefined });
+    return this.options.router.findScanSlot({ cursor, slot: undefined, afterKey: undefined });
   }
 
   /**
@@ -145,7 +145,7 @@ export class ScanService {
         ? pageBytesDefault
         : request.pageBytes;
     const slot = parseSlot(request.slot);
-    const positions = decodeToken(request.header, this.options.dispatch.clusterId);
+    const positions = decodeToken(request.header, this.options.router.clusterId);
     return {
       prefix: request.prefix ?? new Uint8Array(),
       slot,
@@ -182,7 +182,7 @@ export class ScanService {
     call: CallContext,
     done: (error: KvError | undefined, page: ScanPage | undefined) => void,
   ): void {
-    this.options.dispatch.scan({ ...readRequestOptions(header, call), page }, done);
+    this.options.router.scan({ ...readRequestOptions(header, call), page }, done);
   }
 }
 

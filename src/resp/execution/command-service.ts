@@ -6,7 +6,7 @@ import type { CommandRequest } from '../../../proto/messages.js';
 import { allPermissions, UserPermissions, type AccessControlOptions } from '../../auth/access.js';
 import type { ApiLimits } from '../../config/limits.js';
 import { invalid, KvError, messageOf } from '../../runtime/errors.js';
-import type { Dispatch } from '../../router/router.js';
+import type { Router } from '../../router/router.js';
 import type { CallContext, UnaryDone, UnaryMethod } from '../../router/calls/unary.js';
 import { databaseCount } from '../../slots/databases.js';
 import { rpc } from '../../wire/rpc.js';
@@ -31,7 +31,7 @@ import { findArgumentSizeError } from '../protocol/argument-size.js';
 
 export interface CommandMethodOptions extends JobHost {
   /** The request router, which executes a request on the local replica or forwards it. */
-  readonly dispatch: Dispatch;
+  readonly router: Router;
   readonly jobs: JobRouter;
   /** Returns the link to the other nodes' plain ports, which is created after this method. */
   readonly getPeers?: () => JobHost['peers'];
@@ -127,7 +127,7 @@ function executeJob(
   options: CommandMethodOptions,
   done: UnaryDone,
 ): void {
-  const { dispatch, jobs, limits, broker, notifier, info, onDenied, clusterLevel } = options;
+  const { router, jobs, limits, broker, notifier, info, onDenied, clusterLevel } = options;
   const { replyMemory } = options;
   const ticket = decodeTicket(request);
   const built = buildJobRequest(slotJob, limits, {
@@ -140,7 +140,7 @@ function executeJob(
   const [key] = jobRequest.job.keys;
   if (key === undefined) throw missingKeyError(slotJob.commands);
   const { mapVersion = 0 } = request.header ?? {};
-  const destination = dispatch.findDestination(key);
+  const destination = router.findDestination(key);
   const routed = { call, redirect: false, mapVersion, wantPositions: false, destination };
   const unregisterWait = registerWait();
   // The reservation ends with the answer, because the connection that sends the reply then counts
@@ -156,9 +156,9 @@ function executeJob(
   };
   jobs.execute(Object.assign(routed, jobRequest), (error, replies) => {
     unregisterWait?.();
-    const header = { mapVersion: dispatch.mapVersion(), logTimeMs: 0 };
+    const header = { mapVersion: router.mapVersion(), logTimeMs: 0 };
     if (replies === undefined) {
-      answer(error && dispatch.addOwnerHint(error, destination), undefined);
+      answer(error && router.addOwnerHint(error, destination), undefined);
       return;
     }
     const replyBytes = estimateReplyBytes(array(replies));

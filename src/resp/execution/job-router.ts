@@ -8,7 +8,7 @@
  */
 import type { Clock } from '../../runtime/clock.js';
 import type { Log } from '../../observe/log.js';
-import type { Dispatch, Done } from '../../router/router.js';
+import type { Router, Done } from '../../router/router.js';
 import { ReplyMemoryError } from '../../router/memory/reply-memory.js';
 import type { Job, JobCall } from '../../shard/executor/job.js';
 import {
@@ -45,20 +45,20 @@ export interface JobRouterOptions extends Omit<RedisRoundExecutorOptions, 'listK
 }
 
 export class JobRouter {
-  private readonly dispatch: Dispatch;
+  private readonly router: Router;
   private readonly clock: Clock;
   /** All jobs of this node have the same executor, so that they can share rounds. */
   private readonly executor: RedisRoundExecutor;
   private readonly blockedJobs: BlockedRoundJobs;
   private readonly damageLog: DamageLog;
 
-  constructor(dispatch: Dispatch, options: JobRouterOptions) {
-    this.dispatch = dispatch;
+  constructor(router: Router, options: JobRouterOptions) {
+    this.router = router;
     this.clock = options.clock;
     this.damageLog = new DamageLog(options.log, options.clock);
     this.executor = new RedisRoundExecutor({
       ...options,
-      listKeys: createKeyLister(dispatch, options.clock),
+      listKeys: createKeyLister(router, options.clock),
     });
     this.blockedJobs = new BlockedRoundJobs(options.clock, (request) =>
       awaitChangeAtOwner(options.link, request),
@@ -91,7 +91,7 @@ export class JobRouter {
     const { reach, job } = request;
     if (chooseJobPath(reach, job.keys, this) === 'round') this.coordinate(request, done);
     else
-      this.dispatch.execute(request, (error, replies) => {
+      this.router.execute(request, (error, replies) => {
         if (error instanceof ReplyMemoryError)
           request.reservation?.suspendCall(request.call, () => this.route(request, done));
         else if (error instanceof HeavyJobError) {
@@ -115,12 +115,12 @@ export class JobRouter {
 
   /** Called by `chooseJobPath`. */
   slotOf(key: Uint8Array): Slot {
-    return this.dispatch.findSlot(key);
+    return this.router.findSlot(key);
   }
 
   private coordinate(request: RoutedJob, done: Done<Replies>): void {
     const run = (runner: RoundRunner): Promise<Replies> => this.runInRound(request, runner);
-    this.dispatch.coordinate(Object.assign({ run }, request), (error, replies) => {
+    this.router.coordinate(Object.assign({ run }, request), (error, replies) => {
       if (error instanceof ReplyMemoryError)
         request.reservation?.suspendCall(request.call, () => this.coordinate(request, done));
       else done(error, replies);

@@ -6,7 +6,7 @@
  */
 import { KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
-import type { Dispatch } from '../../router/router.js';
+import type { Router } from '../../router/router.js';
 import type { JobCall } from '../../shard/executor/job.js';
 import type { KeyLister } from '../../shard/transactions/redis/round-source.js';
 import type { ScanPage } from '../../shard/shard.js';
@@ -42,7 +42,7 @@ export class ListingStalled extends Error {
 }
 
 export function createKeyLister(
-  dispatch: Pick<Dispatch, 'scan' | 'mapVersion'>,
+  router: Pick<Router, 'scan' | 'mapVersion'>,
   clock: Clock,
 ): KeyLister {
   const scanWithin = (request: KeyPageRequest, patience: Patience): Promise<ScanPage> =>
@@ -54,9 +54,9 @@ export function createKeyLister(
         call.ended = true;
         reject(noAnswerError());
       });
-      const routing = { redirect: false, mapVersion: dispatch.mapVersion(), wantPositions: false };
+      const routing = { redirect: false, mapVersion: router.mapVersion(), wantPositions: false };
       const page = buildKeyScan(request);
-      dispatch.scan({ ...routing, call, page, retryTimeoutMs }, (error, result) => {
+      router.scan({ ...routing, call, page, retryTimeoutMs }, (error, result) => {
         cancel();
         if (result === undefined) reject(error ?? noAnswerError());
         else resolve(result);

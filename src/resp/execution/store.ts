@@ -12,7 +12,7 @@ import { CommandDeadline, type CommandWait } from '../../router/calls/command-de
 import type { Deadlines } from '../../router/calls/deadlines.js';
 import type {
   RequestContext,
-  Dispatch,
+  Router,
   Done,
   JobRequest,
   Route,
@@ -49,7 +49,7 @@ import { WorkMeter } from '../../shard/values/work-meter.js';
 
 export interface StoreOptions {
   /** The request router, which executes a request on the local replica or forwards it. */
-  readonly dispatch: Dispatch;
+  readonly router: Router;
   /** The `JobRouter`, which runs a job in its slot or in a round. */
   readonly jobs: { execute(request: RoutedJob, done: Done<readonly Reply[]>): void };
   /** Returns true if the clients of database 0 expect one Redis server, and so do not retry. */
@@ -108,9 +108,8 @@ export class Store {
 
   constructor(options: StoreOptions) {
     this.options = options;
-    const { dispatch, atEndOfTick, clock } = options;
-    const findOwner = (key: Uint8Array): unknown =>
-      dispatch.getOwnerIdentity(dispatch.findSlot(key));
+    const { router, atEndOfTick, clock } = options;
+    const findOwner = (key: Uint8Array): unknown => router.getOwnerIdentity(router.findSlot(key));
     this.readBatcher = new RequestBatcher({
       getBatchKey: findOwner,
       atEndOfTick,
@@ -148,7 +147,7 @@ export class Store {
    * Returns the slot that stores a key: its hash slot, or a dedicated slot if the key is pinned.
    */
   slotOf(key: Uint8Array): Slot {
-    return this.options.dispatch.findSlot(key);
+    return this.options.router.findSlot(key);
   }
 
   /**
@@ -165,14 +164,14 @@ export class Store {
    * reason, it resolves to undefined, and the caller falls back to a job, which reports errors.
    */
   async readSnapshot(keys: readonly Uint8Array[]): Promise<SnapshotValues | undefined> {
-    const { dispatch } = this.options;
+    const { router } = this.options;
     const budget = { bytes: 0, bytesMax: snapshotBytesMax };
     try {
       const values = await this.callWithDeadline<SnapshotValues | undefined>(
         this.describeWait(keys[0], leaderWaitMs),
         (call, done) => {
           call.replyBudget = budget;
-          readSnapshot(keys, dispatch.findKeyRoute, call, done);
+          readSnapshot(keys, router.findKeyRoute, call, done);
         },
       );
       return budget.bytes > budget.bytesMax ? undefined : values;
@@ -191,7 +190,7 @@ export class Store {
     done: (result: AppliedOutcome<WriteOutcome> | KvError) => void,
   ): void {
     checkKey(operation.key, this.options.limits);
-    const route = hasWallClockTtl(operation) && this.options.dispatch.findKeyRoute(operation.key);
+    const route = hasWallClockTtl(operation) && this.options.router.findKeyRoute(operation.key);
     // A leader needs no session, because it learns the outcome from its own log.
     if (!route || isLedHere(route)) this.writeBatcher.add({ operation, session: undefined }, done);
     else this.putSessions.write(operation, route.kind === 'none' ? this : route.shard, done);
@@ -199,10 +198,10 @@ export class Store {
 
   /** Returns true if this node leads the key's shard, and that shard also owns all of `slots`. */
   leads(key: Uint8Array, slots: Iterable<Slot> = []): boolean {
-    const { dispatch } = this.options;
-    const route = dispatch.findKeyRoute(key);
+    const { router } = this.options;
+    const route = router.findKeyRoute(key);
     if (route.kind !== 'local' || !route.shard.isLeader) return false;
-    for (const slot of slots) if (dispatch.getOwnerIdentity(slot) !== route.shard) return false;
+    for (const slot of slots) if (router.getOwnerIdentity(slot) !== route.shard) return false;
     return true;
   }
 
@@ -214,7 +213,7 @@ export class Store {
   async commitInOnePhase(
     operations: readonly KeyOperation[],
   ): Promise<readonly OperationOutcome[] | undefined> {
-    const { dispatch } = this.options;
+    const { router } = this.options;
     const key = operations[0]?.key ?? noKey;
     const operation: Transaction = {
       kind: 'transaction',
@@ -229,7 +228,7 @@ export class Store {
         // The request is neither forwarded nor retried. If another node applied it and its reply was
         // lost, no stored result (a receipt, D140) would let this node recover the outcome.
         const once = { writes, redirect: true, retryTimeoutMs: 0 };
-        dispatch.write(Object.assign(this.buildKeyRouting(call, [key]), once), (error, written) => {
+        router.write(Object.assign(this.buildKeyRouting(call, [key]), once), (error, written) => {
           const result = written?.results[0];
           if (result === undefined) fail(error ?? missingResultError());
           else done(result.kind === 'transaction' ? result.results : undefined);
@@ -242,7 +241,7 @@ export class Store {
   }
 
   private readBatch(keys: readonly Uint8Array[]): Promise<readonly (ReadValue | KvError)[]> {
-    const { dispatch, clock } = this.options;
+    const { router, clock } = this.options;
     return this.callWithDeadline(this.describeWait(keys[0]), (call, done, fail) => {
       call.isMerged = keys.length > 1;
       // A key whose value does not fit is read again alone. If it is a string in chunks that still does
@@ -250,7 +249,7 @@ export class Store {
       const bytesMax = call.isMerged ? this.limits.largeReplyBytesMax : recordValueBytesMax;
       call.replyBudget = { bytes: 0, bytesMax };
       const level = { kind: 'linearizable' } as const;
-      dispatch.read(
+      router.read(
         Object.assign(this.buildKeyRouting(call, keys), { keys, level }),
         (error, result) => {
           if (result === undefined) fail(error ?? missingResultError());
@@ -263,7 +262,7 @@ export class Store {
   private writeBatch(
     writes: readonly KeyWrite[],
   ): Promise<readonly (AppliedOutcome<WriteOutcome> | KvError)[]> {
-    const { dispatch, clock } = this.options;
+    const { router, clock } = this.options;
     const endMs = writes.reduce((ms, { deadlineMs = ms }) => Math.min(ms, deadlineMs), Infinity);
     const timeoutMs = endMs === Infinity ? undefined : endMs - clock.monotonicMs();
     const wait = this.describeWait(writes[0]?.operation.key, timeoutMs);
@@ -275,21 +274,21 @@ export class Store {
         const [first] = writes;
         if (result === undefined) fail(error ?? missingResultError());
         // Only a revoke, which is sent alone, can turn out to need other slots.
-        else if (result.results[0] === roundNeeded && first && dispatch.hasTransactions) {
+        else if (result.results[0] === roundNeeded && first && router.hasTransactions) {
           call.mayHaveApplied = false;
-          coordinateWrite(dispatch, request, first, onWritten);
+          coordinateWrite(router, request, first, onWritten);
         } else done(writes.map((_, n) => unwrapOutcome(result.results[n])));
       };
-      dispatch.write(request, onWritten);
+      router.write(request, onWritten);
     });
   }
 
   private buildKeyRouting(call: CallContext, keys: readonly Uint8Array[]): RoutedRequest {
-    const { dispatch } = this.options;
-    const destination = dispatch.findDestination(keys[0] ?? noKey);
+    const { router } = this.options;
+    const destination = router.findDestination(keys[0] ?? noKey);
     // A spread followed by more properties would give each object its own V8 hidden class, which
     // slows down all code that reads it.
-    return Object.assign(buildRoutingOptions(call, dispatch, this.chooseWaitMs(keys[0] ?? noKey)), {
+    return Object.assign(buildRoutingOptions(call, router, this.chooseWaitMs(keys[0] ?? noKey)), {
       destination,
       spansSlots: keys.length > 1,
     });
@@ -300,11 +299,11 @@ export class Store {
    * Rejects with KvError.
    */
   scan(request: KeyPageRequest): Promise<ScanPage> {
-    const { dispatch } = this.options;
+    const { router } = this.options;
     const page = buildKeyScan(request);
-    const hasLeader = (): boolean => dispatch.mayHaveLeader(dispatch.findScanSlot(page));
+    const hasLeader = (): boolean => router.mayHaveLeader(router.findScanSlot(page));
     return this.callWithDeadline({ hasLeader }, (call, done, fail) => {
-      dispatch.scan({ ...buildRoutingOptions(call, dispatch), page }, (error, result) => {
+      router.scan({ ...buildRoutingOptions(call, router), page }, (error, result) => {
         if (result === undefined) fail(error ?? missingResultError());
         else done(result);
       });
@@ -317,7 +316,7 @@ export class Store {
    * not applied or its outcome is unknown.
    */
   executeJob(request: RedisJobRequest): Promise<readonly Reply[]> {
-    const { dispatch, jobs } = this.options;
+    const { router, jobs } = this.options;
     const { keys, blocking } = request.job;
     const { reservation } = request;
     const [first] = keys;
@@ -330,7 +329,7 @@ export class Store {
       throw cause;
     };
     if (first === undefined) return this.executeWithoutKeys(request).then(afterRelay, onFailure);
-    const destination = dispatch.findDestination(first);
+    const destination = router.findDestination(first);
     return this.callWithDeadline<readonly Reply[]>(
       Object.assign(this.describeWait(first, request.timeoutMs, blocking?.timeoutMs), {
         isAbandoned: request.isAbandoned,
@@ -340,7 +339,7 @@ export class Store {
         // survives a slow election.
         const routingOptions = buildRoutingOptions(
           call,
-          dispatch,
+          router,
           this.chooseWaitMs(first, blocking?.timeoutMs),
         );
         jobs.execute(Object.assign(routingOptions, request, { destination }), (error, result) => {
@@ -390,7 +389,7 @@ export class Store {
     timeoutMs?: number,
     blockingMs?: number,
   ): CommandWait {
-    const hasLeader = (): boolean => this.options.dispatch.mayHaveLeader(this.slotOf(key));
+    const hasLeader = (): boolean => this.options.router.mayHaveLeader(this.slotOf(key));
     return { hasLeader, timeoutMs, blockingMs };
   }
 
@@ -439,10 +438,10 @@ function unwrapOutcome(outcome: WriteOutcome | undefined): AppliedOutcome<WriteO
  */
 function buildRoutingOptions(
   call: CallContext,
-  dispatch: Dispatch,
+  router: Router,
   waitMs = leaderWaitMs,
 ): RequestContext {
-  const mapVersion = dispatch.mapVersion();
+  const mapVersion = router.mapVersion();
   return {
     call,
     redirect: false,

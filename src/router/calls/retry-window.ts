@@ -1,5 +1,5 @@
 /**
- * Decides for how long `Dispatch` retries a request that has had no effect.
+ * Decides for how long `Router` retries a request that has had no effect.
  *
  * Invariant (D300): the window limits the wait for a shard that is stuck, and time that a request spends
  * at a working leader does not use it up. For example, a write that waits 20 s behind a large commit and

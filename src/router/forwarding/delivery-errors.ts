@@ -1,4 +1,4 @@
-/** Builds the errors that `Dispatch` returns when it cannot deliver a request. */
+/** Builds the errors that `Router` returns when it cannot deliver a request. */
 import { KvError, messageOf } from '../../runtime/errors.js';
 import { GrpcStatus, toGrpcStatus, toKvError } from '../../wire/status.js';
 

@@ -69,7 +69,7 @@ export function slotInUseError(): KvError {
   });
 }
 
-/** A follower's answer to a read of a locked slot. `Dispatch` then passes the read to the leader. */
+/** A follower's answer to a read of a locked slot. `Router` then passes the read to the leader. */
 export const lockedAtFollowerError = new KvError(
   'a transaction has locked the slot of this key, so only the leader of the shard can read it',
   { code: 'KV_NOT_LEADER', outcome: 'notApplied' },

@@ -19,7 +19,7 @@ const openCall = { deadlineMs: Infinity, ended: false, mayHaveApplied: false };
 
 function createMethod(server: ShardRedis, onDenied: CommandMethodOptions['onDenied']): UnaryMethod {
   return createCommandMethod({
-    dispatch: server.dispatch,
+    router: server.router,
     jobs: server.jobs,
     limits: defaultLimits,
     broker: new PubSubBroker(() => undefined),

@@ -5,7 +5,7 @@ import { JobRouter } from '../../../src/resp/execution/job-router.js';
 import { attachSession } from '../../../src/resp/execution/job-sessions.js';
 import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import type { RedisJobRequest } from '../../../src/resp/execution/store.js';
-import type { Dispatch, Done } from '../../../src/router/router.js';
+import type { Router, Done } from '../../../src/router/router.js';
 import { crossSlotError } from '../../../src/shard/base/shard-errors.js';
 import { noLink } from '../../../src/shard/transactions/shard-transactions.js';
 import { slotOf } from '../../../src/slots/slot.js';
@@ -15,7 +15,7 @@ import { createSeededRandom } from '../../support/seeded-random.js';
 /** Lists the ways in which a command is tried, if the attempt in one slot fails with `error`. */
 function listAttempts(line: string, allowsAnyKeys: boolean, error?: KvError): readonly string[] {
   const attempts: string[] = [];
-  const dispatch = {
+  const router = {
     findSlot: slotOf,
     coordinate: () => attempts.push('round'),
     execute: (_: unknown, done: Done<never>) => {
@@ -33,10 +33,7 @@ function listAttempts(line: string, allowsAnyKeys: boolean, error?: KvError): re
     link: noLink,
     log: () => undefined,
   };
-  new JobRouter(dispatch as unknown as Dispatch, options).execute(
-    request as never,
-    () => undefined,
-  );
+  new JobRouter(router as unknown as Router, options).execute(request as never, () => undefined);
   return attempts;
 }
 

@@ -153,8 +153,8 @@ for (const entry of ['the leader', 'a follower'])
     });
 
     it('D480: shares its memory with a read-only gRPC transaction, which waits too', async () => {
-      const [{ dispatch, served }] = ports;
-      const options = { dispatch, limits: defaultLimits, clock: served.clock, replyMemory: memory };
+      const [{ router, served }] = ports;
+      const options = { router, limits: defaultLimits, clock: served.clock, replyMemory: memory };
       const txn = new KvService(options).unaryMethods.get(rpc.txn.path);
       const request = rpc.txn.request.encode({
         header: { mapVersion: 1 },
@@ -248,8 +248,8 @@ describe('a request that has reserved reply memory and is then forwarded', () =>
   });
 
   it('D480: holds none while the other node may wait for its own: a gRPC transaction', async () => {
-    const { dispatch, served } = port;
-    const options = { dispatch, limits: defaultLimits, clock: served.clock, replyMemory: memory };
+    const { router, served } = port;
+    const options = { router, limits: defaultLimits, clock: served.clock, replyMemory: memory };
     const txn = new KvService(options).unaryMethods.get(rpc.txn.path);
     const request = rpc.txn.request.encode({
       then: ['string', 'absent'].map((key) => ({ get: { key: Buffer.from(key) } })),

@@ -5,7 +5,7 @@ import type { KvError } from '../../../src/runtime/errors.js';
 import { stopwatch } from '../../../src/resp/scripts/lua-interpreter.js';
 import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { nilArray } from '../../../src/resp/protocol/reply.js';
-import { Dispatch } from '../../../src/router/router.js';
+import { Router } from '../../../src/router/router.js';
 import { notLeaderError } from '../../../src/router/forwarding/delivery-errors.js';
 import { connectionLostError } from '../../../src/router/forwarding/forwarder.js';
 import { slotLockedError } from '../../../src/shard/base/shard-errors.js';
@@ -29,7 +29,7 @@ function writeRemotely(refusal: KvError, deadlineMs: number): [KvError, number] 
     learnLeader: (node: number) => (shard.bestNode = node),
     avoid: () => (shard.bestNode = 3),
   };
-  const dispatch: Dispatch = new Dispatch({
+  const router: Router = new Router({
     clock,
     forwarder: {
       forward: ({ node }, done) =>
@@ -37,7 +37,7 @@ function writeRemotely(refusal: KvError, deadlineMs: number): [KvError, number] 
     },
     findRoute: () => ({ kind: 'remote', shard }),
     findSlot: slotOf,
-    findScanStart: () => dispatch.findDestination(key),
+    findScanStart: () => router.findDestination(key),
     findAddress: (node) => `node-${node}`,
     clusterId: 'test',
     mapVersion: () => 1,
@@ -48,9 +48,9 @@ function writeRemotely(refusal: KvError, deadlineMs: number): [KvError, number] 
   });
   const call = { deadlineMs, forwarded: false, ended: false, mayHaveApplied: false };
   const context = { call, redirect: false, mapVersion: 0, wantPositions: false };
-  const destination = dispatch.findDestination(key);
+  const destination = router.findDestination(key);
   const answer = new Call<unknown>();
-  dispatch.write({ ...context, destination, writes: [write(put('k', 'v'))] }, answer.done);
+  router.write({ ...context, destination, writes: [write(put('k', 'v'))] }, answer.done);
   while (answer.answers.length === 0) clock.jump(5);
   return [answer.error, clock.monotonicMs()];
 }

@@ -4,7 +4,7 @@ import { nodeId } from '../../../raft/index.js';
 import { KvError } from '../../../src/runtime/errors.js';
 import { KeyspaceNotifier } from '../../../src/resp/pubsub/keyspace-notifier.js';
 import { parseNotificationFlags } from '../../../src/resp/pubsub/notification-flags.js';
-import type { DispatchOptions } from '../../../src/router/router.js';
+import type { RouterOptions } from '../../../src/router/router.js';
 import { decodeCommand } from '../../../src/shard/apply/codecs/command-codec.js';
 import { listWriteKeys } from '../../../src/shard/apply/commands/write-slot.js';
 import { waitUntil } from '../../api/client-port.js';
@@ -17,7 +17,7 @@ describe('MSET and pipelined writes on the plain port', () => {
   let client: RedisClient;
   let jobs: () => number;
 
-  async function open(routing: Partial<DispatchOptions> = {}): Promise<void> {
+  async function open(routing: Partial<RouterOptions> = {}): Promise<void> {
     redis = await ShardRedis.open({ plainOrder: 'connection' }, routing);
     client = redis.client();
     await client.ask('SET a 1');

@@ -32,10 +32,10 @@ describe('pub/sub messages to another node', () => {
     [held, level] = [[], 6];
     const broker = new PubSubBroker(() => expect.fail('a message is relayed again'));
     there = await ShardRedis.open({ broker });
-    const { dispatch, jobs } = there;
+    const { router, jobs } = there;
     const clusterLevel = (): number => level;
     const host = { broker, info: () => ({}), onDenied: () => undefined };
-    serve = createCommandMethod({ ...host, clusterLevel, dispatch, jobs, limits: defaultLimits });
+    serve = createCommandMethod({ ...host, clusterLevel, router, jobs, limits: defaultLimits });
     relay = new PubSubRelay({
       calls: { forward: (request, done) => void held.push({ ...request, done }) },
       clock: there.served.clock,

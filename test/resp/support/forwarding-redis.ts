@@ -41,14 +41,14 @@ export interface ForwardingRedis {
 }
 
 function createMethods(
-  { dispatch, jobs, served }: ShardRedis,
+  { router, jobs, served }: ShardRedis,
   onPublish: () => void,
   replyMemory: ReplyMemory | undefined,
 ): UnaryMethods {
   const { clock } = served;
-  const batches = new BatchService({ dispatch, limits, clock, deadlines: new Deadlines(clock) });
+  const batches = new BatchService({ router, limits, clock, deadlines: new Deadlines(clock) });
   const command = createCommandMethod({
-    dispatch,
+    router,
     jobs,
     limits,
     replyMemory,
@@ -58,7 +58,7 @@ function createMethods(
     clusterLevel: () => served.level,
   });
   return new Map([
-    ...new KvService({ dispatch, limits, clock }).unaryMethods,
+    ...new KvService({ router, limits, clock }).unaryMethods,
     [rpc.batch.path, batches.handleUnaryBatch],
     [rpc.command.path, command],
   ]);

@@ -9,7 +9,7 @@ import type { DispatchContext } from '../../../src/resp/execution/dispatch.js';
 import { JobRouter } from '../../../src/resp/execution/job-router.js';
 import { Store } from '../../../src/resp/execution/store.js';
 import { Deadlines } from '../../../src/router/calls/deadlines.js';
-import { Dispatch, type DispatchOptions } from '../../../src/router/router.js';
+import { Router, type RouterOptions } from '../../../src/router/router.js';
 import { findScanStart } from '../../../src/shard/reads/scan-cursor.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { ServedShard } from '../../shard/support/served-shard.js';
@@ -31,18 +31,18 @@ const notTested = (): never => {
 export class ShardRedis {
   readonly served: ServedShard;
   readonly listener: RespListener;
-  readonly dispatch: Dispatch;
+  readonly router: Router;
   readonly jobs: JobRouter;
   private readonly clients: RedisClient[] = [];
 
   private constructor(
     served: ServedShard,
     listener: RespListener,
-    dispatch: Dispatch,
+    router: Router,
     jobs: JobRouter,
   ) {
     this.jobs = jobs;
-    this.dispatch = dispatch;
+    this.router = router;
     this.served = served;
     this.listener = listener;
   }
@@ -50,13 +50,13 @@ export class ShardRedis {
   /** `routing` can make the port forward its requests, as if another node led the shard. */
   static async open(
     context: Partial<Omit<DispatchContext, 'client'>> = {},
-    routing: Partial<DispatchOptions> = {},
+    routing: Partial<RouterOptions> = {},
     connectionLimits: Partial<typeof limits> = {},
     served = ServedShard.leading(),
     buffers?: BufferBudget,
   ): Promise<ShardRedis> {
     const { clock, shard, link, log } = served;
-    const dispatch = new Dispatch({
+    const router = new Router({
       clock,
       findSlot: slotOf,
       clusterId: 'test',
@@ -75,7 +75,7 @@ export class ShardRedis {
       ...routing,
     });
     const atEndOfTick = clock.atEndOfTick.bind(clock);
-    const jobs = new JobRouter(dispatch, {
+    const jobs = new JobRouter(router, {
       random: createSeededRandom(),
       atEndOfTick,
       clock,
@@ -87,7 +87,7 @@ export class ShardRedis {
       address: { host: '127.0.0.1', port: 0 },
       context: {
         store: new Store({
-          dispatch,
+          router,
           jobs,
           servesPlainClients: () => context.plainOrder === 'connection',
           limits: defaultLimits,
@@ -109,7 +109,7 @@ export class ShardRedis {
       ...(context.clients && { clients: context.clients }),
       ...(buffers && { buffers }),
     });
-    return new ShardRedis(served, listener, dispatch, jobs);
+    return new ShardRedis(served, listener, router, jobs);
   }
 
   client(): RedisClient {

@@ -12,7 +12,7 @@ import {
   RedisRoundExecutor,
   type RedisRoundJob,
 } from '../../../src/shard/transactions/redis/redis-round-executor.js';
-import type { Dispatch } from '../../../src/router/router.js';
+import type { Router } from '../../../src/router/router.js';
 import { findScanStart } from '../../../src/shard/reads/scan-cursor.js';
 import { noKey } from '../../../src/slots/slot.js';
 import { findFirstOwner, type World } from '../../shard/transactions/world.js';
@@ -46,7 +46,7 @@ export class WorldRedis {
   constructor(world: World) {
     const atEndOfTick = world.clock.atEndOfTick.bind(world.clock);
     this.world = world;
-    const scan: Dispatch['scan'] = ({ page, call }, done) => {
+    const scan: Router['scan'] = ({ page, call }, done) => {
       const { shard } = world.leader(findFirstOwner(findScanStart(page).slot));
       shard.scan(page, call, done);
     };

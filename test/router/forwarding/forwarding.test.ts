@@ -3,7 +3,7 @@ import { createServer } from 'node:http2';
 import type { AddressInfo } from 'node:net';
 import { expect } from 'chai';
 import { KvError, type ErrorCode } from '../../../src/runtime/errors.js';
-import { Dispatch } from '../../../src/router/router.js';
+import { Router } from '../../../src/router/router.js';
 import { Forwarder, type ForwardRequest } from '../../../src/router/forwarding/forwarder.js';
 import type { CallContext } from '../../../src/router/calls/unary.js';
 import { slotOf } from '../../../src/slots/slot.js';
@@ -25,7 +25,7 @@ function readAtAnotherNode(clock: ManualClock, call: CallContext, retryTimeoutMs
   const sent: ForwardRequest[] = [];
   const unanswered: ((error: KvError, reply: undefined) => void)[] = [];
   const errors: (KvError | undefined)[] = [];
-  const dispatch: Dispatch = new Dispatch({
+  const router: Router = new Router({
     clock,
     forwarder: {
       forward: (request, done) => {
@@ -38,7 +38,7 @@ function readAtAnotherNode(clock: ManualClock, call: CallContext, retryTimeoutMs
       shard: { bestNode: 2, learnLeader: () => undefined, avoid: () => undefined },
     }),
     findSlot: slotOf,
-    findScanStart: () => dispatch.findDestination(key),
+    findScanStart: () => router.findDestination(key),
     findAddress: (node) => `node-${node}:7400`,
     clusterId: 'test',
     mapVersion: () => 1,
@@ -49,7 +49,7 @@ function readAtAnotherNode(clock: ManualClock, call: CallContext, retryTimeoutMs
   });
   const level = { kind: 'linearizable' } as const;
   const request = {
-    destination: dispatch.findDestination(key),
+    destination: router.findDestination(key),
     keys: [key],
     level,
     call,
@@ -58,7 +58,7 @@ function readAtAnotherNode(clock: ManualClock, call: CallContext, retryTimeoutMs
     wantPositions: false,
     retryTimeoutMs,
   };
-  dispatch.read(request, (error) => errors.push(error));
+  router.read(request, (error) => errors.push(error));
   return { sent, unanswered, errors };
 }
 

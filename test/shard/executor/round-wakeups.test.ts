@@ -3,7 +3,7 @@ import { defaultLimits } from '../../../src/config/limits.js';
 import { JobRouter } from '../../../src/resp/execution/job-router.js';
 import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { encodeReply, type Reply } from '../../../src/resp/protocol/reply.js';
-import type { Dispatch, Done, JobRequest, RoundRequest } from '../../../src/router/router.js';
+import type { Router, Done, JobRequest, RoundRequest } from '../../../src/router/router.js';
 import type { Shard } from '../../../src/shard/shard.js';
 import { noKey, slotOf } from '../../../src/slots/slot.js';
 import { toKvError } from '../../../src/wire/status.js';
@@ -17,7 +17,7 @@ const [a, b, c] = [keyOn(1), keyOn(2), keyOn(3)];
 
 describe('blocked Redis clients on three shards', () => {
   let world: World;
-  let router: JobRouter;
+  let jobs: JobRouter;
   beforeEach(async () => {
     world = await World.start();
     const { clock, link } = world;
@@ -28,7 +28,7 @@ describe('blocked Redis clients on three shards', () => {
         (replies) => done(undefined, replies),
         (error: unknown) => done(toKvError(error), undefined),
       );
-    const dispatch = {
+    const router = {
       findSlot: slotOf,
       execute: (request: JobRequest<Replies>, done: Done<Replies>) =>
         answer(findLeader(request).execute(request.job, request.call), done),
@@ -42,7 +42,7 @@ describe('blocked Redis clients on three shards', () => {
       random: createSeededRandom(),
       atEndOfTick: clock.atEndOfTick.bind(clock),
     };
-    router = new JobRouter(dispatch as unknown as Dispatch, options);
+    jobs = new JobRouter(router as unknown as Router, options);
   });
   afterEach(() => world.close());
 
@@ -54,7 +54,7 @@ describe('blocked Redis clients on three shards', () => {
     const request = buildJobRequest({ commands, version: 2, plainPort, wait }, defaultLimits);
     const call = { mayHaveApplied: false, deadlineMs: Infinity };
     const received: string[] = [];
-    router.execute({ ...request, call } as never, (error, replies = []) => {
+    jobs.execute({ ...request, call } as never, (error, replies = []) => {
       const values = replies.map((reply) => parse(encodeReply(reply, 2).toString(), 0)?.value);
       received.push(error?.code ?? values.map(String).join(' '));
     });

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { groupId, nodeId } from '../../../raft/index.js';
 import type { KvError } from '../../../src/runtime/errors.js';
-import { Dispatch } from '../../../src/router/router.js';
+import { Router } from '../../../src/router/router.js';
 import { encodeTimeCommand } from '../../../src/shard/apply/codecs/command-codec.js';
 import type { ReadLevel } from '../../../src/shard/shard.js';
 import { lockWaitMsMax } from '../../../src/shard/slot-waits/lock-waits.js';
@@ -301,12 +301,12 @@ describe('reads of a slot that a transaction has locked', () => {
     group.leaderNode = nodeId(2);
     await lock(replica, store('a', 'new'));
     const sent: string[] = [];
-    const dispatch: Dispatch = new Dispatch({
+    const router: Router = new Router({
       clock,
       forwarder: { forward: ({ address, path }) => void sent.push(`${address}${path}`) },
       findRoute: () => ({ kind: 'local', shard }),
       findSlot: slotOf,
-      findScanStart: () => dispatch.findDestination(bytes('a')),
+      findScanStart: () => router.findDestination(bytes('a')),
       findAddress: (node) => `node-${node}`,
       clusterId: 'test',
       mapVersion: () => 1,
@@ -319,9 +319,9 @@ describe('reads of a slot that a transaction has locked', () => {
     const context = { call, redirect: false, mapVersion: 0, wantPositions: false };
     const answers: (KvError | undefined)[] = [];
     for (const key of ['a', 'b']) {
-      const destination = dispatch.findDestination(bytes(key));
+      const destination = router.findDestination(bytes(key));
       const request = { ...context, destination, keys: [bytes(key)], level: stale };
-      dispatch.read(request, (error) => answers.push(error));
+      router.read(request, (error) => answers.push(error));
     }
     const page = {
       prefix: bytes(''),
@@ -333,7 +333,7 @@ describe('reads of a slot that a transaction has locked', () => {
       keysOnly: false,
       level: stale,
     };
-    dispatch.scan({ ...context, page }, (error) => answers.push(error));
+    router.scan({ ...context, page }, (error) => answers.push(error));
     await served.settle();
     expect(sent).to.have.members(['node-2/quorate.v1.KV/Get', 'node-2/quorate.v1.KV/ScanPage']);
     expect(answers).to.deep.equal([undefined]);
