@@ -27,14 +27,3 @@ export async function runWorkers<T>(
   await Promise.all(Array.from({ length: workers }, runWorker));
   if (failures.length > 0) throw failures[0];
 }
-
-/** Runs tasks one at a time, in the order of their arrival. */
-export class Mutex {
-  private lastTask: Promise<unknown> = Promise.resolve();
-
-  run<T>(task: () => Promise<T>): Promise<T> {
-    const result = this.lastTask.then(task, task);
-    this.lastTask = result;
-    return result;
-  }
-}

@@ -11,6 +11,7 @@
  * Only the given clock is consulted, so the simulator and the manual clock yield at the same points in every run.
  */
 import type { Clock } from './clock.js';
+import { nextTick } from './waits.js';
 
 /**
  * The time for which loops may run before they yield to the event loop. It is far below the
@@ -48,9 +49,7 @@ export function timeSlice(clock: SliceClock): Pause {
 function waitForNextSlice(clock: SliceClock): Promise<number> {
   const waiting = nextSliceStartByClock.get(clock);
   if (waiting !== undefined) return waiting;
-  const next = new Promise<void>((resolve) => {
-    clock.atEndOfTick(resolve);
-  }).then(() => {
+  const next = nextTick(clock).then(() => {
     nextSliceStartByClock.delete(clock);
     return clock.monotonicMs();
   });

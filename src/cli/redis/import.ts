@@ -3,8 +3,9 @@
  * differ, so repeated passes converge, and the last pass shows whether both sides are equal.
  */
 import { MiB } from '../../runtime/bytes.js';
-import { Mutex, runWorkers } from '../../runtime/parallel.js';
+import { runWorkers } from '../../runtime/parallel.js';
 import { createTooLargeError, stringBytesMax, type ValueType } from '../../rdb/format.js';
+import { Semaphore } from '../../runtime/semaphore.js';
 import { getDatabasePrefix, toStoredKey } from '../../slots/databases.js';
 import { KeyRejected } from './connection.js';
 import { mayHaveVanished, type RedisValue } from './value.js';
@@ -40,7 +41,7 @@ export class RedisImport {
   private readonly options: ImportOptions;
   private readonly database: number;
   private readonly onProgress: (keys: number) => void;
-  private readonly longStringMutex = new Mutex();
+  private readonly longStringMutex = new Semaphore(1);
 
   constructor(
     source: RedisStore,

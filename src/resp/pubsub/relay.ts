@@ -11,8 +11,8 @@ import { hasFeature } from '../../config/level.js';
 import { recordValueBytesMax } from '../../config/limits.js';
 import type { Clock } from '../../runtime/clock.js';
 import { redisFlowCounts } from '../../observe/keyspace-counts.js';
-import { Mutex } from '../../runtime/parallel.js';
 import type { RpcForwarder } from '../../router/forwarding/forwarder.js';
+import { Semaphore } from '../../runtime/semaphore.js';
 import { WorkMeter } from '../../shard/values/work-meter.js';
 import { rpc } from '../../wire/rpc.js';
 import { encodeCommands } from '../execution/large-requests.js';
@@ -93,7 +93,7 @@ export class PubSubRelay {
   private readonly options: PubSubRelayOptions;
   private readonly queuesByAddress = new Map<string, PeerQueue>();
   private readonly waitingPublishers: (() => void)[] = [];
-  private readonly encodingMutex = new Mutex();
+  private readonly encodingMutex = new Semaphore(1);
   private isClosed = false;
 
   constructor(options: PubSubRelayOptions) {

@@ -9,7 +9,7 @@
  */
 import { setTimeout } from 'node:timers/promises';
 import { formatAddress } from '../../../../config/address.js';
-import { Mutex } from '../../../../runtime/parallel.js';
+import { Semaphore } from '../../../../runtime/semaphore.js';
 import type { ServerOptions } from '../../connection.js';
 import type { ImportSession } from '../../import-session.js';
 import type { KeySelection } from '../../key-selection.js';
@@ -63,7 +63,7 @@ export class NotifiedServer implements FollowedServer {
   /** The time at which the cooldown of each large value ends. */
   private readonly cooldownEndsMs = new Map<string, number>();
   /** Rounds and `catchUp` exclude each other, so that `groupStreams` is complete when `catchUp` reads it. */
-  private readonly mutex = new Mutex();
+  private readonly mutex = new Semaphore(1);
   private monitor: Promise<SourceMonitor> | undefined;
   private checkedAtMs = 0;
   /** The server's state at the previous `catchUp`. Quorate has or will get all changes of groups before it. */
