@@ -422,7 +422,7 @@ const connections: readonly Row[] = [
   [
     'Redis replies above 1 MiB that are being built or sent, per node',
     size(memory.redisRunningBytes),
-    'Their commands [wait](../develop/redis.md#large-replies)',
+    'Their commands [wait](../operate/tuning.md#large-redis-replies)',
     '--memory-mib',
   ],
   [

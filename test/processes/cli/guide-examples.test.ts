@@ -33,6 +33,7 @@ describe('the examples of the guides', function () {
     'concepts/keys-and-slots.md',
     'concepts/choosing.md',
     'develop/redis.md',
+    'develop/redis-behaviour.md',
     'develop/coordination.md',
   ])
     it(`print what ${page} shows`, () => runSessions(page));
