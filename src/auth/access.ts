@@ -5,7 +5,7 @@
  */
 import { createHash, timingSafeEqual } from 'node:crypto';
 import type { Duplex } from 'node:stream';
-import { KvError } from '../runtime/errors.js';
+import { KvError, notAppliedError, unavailableError } from '../runtime/errors.js';
 import type { ConnectionBudget } from './connection-budget.js';
 import type { Identity } from './identity.js';
 import { PrefixSet } from './prefix-set.js';
@@ -254,9 +254,7 @@ class AccessRules {
    */
   private assertUpToDate(): void {
     if (this.permissions !== undefined && this.options.isCurrent()) return;
-    throw new KvError('this node has not loaded the latest permissions yet: try again', {
-      code: 'KV_UNAVAILABLE',
-      outcome: 'notApplied',
+    throw unavailableError('this node has not loaded the latest permissions yet: try again', {
       retryAfterMs: 200,
     });
   }
@@ -337,9 +335,9 @@ function abbreviateKey(key: Uint8Array): string {
 }
 
 function forbiddenError(message: string): KvError {
-  return new KvError(message, { code: 'KV_FORBIDDEN', outcome: 'notApplied' });
+  return notAppliedError('KV_FORBIDDEN', message);
 }
 
 function unauthenticatedError(message: string): KvError {
-  return new KvError(message, { code: 'KV_UNAUTHENTICATED', outcome: 'notApplied' });
+  return notAppliedError('KV_UNAUTHENTICATED', message);
 }

@@ -26,7 +26,7 @@ import type {
 } from '../../proto/messages.js';
 import type { RpcMethod } from '../../proto/rpc-method.js';
 import type { Permissions } from '../auth/permissions.js';
-import { KvError } from '../runtime/errors.js';
+import { unavailableError, type KvError } from '../runtime/errors.js';
 import { rpc } from '../wire/rpc.js';
 import {
   completeEndpoints,
@@ -241,8 +241,7 @@ function staleTopologyError(
   endpoint: string,
   { version, wanted }: { readonly version: number; readonly wanted: number },
 ): KvError {
-  return new KvError(
+  return unavailableError(
     `the node at ${endpoint} knows version ${version} of the topology, but this client has changed it to version ${wanted}`,
-    { code: 'KV_UNAVAILABLE', outcome: 'notApplied' },
   );
 }

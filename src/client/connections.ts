@@ -2,7 +2,7 @@
  * Manages one client's connections to the nodes, and the headers that identify its user and
  * cluster.
  */
-import { KvError, type Outcome, messageOf } from '../runtime/errors.js';
+import { KvError, messageOf, unavailableError, type Outcome } from '../runtime/errors.js';
 import type { Dial } from '../../proto/dial.js';
 import { systemClock, type Clock } from './clock.js';
 import { createDial, type ClientTlsOptions } from './tls.js';
@@ -101,9 +101,7 @@ export class Connections {
       return pool.getConnection(endpoint);
     } catch (cause) {
       const reason = messageOf(cause);
-      throw new KvError(`cannot connect to '${endpoint}': ${reason}`, {
-        code: 'KV_UNAVAILABLE',
-        outcome: 'notApplied',
+      throw unavailableError(`cannot connect to '${endpoint}': ${reason}`, {
         unreachable: true,
         cause,
       });

@@ -3,7 +3,7 @@
  * log time is the clock that a shard's leader stamps on Raft log entries. Concurrent writes share
  * one request.
  */
-import { KvError } from '../runtime/errors.js';
+import { notAppliedError, type KvError } from '../runtime/errors.js';
 import { unwatchAbort, watchAbort } from './abort-watch.js';
 import { firstAttemptMs, isTransientError } from './attempts.js';
 import type { Clock } from './clock.js';
@@ -121,8 +121,5 @@ function isFatalFailure({ key, error }: FetchFailure, ownKey: Uint8Array): boole
 }
 
 function logTimeDeadlineError(): KvError {
-  return new KvError('the deadline passed before a node reported its log time', {
-    code: 'KV_DEADLINE',
-    outcome: 'notApplied',
-  });
+  return notAppliedError('KV_DEADLINE', 'the deadline passed before a node reported its log time');
 }

@@ -11,7 +11,7 @@ import {
   type SessionMessage,
   type TxnRequest,
 } from '../../proto/messages.js';
-import { invalid, KvError } from '../runtime/errors.js';
+import { invalid, type KvError } from '../runtime/errors.js';
 import { slotOf } from '../slots/slot.js';
 import { unwrapOperation, isWrite } from '../wire/operations.js';
 import { SessionToken } from './session-token.js';
@@ -63,10 +63,7 @@ export function checkTxn({
   for (const operation of operations) checkOperationFields(operation);
   const key = compare[0]?.key ?? unwrapOperation(operations[0] ?? {})?.request.key;
   if (key !== undefined) return key;
-  throw new KvError('a transaction needs at least one compare or operation', {
-    code: 'KV_INVALID',
-    outcome: 'notApplied',
-  });
+  throw invalid('a transaction needs at least one compare or operation');
 }
 
 /** Returns the key that an operation writes, or undefined for a read or a malformed key. */
@@ -158,10 +155,7 @@ export function checkCommands(key: unknown, commands: unknown): void {
 /** Rejects anything but bytes. The encoder would silently decode a string as base64. */
 export function checkBytes(field: string, value: unknown): void {
   if (value instanceof Uint8Array) return;
-  throw new KvError(`${field} must be a Uint8Array, got ${typeof value}: encode text as UTF-8`, {
-    code: 'KV_INVALID',
-    outcome: 'notApplied',
-  });
+  throw invalid(`${field} must be a Uint8Array, got ${typeof value}: encode text as UTF-8`);
 }
 
 /**
@@ -171,9 +165,8 @@ export function checkBytes(field: string, value: unknown): void {
 export function checkInteger(field: string, value: unknown, min = 0): void {
   if (value === undefined || value === null) return;
   if (typeof value === 'number' && Number.isSafeInteger(value) && value >= min) return;
-  throw new KvError(
+  throw invalid(
     `${field} must be an integer from ${min === 0 ? 0 : '-(2^53 - 1)'} to 2^53 - 1, got ${String(value)}`,
-    { code: 'KV_INVALID', outcome: 'notApplied' },
   );
 }
 
@@ -192,10 +185,7 @@ function checkLeaseId(field: string, value: unknown): asserts value is LeaseId {
 /** Rejects a deadline that is NaN, which happens if the caller's `timeoutMs` is not a number. */
 export function checkDeadline(deadline: number): void {
   if (!Number.isNaN(deadline)) return;
-  throw new KvError('timeoutMs must be a number of milliseconds, got NaN', {
-    code: 'KV_INVALID',
-    outcome: 'notApplied',
-  });
+  throw invalid('timeoutMs must be a number of milliseconds, got NaN');
 }
 
 type FieldValidator = (name: string, value: unknown) => void;

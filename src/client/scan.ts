@@ -4,7 +4,7 @@
  * then owns the next slot.
  */
 import { ReadLevel, type ScanReply, type ScanRequest } from '../../proto/messages.js';
-import { KvError } from '../runtime/errors.js';
+import { notAppliedError } from '../runtime/errors.js';
 import { isPin } from '../slots/pins.js';
 import { findOnlySlot } from '../slots/scan-slot.js';
 import { toSlotOrPin, slot as slotNumber, slotOf, type Slot } from '../slots/slot.js';
@@ -95,8 +95,5 @@ function toOptionalSlot(value: number | null | undefined): Slot | undefined {
  */
 function requireCursor({ cursor }: ScanReply): Uint8Array {
   if (cursor !== undefined && cursor.byteLength > 0) return cursor;
-  throw new KvError('a page of a scan has neither a cursor nor an end', {
-    code: 'KV_INTERNAL',
-    outcome: 'notApplied',
-  });
+  throw notAppliedError('KV_INTERNAL', 'a page of a scan has neither a cursor nor an end');
 }

@@ -10,7 +10,7 @@ import type {
   SessionTokenMessage,
   SlotPositionMessage,
 } from '../../proto/messages.js';
-import { KvError, type Outcome, messageOf } from '../runtime/errors.js';
+import { invalid, KvError, messageOf, notAppliedError, type Outcome } from '../runtime/errors.js';
 import { slotCount, type Slot } from '../slots/slot.js';
 
 const codec = createCodec<SessionTokenMessage>('quorate.v1.SessionToken');
@@ -39,10 +39,7 @@ export class SessionToken {
       message = codec.decode(Buffer.from(text, 'base64url'));
     } catch (error) {
       const reason = messageOf(error);
-      throw new KvError(`not a session token (${reason}): pass the text of an earlier token`, {
-        code: 'KV_INVALID',
-        outcome: 'notApplied',
-      });
+      throw invalid(`not a session token (${reason}): pass the text of an earlier token`);
     }
     token.mergeMessage(message);
     return token;
@@ -102,10 +99,10 @@ export class SessionToken {
   private mergeMessage({ clusterId, positions }: SessionTokenMessage): void {
     if (clusterId === '') return;
     if (this.clusterId !== '' && this.clusterId !== clusterId) {
-      throw new KvError(
+      throw notAppliedError(
+        'KV_TOKEN_MISMATCH',
         `this token is of cluster '${this.clusterId}', the other one of '${clusterId}': ` +
           'use one token for each cluster',
-        { code: 'KV_TOKEN_MISMATCH', outcome: 'notApplied' },
       );
     }
     this.clusterId = clusterId;

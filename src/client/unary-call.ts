@@ -1,7 +1,7 @@
 /** Sends one unary RPC as a promise, and converts the ways in which it can fail into KvErrors. */
 import type { RpcMethod } from '../../proto/rpc-method.js';
 import { formatTimeout } from '../wire/grpc-frame.js';
-import { KvError, type Outcome, messageOf } from '../runtime/errors.js';
+import { invalid, KvError, messageOf, type Outcome } from '../runtime/errors.js';
 import { GrpcCall, type CallEnd } from '../wire/grpc-call.js';
 import { fillDefaults } from '../wire/own-fields.js';
 import { statusToError } from '../wire/status.js';
@@ -85,11 +85,7 @@ export function encodeRequest<Request extends object>(
     return Buffer.from(request.encode(message));
   } catch (cause) {
     const reason = messageOf(cause);
-    throw new KvError(`a field has a value of the wrong type: ${reason}`, {
-      code: 'KV_INVALID',
-      outcome: 'notApplied',
-      cause,
-    });
+    throw invalid(`a field has a value of the wrong type: ${reason}`, { cause });
   }
 }
 

@@ -29,6 +29,7 @@ import {
 } from '../meta/topology/topology.js';
 import type { Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
+import { asError } from '../runtime/errors.js';
 import type { Slot } from '../slots/slot.js';
 import type { CommandResult } from '../shard/apply/command.js';
 import type { CountedMachine } from '../shard/reads/database-keys.js';
@@ -308,7 +309,7 @@ export class LocalShards {
         // Errors are expected during shutdown, because the Raft log and the engine are already
         // closed.
         if (this.closed) return;
-        this.options.onFatal(error instanceof Error ? error : new Error(String(error)));
+        this.options.onFatal(asError(error));
       });
   }
 

@@ -8,7 +8,14 @@ import type { Generation, LogIndex, NodeId, ReplicaId } from '../../raft/index.j
 import type { Engine } from '../../storage/index.js';
 import type { Permissions } from '../auth/permissions.js';
 import { hasFeature, type Feature } from '../config/level.js';
-import { invalid, KvError, messageOf } from '../runtime/errors.js';
+import {
+  invalid,
+  messageOf,
+  notAppliedError,
+  unavailableError,
+  unknownOutcomeError,
+  type KvError,
+} from '../runtime/errors.js';
 import type { CommandOf } from '../meta/commands/schema.js';
 import type { Group, ProposeOutcome } from '../group/group.js';
 import type { Host } from '../group/host.js';
@@ -206,11 +213,7 @@ export class MetadataService implements MetadataReplica {
   private async addShares(split: CommandOf<'splitShard'>): Promise<MetaCommand> {
     const sizes = await this.readSlotSizes(split.shard).catch((error: unknown) => {
       const message = `shard ${split.shard} cannot be split until it reports its size: ${messageOf(error)}`;
-      throw new KvError(message, {
-        code: 'KV_UNAVAILABLE',
-        outcome: 'notApplied',
-        retryAfterMs: 200,
-      });
+      throw unavailableError(message, { retryAfterMs: 200 });
     });
     return withShares(this.topology, split, sizes);
   }
@@ -246,34 +249,28 @@ export class MetadataService implements MetadataReplica {
   private notLeaderError(): KvError {
     const leaderNode = this.leaderNode ?? 0;
     if (leaderNode === 0) {
-      return new KvError('the metadata group has no leader that this node knows: try again', {
-        code: 'KV_UNAVAILABLE',
-        outcome: 'notApplied',
+      return unavailableError('the metadata group has no leader that this node knows: try again', {
         retryAfterMs: 200,
       });
     }
     const leaderAddress = this.options.getClientAddress(leaderNode);
-    return new KvError(
+    return notAppliedError(
+      'KV_NOT_LEADER',
       `this node does not lead the metadata group: ask node ${leaderNode} at ${leaderAddress}`,
-      { code: 'KV_NOT_LEADER', outcome: 'notApplied', leaderNode, leaderAddress },
+      { leaderNode, leaderAddress },
     );
   }
 }
 
 function recoveryUnrecordedError(): KvError {
-  return new KvError('the metadata group was recovered, and has not recorded it yet: try again', {
-    code: 'KV_UNAVAILABLE',
-    outcome: 'notApplied',
-    retryAfterMs: 200,
-  });
+  return unavailableError(
+    'the metadata group was recovered, and has not recorded it yet: try again',
+    { retryAfterMs: 200 },
+  );
 }
 
 function leadershipLostError(): KvError {
-  return new KvError(
+  return unknownOutcomeError(
     'the metadata group lost its leader meanwhile: check the result, then try again',
-    {
-      code: 'KV_UNKNOWN_OUTCOME',
-      outcome: 'unknown',
-    },
   );
 }

@@ -8,7 +8,7 @@
  */
 import type { GroupStatusMessage, StatusReply } from '../../proto/messages.js';
 import { features, hasFeature } from '../config/level.js';
-import { invalid, KvError } from '../runtime/errors.js';
+import { invalid, KvError, unavailableError } from '../runtime/errors.js';
 import { checkAddressesFree, validateNode } from '../meta/commands/node-commands.js';
 import type { CommandOf } from '../meta/commands/schema.js';
 import {
@@ -159,9 +159,7 @@ function findNewestReplicas(
 }
 
 function createWaitError({ id, peerAddress }: NodeRecord, reason: string): KvError {
-  return new KvError(`waiting to replace node ${id} at ${peerAddress}: ${reason}`, {
-    code: 'KV_UNAVAILABLE',
-    outcome: 'notApplied',
+  return unavailableError(`waiting to replace node ${id} at ${peerAddress}: ${reason}`, {
     retryAfterMs,
   });
 }

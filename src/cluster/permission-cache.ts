@@ -8,7 +8,7 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { emptyPermissions, type Permissions } from '../auth/permissions.js';
 import { writeFileDurably } from '../config/durable-file.js';
-import { KvError, messageOf } from '../runtime/errors.js';
+import { messageOf, unavailableError } from '../runtime/errors.js';
 import type { Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
 
@@ -75,9 +75,7 @@ export class PermissionCache {
    */
   get current(): Permissions {
     if (this.isCurrent) return this.known;
-    throw new KvError('this node does not have the latest permissions yet: ask another node', {
-      code: 'KV_UNAVAILABLE',
-      outcome: 'notApplied',
+    throw unavailableError('this node does not have the latest permissions yet: ask another node', {
       retryAfterMs: 200,
     });
   }

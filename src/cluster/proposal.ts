@@ -4,7 +4,7 @@
  * D16).
  */
 import { isListenOnlyAddress } from '../config/address.js';
-import { invalid, KvError } from '../runtime/errors.js';
+import { invalid, unavailableError } from '../runtime/errors.js';
 import {
   baseClusterLevel,
   checkClusterLevel,
@@ -173,7 +173,9 @@ function withInitialLevel(
   const levels = command.nodes.map(({ id }) => {
     const level = getNodeLevel(id);
     if (level !== undefined) return level;
-    throw unavailableError(`node ${id} has not connected yet: start it, then try again`);
+    throw unavailableError(`node ${id} has not connected yet: start it, then try again`, {
+      retryAfterMs: 200,
+    });
   });
   const level = Math.min(supportedClusterLevel, ...levels);
   const error = checkClusterLevel(plain.admin === undefined ? 'a restore' : '--bootstrap-admin', {
@@ -205,14 +207,6 @@ function checkNodeLevels(
   const message = `the cluster cannot have level ${level} yet; ${reasons.join('; ')}`;
   // The error is retryable if the only obstacle is disconnected nodes, because they may connect
   // soon.
-  if (old.length === 0) throw unavailableError(message);
+  if (old.length === 0) throw unavailableError(message, { retryAfterMs: 200 });
   throw invalid(message);
-}
-
-function unavailableError(message: string): KvError {
-  return new KvError(message, {
-    code: 'KV_UNAVAILABLE',
-    outcome: 'notApplied',
-    retryAfterMs: 200,
-  });
 }

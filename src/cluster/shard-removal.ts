@@ -7,10 +7,10 @@
  */
 import type { ShardUsage } from '../../proto/messages.js';
 import { hasFeature } from '../config/level.js';
-import { KvError } from '../runtime/errors.js';
 import { applyCommand } from '../meta/commands/apply-command.js';
 import type { CommandOf } from '../meta/commands/schema.js';
 import type { Topology } from '../meta/topology/topology.js';
+import { unavailableError } from '../runtime/errors.js';
 
 /**
  * Asks a shard's leader how many slots and decision records the shard has. The read is
@@ -32,9 +32,7 @@ export async function checkShardRemoval(
   if (result.kind === 'refused' || !result.changed) return topology.version;
   const obstacle = describeObstacle(await readUsage(command.shard));
   if (obstacle === undefined) return topology.version;
-  throw new KvError(`shard ${command.shard} cannot be removed yet: ${obstacle}`, {
-    code: 'KV_UNAVAILABLE',
-    outcome: 'notApplied',
+  throw unavailableError(`shard ${command.shard} cannot be removed yet: ${obstacle}`, {
     retryAfterMs: 200,
   });
 }

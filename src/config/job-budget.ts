@@ -4,7 +4,7 @@
  * changes nothing.
  */
 import { MiB } from '../runtime/bytes.js';
-import { KvError } from '../runtime/errors.js';
+import { tooLargeError, type KvError } from '../runtime/errors.js';
 
 export const jobBudget = {
   /** The keys that a job declares or finds, and the commands of a MULTI block. */
@@ -34,9 +34,9 @@ export type BudgetUnit = keyof typeof jobBudget;
 
 export function overBudgetError(unit: BudgetUnit, size: number): KvError {
   const limit = jobBudget[unit];
-  return new KvError(
+  return tooLargeError(
     `a command, transaction or script may use ${limit} ${unit} at most, so nothing was changed: do less at once`,
-    { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit, size },
+    { limit, size },
   );
 }
 

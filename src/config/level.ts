@@ -7,7 +7,7 @@
  * supports it. `apply` never reads the level, so an entry has the same effect on every node (R41,
  * D16).
  */
-import { KvError } from '../runtime/errors.js';
+import { notAppliedError, type KvError } from '../runtime/errors.js';
 
 /**
  * The cluster level (feature version) of a cluster that was never upgraded. It is also assumed for
@@ -169,9 +169,9 @@ export function checkClusterLevel(
   { has, needs }: { readonly has: number; readonly needs: number },
 ): KvError | undefined {
   if (has >= needs) return undefined;
-  return new KvError(
+  return notAppliedError(
+    'KV_UNIMPLEMENTED',
     `${what} needs cluster level ${needs}, and this cluster has level ${has}: install this version on all ` +
       'nodes, then run `quorate cluster upgrade`',
-    { code: 'KV_UNIMPLEMENTED', outcome: 'notApplied' },
   );
 }

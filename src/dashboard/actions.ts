@@ -182,7 +182,7 @@ export class Actions {
         return await this.source.changeCluster(command, ifVersion);
       } catch (cause) {
         const error = toKvError(cause);
-        if (error.outcome === 'unknown') throw unknownOutcomeError(error.message);
+        if (error.outcome === 'unknown') throw unconfirmedActionError(error.message);
         // The command was valid at its version, so a rejection normally means that the version has
         // moved. Nothing was applied then, and the next round checks the digest again.
         if (error.code !== 'KV_INVALID' || !(await this.waitForVersionAbove(effect.version)))
@@ -247,7 +247,7 @@ function staleError(detail: string): ApiError {
   return new ApiError('stale', `the cluster has changed since the preview: ${detail}`);
 }
 
-function unknownOutcomeError(reason: string): ApiError {
+function unconfirmedActionError(reason: string): ApiError {
   return new ApiError(
     'unknownOutcome',
     `the change may have been applied: check the cluster before you try again (${reason})`,

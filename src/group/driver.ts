@@ -28,6 +28,7 @@ import {
   type Term,
 } from '../../raft/index.js';
 import { copyIfShared } from '../runtime/bytes.js';
+import { asError } from '../runtime/errors.js';
 import type { GroupMessage, IncomingSnapshot } from '../transport/transport.js';
 import { Applier } from './applier.js';
 import { CatchUpTracker } from './catch-ups.js';
@@ -600,6 +601,6 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
 
   reportFatal(error: unknown): void {
     if (this.closed) return;
-    this.dependencies.onFatal(error instanceof Error ? error : new Error(String(error)));
+    this.dependencies.onFatal(asError(error));
   }
 }

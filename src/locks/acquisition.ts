@@ -7,7 +7,7 @@
  * cancelled leaves its ticket in the queue, because its retry may already hold the lock through
  * another node.
  */
-import { KvError } from '../runtime/errors.js';
+import { notAppliedError, type KvError } from '../runtime/errors.js';
 import type { Clock } from '../runtime/clock.js';
 import type { LeaseId } from '../shard/apply/command.js';
 import { describePermanentHolder } from './holder-check.js';
@@ -187,16 +187,10 @@ function computeRenewalTime(renewedMs: number, ttlMs: number): number {
 
 function buildLockHeldError({ permanentHolder }: QueueMirror): KvError {
   if (permanentHolder === undefined) return lockHeldError;
-  return new KvError(describePermanentHolder(permanentHolder.key), {
-    code: 'KV_LOCK_HELD',
-    outcome: 'notApplied',
-  });
+  return notAppliedError('KV_LOCK_HELD', describePermanentHolder(permanentHolder.key));
 }
 
-const lockHeldError = new KvError(
+const lockHeldError = notAppliedError(
+  'KV_LOCK_HELD',
   'another client holds the lock: try again later, or wait with Lock',
-  {
-    code: 'KV_LOCK_HELD',
-    outcome: 'notApplied',
-  },
 );

@@ -4,7 +4,7 @@
  * a second renewal only extends the lease, and every other write requires a revision or an absent key.
  */
 import { KiB } from '../runtime/bytes.js';
-import { KvError } from '../runtime/errors.js';
+import { KvError, notAppliedError, unavailableError } from '../runtime/errors.js';
 import type { Clock } from '../runtime/clock.js';
 import { missingResultError } from '../router/messages/convert.js';
 import { isReplyLost } from '../router/forwarding/delivery-errors.js';
@@ -218,15 +218,14 @@ export class LockStore {
 }
 
 export function ticketGoneError(): KvError {
-  return new KvError(
+  return notAppliedError(
+    'KV_LEASE_GONE',
     'this id has lost the lock or its place in the queue, by expiry, Unlock or deletion: call Lock with a new id',
-    { code: 'KV_LEASE_GONE', outcome: 'notApplied' },
   );
 }
 
 export function lockUnavailableError(problem: string): KvError {
-  return new KvError(
+  return unavailableError(
     `this node cannot serve the lock (${problem}): repeat the request, on another node if possible`,
-    { code: 'KV_UNAVAILABLE', outcome: 'notApplied' },
   );
 }

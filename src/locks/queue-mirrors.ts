@@ -5,7 +5,7 @@
  * (D380).
  */
 import { KiB, toMapKey } from '../runtime/bytes.js';
-import { KvError } from '../runtime/errors.js';
+import { KvError, overloadedError } from '../runtime/errors.js';
 import type { Cancel } from '../runtime/clock.js';
 import type { QueueSample } from '../observe/metrics.js';
 import { CallReservation, type CallMemory } from '../router/memory/call-memory.js';
@@ -168,8 +168,10 @@ export class QueueMirrors {
     if (count >= countMax)
       throw overloadedError(
         `${users} have reached their limit of ${countMax} on this node: use another node`,
+        { retryAfterMs: 1000 },
       );
-    if (bytes >= bytesMax) throw overloadedError(describeShortage(users, bytesMax));
+    if (bytes >= bytesMax)
+      throw overloadedError(describeShortage(users, bytesMax), { retryAfterMs: 1000 });
   }
 
   private openMirror(prefix: Uint8Array): OpenMirror {
@@ -227,7 +229,9 @@ export class QueueMirrors {
     );
     this.failMirror(
       largest,
-      overloadedError(describeShortage('the queues of locks', this.mirrorBytesMax)),
+      overloadedError(describeShortage('the queues of locks', this.mirrorBytesMax), {
+        retryAfterMs: 1000,
+      }),
     );
   }
 
@@ -266,8 +270,4 @@ export class QueueMirrors {
 
 function describeShortage(users: string, bytesMax: number): string {
   return `${users} have reached their limit of ${bytesMax} bytes on this node: use fewer waiters, or raise --memory-mib`;
-}
-
-function overloadedError(message: string): KvError {
-  return new KvError(message, { code: 'KV_OVERLOADED', outcome: 'notApplied', retryAfterMs: 1000 });
 }

@@ -1,5 +1,5 @@
 /** Lets a call of Lock, TryLock or GetLeader sleep until its queue changes, like a condition variable. */
-import { KvError } from '../runtime/errors.js';
+import { callEndedError, notAppliedError, type KvError } from '../runtime/errors.js';
 import type { Clock } from '../runtime/clock.js';
 import type { CallContext } from '../router/calls/unary.js';
 import { findGiveUpMs } from '../wire/give-up-time.js';
@@ -26,7 +26,7 @@ export class Waiter {
     this.giveUpMs = findGiveUpMs(clock.monotonicMs(), call.deadlineMs);
     this.failure = new Promise((resolve) => (this.reportFailure = resolve));
     call.onEnded = () => {
-      this.fail(callEndedError);
+      this.fail(endedError);
     };
   }
 
@@ -64,12 +64,9 @@ export class Waiter {
   }
 }
 
-const callEndedError = new KvError('the call has ended', {
-  code: 'KV_CANCELLED',
-  outcome: 'notApplied',
-});
+const endedError = callEndedError();
 
-const waitTimeoutError = new KvError(
+const waitTimeoutError = notAppliedError(
+  'KV_DEADLINE',
   'the wait for the lock has reached the deadline of the call: repeat the request to keep waiting',
-  { code: 'KV_DEADLINE', outcome: 'notApplied' },
 );

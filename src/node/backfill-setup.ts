@@ -2,7 +2,7 @@
 import { groupId } from '../../raft/index.js';
 import { EngineClosed } from '../../storage/index.js';
 import { findShard } from '../meta/topology/topology.js';
-import { unavailableError } from '../watch/event-source.js';
+import { asError, unavailableError } from '../runtime/errors.js';
 import { HistoryBackfill } from '../watch/history-backfill.js';
 import { rpc } from '../wire/rpc.js';
 import type { NodeComponents } from './components.js';
@@ -17,8 +17,7 @@ export function startHistoryBackfill(components: NodeComponents): HistoryBackfil
     clock,
     log,
     onFailure: (error) => {
-      if (!(error instanceof EngineClosed))
-        onFatal(error instanceof Error ? error : new Error(String(error)));
+      if (!(error instanceof EngineClosed)) onFatal(asError(error));
     },
     listShards: () => shards.all().map(({ id }) => id),
     findHistory: (shard) => shards.get(groupId(shard))?.shard.history.stored,

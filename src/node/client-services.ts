@@ -30,7 +30,7 @@ import type { TopologyService } from '../api/services/topology-service.js';
 import type { LeaderCalls } from '../router/admin/leader-calls.js';
 import type { UnaryMethods } from '../router/calls/unary.js';
 import { decodeClusterLevel, hasFeature } from '../config/level.js';
-import { KvError, noClusterMessage } from '../runtime/errors.js';
+import { noClusterMessage, unavailableError, type KvError } from '../runtime/errors.js';
 import type { NodeComponents } from './components.js';
 import { KeyspaceNotifications } from './keyspace-notifications.js';
 import type { MetadataCalls } from '../router/admin/metadata-calls.js';
@@ -390,7 +390,7 @@ function noShardError(mapVersion: number): KvError {
     mapVersion === 0
       ? noClusterMessage
       : 'the slot has moved to a shard that this node does not know yet: try again';
-  return new KvError(message, { code: 'KV_UNAVAILABLE', outcome: 'notApplied', retryAfterMs: 200 });
+  return unavailableError(message, { retryAfterMs: 200 });
 }
 
 function createJobRouter(router: Router, components: NodeComponents): JobRouter {

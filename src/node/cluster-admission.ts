@@ -5,7 +5,7 @@
 import type { JoinRequest } from '../../proto/messages.js';
 import { admitNode } from '../cluster/node-replacement.js';
 import { formatAddress } from '../config/address.js';
-import { invalid, KvError, messageOf } from '../runtime/errors.js';
+import { invalid, messageOf, unavailableError, type KvError } from '../runtime/errors.js';
 import { defaultWeight } from '../config/labels.js';
 import { decodeClusterLevel } from '../config/level.js';
 import { digestInitCommand } from '../meta/commands/init-command.js';
@@ -90,7 +90,9 @@ export class ClusterAdmission {
       // Once the cluster exists, a node that is down must not fail a repeated init.
       const known = findNode(view.topology, node.id);
       if (known === undefined)
-        throw unavailableError(`node ${node.id} has not reported its labels: ${messageOf(error)}`);
+        throw unavailableError(`node ${node.id} has not reported its labels: ${messageOf(error)}`, {
+          retryAfterMs: 200,
+        });
       const labels = Object.entries(known.labels).map((pair) => pair.join('='));
       return { ...node, labels, weight: known.weight };
     }
@@ -137,12 +139,10 @@ export class ClusterAdmission {
     const { identity } = this.components.infrastructure;
     const known = node === identity.nodeId ? identity.directoryId : identity.findDirectoryId(node);
     if (known !== undefined) return Buffer.from(known).toString('hex');
-    throw unavailableError(`node ${node} has not connected yet: start it, then try again`);
+    throw unavailableError(`node ${node} has not connected yet: start it, then try again`, {
+      retryAfterMs: 200,
+    });
   }
-}
-
-function unavailableError(message: string): KvError {
-  return new KvError(message, { code: 'KV_UNAVAILABLE', outcome: 'notApplied', retryAfterMs: 200 });
 }
 
 function binaryTooOldError(supportedLevel: number, clusterLevel: number): KvError {

@@ -19,6 +19,7 @@ import { TopologyCacheWriter } from '../cluster/topology-cache.js';
 import { formatAddress } from '../config/address.js';
 import type { Config } from '../config/config.js';
 import { resolveBootstrapOptions } from '../config/seed-options.js';
+import { asError } from '../runtime/errors.js';
 import {
   openInfrastructure,
   collectPeerAddresses,
@@ -362,8 +363,7 @@ function openDiskSpace(
       try {
         await engine.reclaimSpace(pause, { hasRoom: freeBytes > roomMib * MiB, getValueBytesMax });
       } catch (error) {
-        if (!(error instanceof EngineClosed))
-          onFatal(error instanceof Error ? error : new Error(String(error)));
+        if (!(error instanceof EngineClosed)) onFatal(asError(error));
       }
     },
     onChange: (full, freeBytes) => {

@@ -6,7 +6,7 @@
 import { chooseServer } from '../api/grpc/grpc-port.js';
 import { parseAddress } from '../config/address.js';
 import type { ClusterMember, Config } from '../config/config.js';
-import { KvError } from '../runtime/errors.js';
+import { KvError, unavailableError } from '../runtime/errors.js';
 import { parseTopology, type Topology } from '../meta/topology/topology.js';
 import type { Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
@@ -138,10 +138,10 @@ async function retryAcrossAddresses<T>(
       // answered, so the limit starts again.
       if ((problem.fields.retryAfterMs ?? 0) > 0) deadline = clock.monotonicMs() + joinTimeoutMs;
       if (clock.monotonicMs() > deadline) {
-        throw new KvError(
+        throw unavailableError(
           `cannot join: none of ${addresses.join(', ')} could answer within ${joinTimeoutMs / 1000} s, the last ` +
             `said: ${problem.message}; check --join, or use --seeds to wait without a limit`,
-          { code: 'KV_UNAVAILABLE', outcome: 'notApplied', cause: error },
+          { cause: error },
         );
       }
       log('warn', { address, error: problem.message }, 'joining: no answer yet');

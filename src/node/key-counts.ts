@@ -1,5 +1,5 @@
 /** Counts the keys of each Redis database, for DBSIZE and INFO. */
-import { KvError } from '../runtime/errors.js';
+import { KvError, notAppliedError } from '../runtime/errors.js';
 import { leaderWaitMs } from '../resp/execution/store.js';
 import type { LeaderCalls } from '../router/admin/leader-calls.js';
 import { commandTimeoutMs } from '../router/calls/command-deadline.js';
@@ -51,10 +51,10 @@ export class KeyCounts {
       if (found !== undefined) return found.keys;
       await new Promise<void>((resolve) => clock.after(ownerPollIntervalMs, resolve));
     } while (clock.monotonicMs() < deadlineMs);
-    throw new KvError(`database ${database} is moving to another shard: try again`, {
-      code: 'KV_MOVING',
-      outcome: 'notApplied',
-    });
+    throw notAppliedError(
+      'KV_MOVING',
+      `database ${database} is moving to another shard: try again`,
+    );
   }
 
   private askLeader(shardId: number, withExpiring = false): Promise<ShardKeys> {

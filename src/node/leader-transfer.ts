@@ -1,7 +1,7 @@
 /** Serves Admin.TransferLeader at the leader of a group. */
 import { replicaId } from '../../raft/index.js';
 import type { GroupStatusMessage, TransferLeaderReply } from '../../proto/messages.js';
-import { KvError, invalid } from '../runtime/errors.js';
+import { invalid, unavailableError } from '../runtime/errors.js';
 import type { Group } from '../group/group.js';
 import type { Clock } from '../runtime/clock.js';
 import { describeGroup } from '../router/admin/leader-calls.js';
@@ -27,25 +27,20 @@ export async function transferAndAwaitNewLeader(
     throw invalid(`${name} has only one replica, so its leader cannot change: add a replica first`);
   if (!group.transferLeadership(toReplica === 0 ? anyTransferTarget : replicaId(toReplica))) {
     const whom = toReplica === 0 ? 'no other voter' : `replica ${toReplica} is not a voter that`;
-    throw unavailableError(`${name}: ${whom} can take over now: try again later`);
+    throw unavailableError(`${name}: ${whom} can take over now: try again later`, {
+      retryAfterMs: 1000,
+    });
   }
   const deadline = clock.monotonicMs() + transferTimeoutMs;
   while (group.isLeader || group.leaderNode === undefined) {
     if (clock.monotonicMs() > deadline)
       throw unavailableError(
         `${name}: the new leader did not take over in time: it may lag; try again`,
+        { retryAfterMs: 1000 },
       );
     await new Promise<void>((resolve) => {
       clock.after(pollIntervalMs, resolve);
     });
   }
   return { leaderNode: group.leaderNode };
-}
-
-function unavailableError(message: string): KvError {
-  return new KvError(message, {
-    code: 'KV_UNAVAILABLE',
-    outcome: 'notApplied',
-    retryAfterMs: 1000,
-  });
 }

@@ -157,9 +157,41 @@ export function messageOf(error: unknown): string {
   return error instanceof Error ? error.message : String(error);
 }
 
-/** Creates the KV_INVALID error for a request that cannot succeed without being changed. */
-export function invalid(message: string): KvError {
-  return new KvError(message, { code: 'KV_INVALID', outcome: 'notApplied' });
+type ErrorDetails = Omit<KvErrorFields, 'code' | 'outcome'>;
+
+/** Creates the error for a request that has had no effect, and never will. */
+export function notAppliedError(code: ErrorCode, message: string, details?: ErrorDetails): KvError {
+  return new KvError(message, { code, outcome: 'notApplied', ...details });
+}
+
+/** Creates the error for a request that cannot succeed without being changed. */
+export function invalid(message: string, details?: ErrorDetails): KvError {
+  return notAppliedError('KV_INVALID', message, details);
+}
+
+/** Creates the error for a request that exceeds a limit, which `details` gives with the request's size. */
+export function tooLargeError(message: string, details?: ErrorDetails): KvError {
+  return notAppliedError('KV_TOO_LARGE', message, details);
+}
+
+/** Creates the error for a request that no node can serve at the moment. */
+export function unavailableError(message: string, details?: ErrorDetails): KvError {
+  return notAppliedError('KV_UNAVAILABLE', message, details);
+}
+
+/** Creates the error for a request that has met a full queue or memory limit. */
+export function overloadedError(message: string, details?: ErrorDetails): KvError {
+  return notAppliedError('KV_OVERLOADED', message, details);
+}
+
+/** Creates the error that ends the wait of a call whose client has gone. */
+export function callEndedError(): KvError {
+  return notAppliedError('KV_CANCELLED', 'the call has ended');
+}
+
+/** Creates the error for a write whose leader or connection was lost, so that it may have been applied. */
+export function unknownOutcomeError(message: string, details?: ErrorDetails): KvError {
+  return new KvError(message, { code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown', ...details });
 }
 
 /**

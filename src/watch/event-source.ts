@@ -6,9 +6,9 @@
 import type { ReadEventsReply, ReadEventsRequest, SlotActivation } from '../../proto/messages.js';
 import { ByteWriter, copyBytes } from '../runtime/bytes.js';
 import type { LocalShard } from '../cluster/local-shards.js';
-import { KvError } from '../runtime/errors.js';
 import type { Clock } from '../runtime/clock.js';
 import type { UnaryMethod } from '../router/calls/unary.js';
+import { unavailableError } from '../runtime/errors.js';
 import { readError } from '../shard/base/shard-errors.js';
 import type { EventHistory } from '../shard/history/event-history.js';
 import { encodeEvent, type EntryEvents } from '../shard/history/shard-event.js';
@@ -237,10 +237,6 @@ function confirm({ group }: Replica): Promise<void> {
       else reject(readError(outcome.reason));
     });
   });
-}
-
-export function unavailableError(message: string): KvError {
-  return new KvError(message, { code: 'KV_UNAVAILABLE', outcome: 'notApplied' });
 }
 
 export function yieldToEventLoop(clock: Clock): Promise<void> {

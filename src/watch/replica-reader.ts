@@ -4,14 +4,13 @@
  * missing from a replica's history) is final only after the other replicas were asked too.
  */
 import { noBytes } from '../runtime/bytes.js';
-import { messageOf } from '../runtime/errors.js';
+import { messageOf, unavailableError } from '../runtime/errors.js';
 import { findShard, type Topology } from '../meta/topology/topology.js';
 import type { PeerForwarder } from '../router/forwarding/peer-forwarder.js';
 import { decodeEvents } from '../shard/history/shard-event.js';
 import { rpc } from '../wire/rpc.js';
 import {
   totalGap,
-  unavailableError,
   type EventPage,
   type EventQuery,
   type EventSource,

@@ -9,8 +9,8 @@
  */
 import type { KeyEvent } from '../../proto/messages.js';
 import type { ViewCall } from '../router/views/view-permits.js';
+import { unavailableError } from '../runtime/errors.js';
 import { toKvError } from '../wire/status.js';
-import { unavailableError } from './event-source.js';
 import { measureEvent } from './key-events.js';
 import { QuietPosition } from './quiet-position.js';
 import type { ListingCursor, WatchPosition } from './resume-token.js';

@@ -11,10 +11,9 @@
  */
 import { crc32 } from 'node:zlib';
 import { asBuffer, ByteReader, ByteWriter } from '../runtime/bytes.js';
-import { invalid, KvError } from '../runtime/errors.js';
+import { invalid, notAppliedError, unavailableError, type KvError } from '../runtime/errors.js';
 import type { Topology } from '../meta/topology/topology.js';
 import { pinSlotMax, toSlotOrPin, type Slot } from '../slots/slot.js';
-import { unavailableError } from './event-source.js';
 import { noSlotsInTransit, type SlotsInTransit } from './slots-in-transit.js';
 import type { WatchedKeys } from './watch-types.js';
 
@@ -157,8 +156,8 @@ function damagedError(): KvError {
 }
 
 function mismatchError(origin: string): KvError {
-  return new KvError(`resume_token comes from ${origin}: start the watch without it`, {
-    code: 'KV_TOKEN_MISMATCH',
-    outcome: 'notApplied',
-  });
+  return notAppliedError(
+    'KV_TOKEN_MISMATCH',
+    `resume_token comes from ${origin}: start the watch without it`,
+  );
 }

@@ -5,7 +5,7 @@
 import type { KeyWatchRequest } from '../../proto/messages.js';
 import { MiB } from '../runtime/bytes.js';
 import { checkClusterLevel, decodeClusterLevel, features, hasFeature } from '../config/level.js';
-import { KvError, noClusterMessage } from '../runtime/errors.js';
+import { KvError, noClusterMessage, overloadedError, unavailableError } from '../runtime/errors.js';
 import { findShard, type Topology } from '../meta/topology/topology.js';
 import type { Cancel } from '../runtime/clock.js';
 import { timeSlice, type Pause } from '../runtime/time-slice.js';
@@ -13,7 +13,7 @@ import { formatClusterIdentity } from '../router/admission/cluster-guard.js';
 import { checkKey } from '../router/messages/convert.js';
 import type { UnaryMethod } from '../router/calls/unary.js';
 import type { ApiLimits } from '../config/limits.js';
-import { EventSource, unavailableError } from './event-source.js';
+import { EventSource } from './event-source.js';
 import { ReplicaReader, type ReplicaReaderOptions } from './replica-reader.js';
 import { TokenCodec } from './resume-token.js';
 import { ShardFeed } from './shard-feed.js';
@@ -136,10 +136,10 @@ export class WatchService {
     });
     if (refusal !== undefined) throw refusal;
     if (this.watchers.size < keyWatchersMax) return;
-    throw new KvError(
+    throw overloadedError(
       `this node already serves ${keyWatchersMax} watches, which is its limit: use another node, ` +
         'or watch a prefix instead of many keys',
-      { code: 'KV_OVERLOADED', outcome: 'notApplied', limit: keyWatchersMax, retryAfterMs: 1000 },
+      { limit: keyWatchersMax, retryAfterMs: 1000 },
     );
   }
 

@@ -6,7 +6,7 @@
  * keys, or fails with KV_COMPACTED if it is strict.
  */
 import { KeyEventKind, type KeyEvent } from '../../proto/messages.js';
-import { KvError } from '../runtime/errors.js';
+import { notAppliedError, type KvError } from '../runtime/errors.js';
 import type { Clock } from '../runtime/clock.js';
 import type { Slot } from '../slots/slot.js';
 import { toKvError } from '../wire/status.js';
@@ -174,7 +174,7 @@ export class Watcher implements Watch, ListingOwner {
     this.stopFollowing();
     if (this.options.strict) {
       const message = `the watch has lost events, because ${reason}: start it again with current`;
-      this.fail(new KvError(message, { code: 'KV_COMPACTED', outcome: 'notApplied' }));
+      this.fail(notAppliedError('KV_COMPACTED', message));
       return;
     }
     this.send({ events: [{ kind: KeyEventKind.RESET }] });

@@ -1,6 +1,6 @@
 /** Builds the gRPC status that ends a call, and the headers that carry it. */
 import { status as statusCodes } from '@grpc/grpc-js';
-import { KvError } from '../../runtime/errors.js';
+import { tooLargeError, unknownOutcomeError, type KvError } from '../../runtime/errors.js';
 import { encodeGrpcMessage } from '../../wire/grpc-frame.js';
 import { rpc } from '../../wire/rpc.js';
 import { toStatusTrailers } from '../../wire/status.js';
@@ -28,21 +28,18 @@ export function toRejectionStatus(path: string, error: KvError): CallStatus {
   const status = toStatusTrailers(error);
   if (path !== rpc.pipeline.path) return status;
   const { code, message } = status;
-  if (error.code === 'KV_OVERLOADED')
-    return toStatusTrailers(
-      new KvError(message, { code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown' }),
-    );
+  if (error.code === 'KV_OVERLOADED') return toStatusTrailers(unknownOutcomeError(message));
   return { code: error.code === 'KV_TOO_LARGE' ? statusCodes.RESOURCE_EXHAUSTED : code, message };
 }
 
-export function tooLargeError(what: string, size: number, limit: number, option?: string): KvError {
+export function byteLimitError(
+  what: string,
+  size: number,
+  limit: number,
+  option?: string,
+): KvError {
   const source = option === undefined ? '' : ` (${option})`;
-  return new KvError(`${what} is ${size} bytes, the limit is ${limit}${source}`, {
-    code: 'KV_TOO_LARGE',
-    outcome: 'notApplied',
-    limit,
-    size,
-  });
+  return tooLargeError(`${what} is ${size} bytes, the limit is ${limit}${source}`, { limit, size });
 }
 
 export function buildStatusTrailers({

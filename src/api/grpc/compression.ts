@@ -3,7 +3,7 @@
  * message says whether it is compressed.
  */
 import { gunzip, inflate } from 'node:zlib';
-import { KvError } from '../../runtime/errors.js';
+import { notAppliedError, tooLargeError, type KvError } from '../../runtime/errors.js';
 import { ProtocolError } from '../../wire/protocol-errors.js';
 
 /** The value of the `grpc-accept-encoding` header, which is sent with every error response. */
@@ -50,19 +50,15 @@ export function decompress(
 }
 
 function unknownEncodingError(encoding: string): KvError {
-  return new KvError(
+  return notAppliedError(
+    'KV_UNIMPLEMENTED',
     `a request compressed with '${encoding.slice(0, 64)}': this server takes ${acceptedEncodings}`,
-    { code: 'KV_UNIMPLEMENTED', outcome: 'notApplied' },
   );
 }
 
 function decompressedTooLargeError(limit: number): KvError {
-  return new KvError(
+  return tooLargeError(
     `request is more than ${limit} bytes after decompression, which is the limit`,
-    {
-      code: 'KV_TOO_LARGE',
-      outcome: 'notApplied',
-      limit,
-    },
+    { limit },
   );
 }

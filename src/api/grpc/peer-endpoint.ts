@@ -6,7 +6,7 @@
  * deadline. When the connection is lost, its requests end, so that a blocked command takes no
  * element that its client cannot receive (rule D66).
  */
-import { KvError } from '../../runtime/errors.js';
+import { notAppliedError, unavailableError, type KvError } from '../../runtime/errors.js';
 import type { DeadlineWaiter } from '../../router/calls/deadlines.js';
 import { peerMethodPaths } from '../../router/forwarding/peer-forwarder.js';
 import type {
@@ -37,7 +37,7 @@ export interface PeerEndpointOptions {
 
 const unknownMethod: UnaryMethod = (_request, _call, done) => {
   const text = 'this node does not know the forwarded RPC: it may be of an older version';
-  done(new KvError(text, { code: 'KV_UNIMPLEMENTED', outcome: 'notApplied' }), undefined);
+  done(notAppliedError('KV_UNIMPLEMENTED', text), undefined);
 };
 
 /** Rejects a request from a peer that could be anyone, and whose permission checks mean nothing. */
@@ -45,7 +45,7 @@ const rejectUnauthenticated: UnaryMethod = (_request, _call, done) => {
   const text =
     'permissions are enabled, so the leader accepts forwarded requests only with TLS: ' +
     'start every node with --tls and --tls-mode require';
-  done(new KvError(text, { code: 'KV_UNAVAILABLE', outcome: 'notApplied' }), undefined);
+  done(unavailableError(text), undefined);
 };
 
 export class PeerEndpoint {

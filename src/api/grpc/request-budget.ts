@@ -7,7 +7,7 @@
  * they cannot lock out authenticated callers.
  */
 import { KiB } from '../../runtime/bytes.js';
-import { KvError } from '../../runtime/errors.js';
+import { overloadedError, type KvError } from '../../runtime/errors.js';
 import type { RpcEnvironment } from '../../router/calls/unary.js';
 import { TransientMap, TransientSet } from '../../runtime/transient-map.js';
 
@@ -70,6 +70,7 @@ export class RequestBudget {
     if (this.bytes <= this.bytesMax) return;
     const error = overloadedError(
       `unfinished requests hold ${this.bytes} bytes on this node, the limit is ${this.bytesMax}: send fewer large requests at once, or raise --memory-mib`,
+      { retryAfterMs: 100 },
     );
     for (const [oldest, { sinceMs }] of this.unfinishedRequests) {
       const evicted = now - sinceMs >= stalledAfterMs ? oldest : call;
@@ -100,6 +101,7 @@ export class RequestBudget {
     oldest.evict(
       overloadedError(
         `this node takes ${anonymousCallsMax} unauthenticated calls at once: send a token or a certificate`,
+        { retryAfterMs: 100 },
       ),
     );
   }
@@ -129,8 +131,4 @@ export class RequestBudget {
     else deadlines.add(wait);
     return sendOnce;
   }
-}
-
-function overloadedError(message: string): KvError {
-  return new KvError(message, { code: 'KV_OVERLOADED', outcome: 'notApplied', retryAfterMs: 100 });
 }

@@ -4,7 +4,7 @@
  * batch without a reply was not applied.
  */
 import type { BatchRequest } from '../../../proto/messages.js';
-import { KvError } from '../../runtime/errors.js';
+import { unavailableError, unknownOutcomeError, type KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
 import type { StreamMethods } from './stream-methods.js';
 
@@ -66,9 +66,8 @@ export class StoppablePipelines {
       this.activePipelines.delete(call);
     }
     if (this.isStopping && !call.isRequestComplete)
-      throw new KvError(
+      throw unavailableError(
         'the node is shutting down: batches without a reply were not applied; send them to another node',
-        { code: 'KV_UNAVAILABLE', outcome: 'notApplied' },
       );
   };
 
@@ -81,9 +80,8 @@ export class StoppablePipelines {
     for (const { wake } of this.activePipelines) wake(endOfRequests);
     if (this.activePipelines.size === 0) return;
     this.clock.after(graceMs, () => {
-      const error = new KvError(
+      const error = unknownOutcomeError(
         'the node is shutting down: batches without a reply may have been applied; retry with the same session, or read',
-        { code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown' },
       );
       for (const { fail } of this.activePipelines) fail(error);
     });

@@ -16,7 +16,7 @@ import {
 import type { Cohort } from '../../router/admission/concurrency-limit.js';
 import type { CallReservation } from '../../router/memory/call-memory.js';
 import type { DeadlineWaiter } from '../../router/calls/deadlines.js';
-import { tooLargeError } from './call-status.js';
+import { byteLimitError } from './call-status.js';
 import { decompress } from './compression.js';
 import type { UnaryRow } from './method-table.js';
 import { framePrefixBytes, parseUnaryBody, parseTimeoutMs } from '../../wire/grpc-frame.js';
@@ -202,7 +202,7 @@ export class UnaryCall
       );
       const size = Math.max(prefix.readUInt32BE(1), this.receivedBytes - framePrefixBytes);
       this.rejectEarly(
-        tooLargeError('request', size, this.method.messageBytesMax, '--request-bytes-max'),
+        byteLimitError('request', size, this.method.messageBytesMax, '--request-bytes-max'),
       );
     } else if (!isLast && this.receivedBytes > uncountedBytesMax)
       this.requestBudget.setHeldBytes(this, this.receivedBytes);

@@ -5,9 +5,9 @@ import type {
   RecordBackupRequest,
 } from '../../../proto/messages.js';
 import type { Permissions } from '../../auth/permissions.js';
-import { KvError } from '../../runtime/errors.js';
 import type { Topology } from '../../meta/topology/topology.js';
 import type { MetadataCalls } from '../../router/admin/metadata-calls.js';
+import { unavailableError } from '../../runtime/errors.js';
 import type { AdminMethods } from '../grpc/method-table.js';
 
 interface MetadataCopies {
@@ -34,10 +34,7 @@ function buildConfigurationReply({ view, permissions }: MetadataCopies): GetConf
   const { settings, rightsVersion } = view.topology;
   const { version, roles, users, tokens } = permissions.current;
   if (view.topology.version === 0 || version < rightsVersion)
-    throw new KvError('this node is still fetching the settings and permissions: try again', {
-      code: 'KV_UNAVAILABLE',
-      outcome: 'notApplied',
-    });
+    throw unavailableError('this node is still fetching the settings and permissions: try again');
   return { document: JSON.stringify({ settings, roles, users, tokens }) };
 }
 

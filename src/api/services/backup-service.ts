@@ -14,7 +14,7 @@ import type {
   SlotInView,
   ViewRequest,
 } from '../../../proto/messages.js';
-import { invalid, KvError, messageOf } from '../../runtime/errors.js';
+import { invalid, messageOf, notAppliedError, type KvError } from '../../runtime/errors.js';
 import type { BulkRateLimit } from '../../group/bulk-rate-limit.js';
 import type { Cancel, Clock } from '../../runtime/clock.js';
 import type { BackupSnapshot } from '../../shard/export/backup-snapshot.js';
@@ -198,17 +198,16 @@ function toSlotInView([slot, state]: readonly [Slot, SlotState]): SlotInView {
 }
 
 function diskFullError(): KvError {
-  return new KvError(
+  return notAppliedError(
+    'KV_DISK_FULL',
     'the disk of this node is nearly full, and a backup would keep old files on it: free space there, or let another ' +
       'node lead the shard',
-    { code: 'KV_DISK_FULL', outcome: 'notApplied' },
   );
 }
 
 function viewClosedError(): KvError {
-  return new KvError(
+  return invalid(
     'this view has ended: the node was restarted, its disk became nearly full, the backup paused for an hour, or ' +
       'newer backups took its place: begin the backup again',
-    { code: 'KV_INVALID', outcome: 'notApplied' },
   );
 }

@@ -16,7 +16,7 @@ import type {
 import type { RpcMethod } from '../../../proto/rpc-method.js';
 import { noBytes } from '../../runtime/bytes.js';
 import type { ApiLimits } from '../../config/limits.js';
-import { invalid, KvError } from '../../runtime/errors.js';
+import { invalid, KvError, notAppliedError } from '../../runtime/errors.js';
 import { Acquisition } from '../../locks/acquisition.js';
 import { JoinScheduler } from '../../locks/join-scheduler.js';
 import {
@@ -167,10 +167,10 @@ export class LockService {
     checkAccess();
     checkQueueIsWhole(prefix, listPins(slotOf(prefix)));
     if (canWatch) return new Waiter(call, clock, checkAccess);
-    throw new KvError('the lock RPCs need watches: start this node without --watch-history-mib 0', {
-      code: 'KV_UNIMPLEMENTED',
-      outcome: 'notApplied',
-    });
+    throw notAppliedError(
+      'KV_UNIMPLEMENTED',
+      'the lock RPCs need watches: start this node without --watch-history-mib 0',
+    );
   }
 
   private defineMethod<Q extends { header?: RequestHeader | null | undefined }, R extends object>(

@@ -16,7 +16,7 @@ import type {
 } from '../../../proto/messages.js';
 import { KiB } from '../../runtime/bytes.js';
 import { requestOverheadBytes, type ApiLimits } from '../../config/limits.js';
-import { KvError } from '../../runtime/errors.js';
+import { KvError, unknownOutcomeError } from '../../runtime/errors.js';
 import { missingResultError } from '../../router/messages/convert.js';
 import { isReplyLost } from '../../router/forwarding/delivery-errors.js';
 import type { Router, Done, ReadResult, RoutedRequest } from '../../router/router.js';
@@ -252,8 +252,8 @@ function toDelete(key: Uint8Array): Operation {
 }
 
 function unknownStepError(cause: KvError, deleted: number): KvError {
-  return new KvError(
+  return unknownOutcomeError(
     `this call has deleted ${deleted} keys, and perhaps more, because a reply was lost: ${cause.message}`,
-    { code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown', cause },
+    { cause },
   );
 }

@@ -9,7 +9,7 @@
  */
 import { createCodec } from '../../../proto/definitions.js';
 import type { ShardLeader, WatchEvent, WatchRequest } from '../../../proto/messages.js';
-import { KvError } from '../../runtime/errors.js';
+import { overloadedError, type KvError } from '../../runtime/errors.js';
 import { digestTopology } from '../../meta/topology/patch.js';
 import type { Topology } from '../../meta/topology/topology.js';
 import type { Cancel, Clock } from '../../runtime/clock.js';
@@ -227,9 +227,7 @@ export class TopologyService {
 }
 
 function tooManyWatchersError(watchersMax: number): KvError {
-  return new KvError(`this node has ${watchersMax} watchers already: ask another node`, {
-    code: 'KV_OVERLOADED',
-    outcome: 'notApplied',
+  return overloadedError(`this node has ${watchersMax} watchers already: ask another node`, {
     retryAfterMs: 1000,
     limit: watchersMax,
     size: watchersMax + 1,

@@ -7,7 +7,7 @@ import { randomUUID } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { CollectionFinding, PinInfo } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
-import { KvError } from '../../runtime/errors.js';
+import { KvError, notAppliedError } from '../../runtime/errors.js';
 import type { NodeStatus } from '../../overview/overview.js';
 import { runWorkers } from '../../runtime/parallel.js';
 import { findDatabase, getDatabasePrefix } from '../../slots/databases.js';
@@ -36,9 +36,9 @@ export function requireDeepCheckSupport(nodes: readonly NodeStatus[]): void {
     ({ reply }) => reply !== undefined && (reply.level ?? 0) < binaryLevelMin,
   );
   if (older.length === 0) return;
-  throw new KvError(
+  throw notAppliedError(
+    'KV_UNIMPLEMENTED',
     `--deep needs release 0.5.0 or later on every node: first upgrade node ${older.map(({ node }) => node.nodeId).join(', node ')}`,
-    { code: 'KV_UNIMPLEMENTED', outcome: 'notApplied' },
   );
 }
 

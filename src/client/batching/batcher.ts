@@ -8,7 +8,7 @@
  * and on the batches in flight per stream.
  */
 import type { BatchReply, OperationResultMessage } from '../../../proto/messages.js';
-import { KvError } from '../../runtime/errors.js';
+import { KvError, notAppliedError, overloadedError } from '../../runtime/errors.js';
 import type { Clock } from '../clock.js';
 import { closedError } from '../connections.js';
 import { detachResult, type Operation } from './operation.js';
@@ -412,16 +412,15 @@ function findResultError(result: OperationResultMessage, endpoint: string): KvEr
 }
 
 function windowDeadlineError(): KvError {
-  return new KvError('the deadline passed while earlier writes to its slot were unanswered', {
-    code: 'KV_DEADLINE',
-    outcome: 'notApplied',
-  });
+  return notAppliedError(
+    'KV_DEADLINE',
+    'the deadline passed while earlier writes to its slot were unanswered',
+  );
 }
 
 function queueFullError(): KvError {
-  return new KvError(
+  return overloadedError(
     `more than ${pendingOperationsMax} operations or ${pendingBytesMax} bytes are waiting in this client: ` +
       'await some before you start others',
-    { code: 'KV_OVERLOADED', outcome: 'notApplied' },
   );
 }

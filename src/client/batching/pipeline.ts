@@ -6,7 +6,7 @@
  * connection was never established.
  */
 import type { BatchReply, BatchRequest } from '../../../proto/messages.js';
-import { KvError, type ErrorCode } from '../../runtime/errors.js';
+import { unknownOutcomeError, type ErrorCode, type KvError } from '../../runtime/errors.js';
 import { TransientMap } from '../../runtime/transient-map.js';
 import { GrpcCall, type CallEnd } from '../../wire/grpc-call.js';
 import type { NodeConnection } from '../../wire/node-connection.js';
@@ -167,9 +167,7 @@ export class Pipeline {
 }
 
 function brokenStreamError(endpoint: string, text: string, cause?: unknown): KvError {
-  return new KvError(`${endpoint}: ${text} while a request was under way`, {
-    code: 'KV_UNKNOWN_OUTCOME',
-    outcome: 'unknown',
+  return unknownOutcomeError(`${endpoint}: ${text} while a request was under way`, {
     unreachable: true,
     cause,
   });

@@ -5,7 +5,7 @@
  */
 import { randomBytes } from 'node:crypto';
 import type { GrantReply, LeaseId, RenewReply } from '../../../proto/messages.js';
-import { KvError } from '../../runtime/errors.js';
+import { notAppliedError, type KvError } from '../../runtime/errors.js';
 import { detailToError } from '../../wire/status.js';
 import { unwatchAbort, watchAbort } from '../abort-watch.js';
 import { firstAttemptMs, isTransientError } from '../attempts.js';
@@ -103,9 +103,9 @@ export class LeaseKeeper {
     let readAgeMs = startStopwatch(this.clock);
     const { applied, lease: id } = await this.calls.grant({ key, ttlMs }, options);
     if (!applied || !id)
-      throw new KvError(
+      throw notAppliedError(
+        'KV_EXISTS',
         `cannot grant a lease under '${Buffer.from(key).toString()}', because that key exists: wait until it is gone, choose another, or omit the key`,
-        { code: 'KV_EXISTS', outcome: 'notApplied' },
       );
     try {
       // A grant that had to wait, as for an election, would otherwise start with little or no trusted time.
@@ -255,10 +255,7 @@ class KeptLease implements Lease {
     this.keeper.held.delete(this);
     this.keeper.waiting.delete(this);
     unwatchAbort(this.keeper.closed, this.onClientClosed);
-    this.controller.abort(
-      reason ??
-        new KvError('the lease was given up', { code: 'KV_CANCELLED', outcome: 'notApplied' }),
-    );
+    this.controller.abort(reason ?? notAppliedError('KV_CANCELLED', 'the lease was given up'));
   }
 
   onRenewed(readAgeMs: () => number): void {
@@ -308,11 +305,7 @@ class KeptLease implements Lease {
     const cause = this.lastFailure;
     const problem = `the lease '${Buffer.from(this.id.key).toString()}' was not renewed in time for its TTL of ${this.ttlMs} ms`;
     this.abandon(
-      new KvError(cause ? `${problem}: ${cause.message}` : problem, {
-        code: 'KV_LEASE_GONE',
-        outcome: 'notApplied',
-        cause,
-      }),
+      notAppliedError('KV_LEASE_GONE', cause ? `${problem}: ${cause.message}` : problem, { cause }),
     );
   }
 }

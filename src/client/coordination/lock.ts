@@ -10,7 +10,7 @@
 import assert from 'node:assert';
 import { randomBytes } from 'node:crypto';
 import type { CompareMessage, KeyValueMessage } from '../../../proto/messages.js';
-import { invalid, KvError } from '../../runtime/errors.js';
+import { invalid, notAppliedError, type KvError } from '../../runtime/errors.js';
 import { slotOf } from '../../slots/slot.js';
 import { unwatchAbort, watchAbort } from '../abort-watch.js';
 import { findClock } from '../clock.js';
@@ -192,7 +192,7 @@ class Contender<V> {
     };
     const giveUp = (): void => {
       const message = `the lock '${name}' was not acquired within ${waitMs} ms`;
-      this.controller.abort(new KvError(message, { code: 'KV_DEADLINE', outcome: 'notApplied' }));
+      this.controller.abort(notAppliedError('KV_DEADLINE', message));
     };
     const clock = findClock(this.scope.client);
     const cancelTimer = waitMs === undefined ? undefined : clock.after(waitMs, giveUp);
@@ -352,8 +352,8 @@ async function waitUntilGone(
 }
 
 function keyGoneError({ key }: Ticket): KvError {
-  return new KvError(`the lock's key '${Buffer.from(key).toString()}' was deleted or overwritten`, {
-    code: 'KV_LEASE_GONE',
-    outcome: 'notApplied',
-  });
+  return notAppliedError(
+    'KV_LEASE_GONE',
+    `the lock's key '${Buffer.from(key).toString()}' was deleted or overwritten`,
+  );
 }

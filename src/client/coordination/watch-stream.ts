@@ -9,7 +9,7 @@ import {
   type KeyWatchReply,
   type KeyWatchRequest,
 } from '../../../proto/messages.js';
-import { KvError } from '../../runtime/errors.js';
+import { notAppliedError, unavailableError, type KvError } from '../../runtime/errors.js';
 import { findIntervalSlot, prefixInterval } from '../../slots/key-interval.js';
 import type { Slot } from '../../slots/slot.js';
 import { rpc } from '../../wire/rpc.js';
@@ -98,11 +98,11 @@ export class WatchPosition {
     this.fragments = [];
     if (!this.hasListedKeys) return { events: [], token: undefined };
     if (this.request.strict === true)
-      throw new KvError('the watch broke while it listed the existing keys: start it again', {
-        code: 'KV_COMPACTED',
-        outcome: 'notApplied',
-        isRead: true,
-      });
+      throw notAppliedError(
+        'KV_COMPACTED',
+        'the watch broke while it listed the existing keys: start it again',
+        { isRead: true },
+      );
     return this.onReply({ events: [{ kind: KeyEventKind.RESET }] });
   }
 
@@ -136,10 +136,7 @@ export async function* streamWatchBatches(
   for (;;) {
     const firstReplyMsMax = Math.max(1, Math.min(silenceMsMax, deadline - clock.wallMs()));
     const options = { endpoint, signal, silenceMsMax, firstReplyMsMax };
-    let error = new KvError(`${endpoint}: the watch was ended`, {
-      code: 'KV_UNAVAILABLE',
-      outcome: 'notApplied',
-    });
+    let error = unavailableError(`${endpoint}: the watch was ended`);
     try {
       for await (const reply of callStream(connections, rpc.watch, position.nextRequest, options)) {
         routes.onSuccess(endpoint, reply.header?.mapVersion);

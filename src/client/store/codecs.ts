@@ -1,6 +1,6 @@
 /** Converts the keys and values of `connect()` to and from bytes. A conversion that would lose data throws. */
 import { isUtf8 } from 'node:buffer';
-import { invalid, KvError, messageOf } from '../../runtime/errors.js';
+import { invalid, messageOf, notAppliedError, type KvError } from '../../runtime/errors.js';
 import { describeValue } from '../requests.js';
 
 /** The `key` parameters include the namespace, and are used only in error messages. */
@@ -36,12 +36,7 @@ function decodeText(bytes: Uint8Array, key: string): string {
 }
 
 function decodingError(message: string, cause?: unknown): KvError {
-  return new KvError(message, {
-    code: 'KV_WRONG_TYPE',
-    outcome: 'notApplied',
-    isRead: true,
-    cause,
-  });
+  return notAppliedError('KV_WRONG_TYPE', message, { isRead: true, cause });
 }
 
 export const textCodec: ValueCodec<string> = {

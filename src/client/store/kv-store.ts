@@ -1,6 +1,6 @@
 /** The key-value operations of `connect()`: string keys and typed values on top of `QuorateClient`. */
 import type { GetReply, KeyValueMessage } from '../../../proto/messages.js';
-import { invalid, KvError } from '../../runtime/errors.js';
+import { invalid, KvError, overloadedError } from '../../runtime/errors.js';
 import { detailToError } from '../../wire/status.js';
 import {
   observeLeader,
@@ -259,10 +259,9 @@ export class KvStore<V> {
         : this.put(key, value, { ...requestOptions, ttlMs, lease: keptLease, ifRevision }));
       if (applied) return value;
     }
-    throw new KvError(
+    throw overloadedError(
       `key '${this.scope.prefix}${key}' was changed by another writer in each of ${attemptsMax} attempts to update it: ` +
         'try again later, or raise attemptsMax',
-      { code: 'KV_OVERLOADED', outcome: 'notApplied' },
     );
   }
 

@@ -10,7 +10,7 @@ import type {
   OperationResultMessage,
   TxnReply,
 } from '../../../proto/messages.js';
-import { KvError } from '../../runtime/errors.js';
+import { KvError, notAppliedError } from '../../runtime/errors.js';
 import { detailToError } from '../../wire/status.js';
 import { decodeLeaseId } from '../coordination/lease-id.js';
 import { asKvError } from '../unary-call.js';
@@ -224,10 +224,10 @@ export class KvTransaction<V, Result extends CommitResult = CommitResult> {
       );
     if (!get.kv) return undefined;
     if (!get.kv.type) return decodeEntry(this.scope, key, get.kv);
-    throw new KvError(`${subject} holds a ${get.kv.type}, and only strings can be read`, {
-      code: 'KV_WRONG_TYPE',
-      outcome: 'notApplied',
-    });
+    throw notAppliedError(
+      'KV_WRONG_TYPE',
+      `${subject} holds a ${get.kv.type}, and only strings can be read`,
+    );
   }
 
   private requestValues(): KvTransaction<V, TransactionResult<V>> {

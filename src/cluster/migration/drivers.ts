@@ -10,6 +10,7 @@ import { getSetting } from '../../meta/topology/settings.js';
 import type { MigrationRecord, Topology } from '../../meta/topology/topology.js';
 import type { Cancel, Clock } from '../../runtime/clock.js';
 import type { Log } from '../../observe/log.js';
+import { asError } from '../../runtime/errors.js';
 import { isPin } from '../../slots/pins.js';
 import type { Slot } from '../../slots/slot.js';
 import { isMigrationSource } from '../../shard/migration/slot-state.js';
@@ -104,7 +105,7 @@ export class MigrationDrivers {
       .catch((error: unknown) => {
         // Errors are expected during shutdown, because the Raft log and the engine are already
         // closed.
-        if (!this.closed) onFatal(error instanceof Error ? error : new Error(String(error)));
+        if (!this.closed) onFatal(asError(error));
       })
       .finally(() => {
         this.drivers.delete(id);

@@ -4,7 +4,7 @@
  * states supply the progress, so a new leader can resume at any step. All steps stay within one
  * shard; moving a pin to another shard is an ordinary migration.
  */
-import { KvError } from '../../runtime/errors.js';
+import { asError, KvError } from '../../runtime/errors.js';
 import type { MetaCommand } from '../../meta/commands/schema.js';
 import {
   hashSlotOfPin,
@@ -94,8 +94,7 @@ export class PinDrivers {
         if (error instanceof KvError) this.recordStall(slot, error.message);
         // Errors are expected during shutdown, because the Raft log and the engine are already
         // closed.
-        else if (!this.closed)
-          this.options.onFatal(error instanceof Error ? error : new Error(String(error)));
+        else if (!this.closed) this.options.onFatal(asError(error));
       })
       .finally(() => {
         this.pinsInProgress.delete(slot);

@@ -3,7 +3,7 @@
  * from the target's latest replies.
  */
 import type { GroupId } from '../../../raft/index.js';
-import { KvError } from '../../runtime/errors.js';
+import { unavailableError, type KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
 import type { Slot } from '../../slots/slot.js';
 import type { MigrationStep } from '../../shard/migration/migration-step.js';
@@ -127,5 +127,5 @@ export class MigrationTarget {
 
 /** Creates an error that makes the migration driver retry after a short delay. */
 export function retryableError(message: string): KvError {
-  return new KvError(message, { code: 'KV_UNAVAILABLE', outcome: 'notApplied' });
+  return unavailableError(message);
 }

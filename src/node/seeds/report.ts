@@ -4,7 +4,7 @@ import { formatAddress, parseAddress } from '../../config/address.js';
 import type { Config } from '../../config/config.js';
 import { supportedClusterLevel } from '../../config/level.js';
 import { formatSeedOptions } from '../../config/seed-options.js';
-import { KvError } from '../../runtime/errors.js';
+import { KvError, unavailableError } from '../../runtime/errors.js';
 import type { CommandOf } from '../../meta/commands/schema.js';
 import type { NodeLink } from '../../router/forwarding/node-link.js';
 
@@ -81,10 +81,7 @@ export async function fetchReport(
   if (reply === undefined) return undefined;
   const { data: report } = reportSchema.safeParse(reply);
   if (report !== undefined) return report;
-  throw new KvError(`the Discover reply of ${address} is malformed`, {
-    code: 'KV_UNAVAILABLE',
-    outcome: 'notApplied',
-  });
+  throw unavailableError(`the Discover reply of ${address} is malformed`);
 }
 
 export type InitialNode = Omit<NodeDescription, 'level'> & { readonly id: number };

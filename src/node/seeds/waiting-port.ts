@@ -6,7 +6,7 @@ import { serviceDefinition } from '../../../proto/definitions.js';
 import { GrpcPort, type GrpcPortOptions } from '../../api/grpc/grpc-port.js';
 import { createMethodTable } from '../../api/grpc/method-table.js';
 import { defaultLimits } from '../../config/limits.js';
-import { KvError } from '../../runtime/errors.js';
+import { unavailableError, type KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
 import { Deadlines } from '../../router/calls/deadlines.js';
 import type { UnaryMethod } from '../../router/calls/unary.js';
@@ -28,11 +28,7 @@ export interface WaitingPortOptions extends Pick<
 export async function openWaitingPort(options: WaitingPortOptions): Promise<() => Promise<void>> {
   const { clock, source } = options;
   const createError = (): KvError =>
-    new KvError(`this node is not in a cluster yet: ${source.reason}`, {
-      code: 'KV_UNAVAILABLE',
-      outcome: 'notApplied',
-      retryAfterMs: 200,
-    });
+    unavailableError(`this node is not in a cluster yet: ${source.reason}`, { retryAfterMs: 200 });
   const refuse = (): Promise<never> => Promise.reject(createError());
   const watchKeys = (): never => {
     throw createError();

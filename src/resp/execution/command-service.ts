@@ -5,7 +5,13 @@
 import type { CommandRequest } from '../../../proto/messages.js';
 import { allPermissions, UserPermissions, type AccessControlOptions } from '../../auth/access.js';
 import type { ApiLimits } from '../../config/limits.js';
-import { invalid, KvError, messageOf } from '../../runtime/errors.js';
+import {
+  invalid,
+  messageOf,
+  notAppliedError,
+  tooLargeError,
+  type KvError,
+} from '../../runtime/errors.js';
 import type { Router } from '../../router/router.js';
 import type { CallContext, UnaryDone, UnaryMethod } from '../../router/calls/unary.js';
 import { databaseCount } from '../../slots/databases.js';
@@ -196,10 +202,10 @@ function checkDatabases(
 function missingKeyError([argv]: readonly Argv[]): KvError {
   const command = findCommand(argv?.[0]);
   if (command?.kind !== 'node') return invalid('the commands name no key: each must have one');
-  return new KvError(`the command ${command.name} needs a connection to a Redis port`, {
-    code: 'KV_UNIMPLEMENTED',
-    outcome: 'notApplied',
-  });
+  return notAppliedError(
+    'KV_UNIMPLEMENTED',
+    `the command ${command.name} needs a connection to a Redis port`,
+  );
 }
 
 /**
@@ -234,8 +240,7 @@ function checkArgumentSizes(argv: Argv, limits: ApiLimits): void {
   if (argv.every(({ length }) => length <= limits.requestBytesMax)) return;
   const command = findCommand(argv[0]);
   const message = command && findArgumentSizeError(command, argv, limits);
-  if (message !== undefined)
-    throw new KvError(message, { code: 'KV_TOO_LARGE', outcome: 'notApplied' });
+  if (message !== undefined) throw tooLargeError(message);
 }
 
 /**

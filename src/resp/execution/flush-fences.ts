@@ -8,7 +8,7 @@
  */
 import { heavyRoundWaitMsMax } from '../../config/job-budget.js';
 import { FenceStep, type FenceShardRequest } from '../../../proto/messages.js';
-import { KvError } from '../../runtime/errors.js';
+import { unavailableError, type KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
 import type { SlotSpan } from '../../slots/slot-spans.js';
 import { toKvError } from '../../wire/status.js';
@@ -93,8 +93,7 @@ export class FlushFences {
 }
 
 function notFencedError(reason: string): KvError {
-  return new KvError(`the flush could not keep transactions out, because ${reason}: try again`, {
-    code: 'KV_UNAVAILABLE',
-    outcome: 'notApplied',
-  });
+  return unavailableError(
+    `the flush could not keep transactions out, because ${reason}: try again`,
+  );
 }

@@ -1,6 +1,6 @@
 /** Looks up the commands of a job and collects their keys, one at a time so that a large job can yield. */
 import { requireWithinBudget } from '../../config/job-budget.js';
-import { KvError } from '../../runtime/errors.js';
+import { notAppliedError } from '../../runtime/errors.js';
 import { toStoredKey } from '../../slots/databases.js';
 import { extractKeys, type Argv, type Command, type SlotHandler } from '../command.js';
 import { findCommand } from '../command-table.js';
@@ -55,10 +55,10 @@ function resolveCommand(argv: Argv): JobCommand {
   const execute = command && findJobHandler(command);
   if (command !== undefined && execute !== undefined) return { command, execute, argv };
   const name = argv[0]?.toString('latin1').toLowerCase() ?? '';
-  throw new KvError(`this node does not know the command ${name}: it may be of an older version`, {
-    code: 'KV_UNIMPLEMENTED',
-    outcome: 'notApplied',
-  });
+  throw notAppliedError(
+    'KV_UNIMPLEMENTED',
+    `this node does not know the command ${name}: it may be of an older version`,
+  );
 }
 
 function readsValues({ command, argv }: JobCommand): boolean {

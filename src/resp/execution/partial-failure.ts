@@ -1,5 +1,5 @@
 /** Helpers for commands that execute as several independent parts, such as FLUSHALL or an MSET across slots. */
-import { KvError } from '../../runtime/errors.js';
+import { unknownOutcomeError, type KvError } from '../../runtime/errors.js';
 import { toKvError } from '../../wire/status.js';
 
 /** Wraps a callback-style call in a promise, which rejects if the callback receives an Error. */
@@ -33,5 +33,5 @@ export async function awaitAllParts<T>(parts: readonly Promise<T>[]): Promise<T[
  * Creates the error for a command of which one part failed while other parts may have been applied.
  */
 export function partlyAppliedError(cause: KvError): KvError {
-  return new KvError(cause.message, { code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown', cause });
+  return unknownOutcomeError(cause.message, { cause });
 }

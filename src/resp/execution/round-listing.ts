@@ -4,7 +4,7 @@
  * That scan ignores reservations and waits only for locks. A round has no locks while it executes,
  * and a round with locks waits for no slot, so there is no deadlock.
  */
-import { KvError } from '../../runtime/errors.js';
+import { unavailableError, type KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
 import type { Router } from '../../router/router.js';
 import type { JobCall } from '../../shard/executor/job.js';
@@ -97,8 +97,5 @@ export function createKeyLister(
 }
 
 function noAnswerError(): KvError {
-  return new KvError('a shard has not listed its keys in time: try again', {
-    code: 'KV_UNAVAILABLE',
-    outcome: 'notApplied',
-  });
+  return unavailableError('a shard has not listed its keys in time: try again');
 }

@@ -10,7 +10,7 @@
 import { isDeepStrictEqual } from 'node:util';
 import { LRUCache } from 'lru-cache';
 import { MiB } from '../../runtime/bytes.js';
-import { invalid, KvError } from '../../runtime/errors.js';
+import { asError, invalid, overloadedError, type KvError } from '../../runtime/errors.js';
 import { systemClock } from '../../runtime/clock.js';
 import {
   LuaInterpreter,
@@ -301,7 +301,7 @@ class RecordedCalls {
       const reply = this.host(name, values);
       return reply instanceof Promise ? reply.then(record) : record(reply);
     } catch (cause) {
-      return Promise.reject(cause instanceof Error ? cause : new Error(String(cause)));
+      return Promise.reject(asError(cause));
     }
   }
 
@@ -319,10 +319,9 @@ class RecordedCalls {
 }
 
 function replayDivergedError(): KvError {
-  return new KvError('the script made other calls when it was restarted, and has changed nothing', {
-    code: 'KV_OVERLOADED',
-    outcome: 'notApplied',
-  });
+  return overloadedError(
+    'the script made other calls when it was restarted, and has changed nothing',
+  );
 }
 
 /** Estimates the memory that values take. */

@@ -4,7 +4,7 @@
  */
 import type { RpcMethod } from '../../../proto/rpc-method.js';
 import type { ClusterView } from '../../cluster/cluster-view.js';
-import { KvError, invalid } from '../../runtime/errors.js';
+import { invalid, notAppliedError, unavailableError, type KvError } from '../../runtime/errors.js';
 import type { Group } from '../../group/group.js';
 import { metadataGroup, findShard } from '../../meta/topology/topology.js';
 import type { Clock } from '../../runtime/clock.js';
@@ -102,17 +102,14 @@ export class LeaderCalls {
     const leaderNode = group?.leaderNode ?? 0;
     const leaderAddress = this.options.findAddress(leaderNode) ?? '';
     return leaderNode === 0
-      ? new KvError(`${describeGroup(id)} has no reachable leader: try again`, {
-          code: 'KV_UNAVAILABLE',
-          outcome: 'notApplied',
+      ? unavailableError(`${describeGroup(id)} has no reachable leader: try again`, {
           retryAfterMs: 200,
         })
-      : new KvError(`this node does not lead ${describeGroup(id)}: ask its leader`, {
-          code: 'KV_NOT_LEADER',
-          outcome: 'notApplied',
-          leaderNode,
-          leaderAddress,
-        });
+      : notAppliedError(
+          'KV_NOT_LEADER',
+          `this node does not lead ${describeGroup(id)}: ask its leader`,
+          { leaderNode, leaderAddress },
+        );
   }
 }
 

@@ -5,7 +5,7 @@
 import type { ChangeClusterReply, ChangeClusterRequest } from '../../../proto/messages.js';
 import type { ClusterView } from '../../cluster/cluster-view.js';
 import type { MetadataService } from '../../cluster/metadata-service.js';
-import { KvError, invalid, messageOf } from '../../runtime/errors.js';
+import { invalid, messageOf, unavailableError, type KvError } from '../../runtime/errors.js';
 import { ZodError } from 'zod';
 import { parseMetaCommand, type MetaCommand } from '../../meta/meta-machine.js';
 import type { Clock } from '../../runtime/clock.js';
@@ -111,9 +111,7 @@ export function parseJsonCommand(text: string, clock: Clock): MetaCommand {
 }
 
 function noLeaderError(): KvError {
-  return new KvError('the metadata group has no reachable leader: try again', {
-    code: 'KV_UNAVAILABLE',
-    outcome: 'notApplied',
+  return unavailableError('the metadata group has no reachable leader: try again', {
     retryAfterMs: 200,
   });
 }

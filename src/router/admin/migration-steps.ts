@@ -2,7 +2,7 @@
  * Both ends of the StepMigration RPC, which carries migration steps from the source shard's leader
  * to the target's.
  */
-import { invalid, KvError } from '../../runtime/errors.js';
+import { invalid, notAppliedError } from '../../runtime/errors.js';
 import type { StepMigrationReply, StepMigrationRequest } from '../../../proto/messages.js';
 import { ByteReader, ByteWriter } from '../../runtime/bytes.js';
 import type { StepAtTarget } from '../../cluster/migration/spec.js';
@@ -75,10 +75,11 @@ export async function applyStepsAtTarget(
     : undefined;
   if (tooNew !== undefined) throw tooNew;
   if (nodeWithFullDisk !== undefined && (isPacked || decoded.some(({ kind }) => kind === 'chunk')))
-    throw new KvError(
+    throw notAppliedError(
+      'KV_DISK_FULL',
       `the disk of node ${nodeWithFullDisk} is nearly full, so shard ${request.shardId} accepts no migration or restore: ` +
         'free space there, or move its replica to another node',
-      { code: 'KV_DISK_FULL', outcome: 'notApplied', retryAfterMs: 1000 },
+      { retryAfterMs: 1000 },
     );
   // Check the clocks only for steps before the ownership handover. Later steps must not be
   // rejected, because by then only the target can serve the slots.

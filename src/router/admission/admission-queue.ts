@@ -13,9 +13,9 @@
  * calls and the requests of other nodes never enter this queue.
  */
 import { KiB } from '../../runtime/bytes.js';
-import { KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
 import { admissionCounts } from '../../observe/keyspace-counts.js';
+import { overloadedError } from '../../runtime/errors.js';
 import { TransientMap, TransientSet } from '../../runtime/transient-map.js';
 import { ConcurrencyLimit, intervalMs, type Cohort } from './concurrency-limit.js';
 
@@ -43,10 +43,10 @@ const toleratedLength = 384;
 const sharedLength = 512;
 
 /** All refusals share one error, because building and encoding it would cost as much as a put. */
-export const overloadError = new KvError(
+export const overloadError = overloadedError(
   'this node receives more requests than it can serve, and this connection is among the busiest: ' +
     'try again later, send less at once, or add nodes',
-  { code: 'KV_OVERLOADED', outcome: 'notApplied', retryAfterMs: 100 },
+  { retryAfterMs: 100 },
 );
 
 export function estimateCost(operations: number, bytes: number): number {

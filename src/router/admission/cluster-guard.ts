@@ -3,7 +3,7 @@
  * know, because an address may have been reassigned, or may resolve to a different host for them.
  */
 import type { Topology } from '../../meta/topology/topology.js';
-import { KvError } from '../../runtime/errors.js';
+import { notAppliedError, type KvError } from '../../runtime/errors.js';
 
 /**
  * The header that carries the caller's cluster identity on any RPC. It is absent if the caller
@@ -24,9 +24,9 @@ export function formatClusterIdentity({ version, clusterId, birth }: Topology): 
 /** Returns KV_WRONG_CLUSTER if both identities are known and differ, and undefined otherwise. */
 export function findClusterMismatch(callerCluster = '', ownCluster = ''): KvError | undefined {
   if (callerCluster === '' || ownCluster === '' || callerCluster === ownCluster) return undefined;
-  return new KvError(
+  return notAppliedError(
+    'KV_WRONG_CLUSTER',
     `this node belongs to cluster '${ownCluster}', the caller to cluster '${callerCluster.slice(0, 100)}': correct the ` +
       'address; if the cluster was created again, create a new client',
-    { code: 'KV_WRONG_CLUSTER', outcome: 'notApplied' },
   );
 }

@@ -4,7 +4,7 @@
  */
 import type { GetRequest, TxnRequest } from '../../../proto/messages.js';
 import type { UserPermissions } from '../../auth/access.js';
-import { KvError } from '../../runtime/errors.js';
+import { notAppliedError } from '../../runtime/errors.js';
 import type { OperationBody } from '../../wire/operations.js';
 import { rpcsByPath } from '../../wire/rpc.js';
 import { requireOperationBody } from '../messages/convert.js';
@@ -20,10 +20,10 @@ export function authorizeRpc(access: UserPermissions, path: string): void {
   if (permission === 'keys' || permission === 'user') return;
   if (permission !== undefined) access.require(permission);
   else if (path.startsWith(rpcPathPrefix))
-    throw new KvError(`this node has no call ${path.slice(rpcPathPrefix.length)}`, {
-      code: 'KV_UNIMPLEMENTED',
-      outcome: 'notApplied',
-    });
+    throw notAppliedError(
+      'KV_UNIMPLEMENTED',
+      `this node has no call ${path.slice(rpcPathPrefix.length)}`,
+    );
 }
 
 /** Returns true if an RPC needs no authentication, such as the health checks of load balancers. */

@@ -6,7 +6,7 @@
  * off fails within 10 s.
  */
 import { jobBudget } from '../../config/job-budget.js';
-import { KvError, type Outcome } from '../../runtime/errors.js';
+import { KvError, notAppliedError, type Outcome } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
 import { findGiveUpMs } from '../../wire/give-up-time.js';
 import type { Deadlines, DeadlineWaiter } from './deadlines.js';
@@ -97,9 +97,7 @@ export class CommandDeadline implements DeadlineWaiter {
   expire(): void {
     const nowMs = this.timers.clock.monotonicMs();
     if (this.wait.isAbandoned?.() === true)
-      this.fail(
-        new KvError('the connection is closed', { code: 'KV_CANCELLED', outcome: 'notApplied' }),
-      );
+      this.fail(notAppliedError('KV_CANCELLED', 'the connection is closed'));
     else if (nowMs < this.nextLeaderCheckMs) this.scheduleCheck(nowMs);
     else this.checkLeader(nowMs);
   }

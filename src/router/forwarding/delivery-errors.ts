@@ -1,5 +1,5 @@
 /** Builds the errors that `Router` returns when it cannot deliver a request. */
-import { KvError, messageOf } from '../../runtime/errors.js';
+import { KvError, messageOf, notAppliedError, unknownOutcomeError } from '../../runtime/errors.js';
 import { GrpcStatus, toGrpcStatus, toKvError } from '../../wire/status.js';
 
 /**
@@ -10,7 +10,7 @@ import { GrpcStatus, toGrpcStatus, toKvError } from '../../wire/status.js';
 export function unreadableReplyError(cause: unknown): KvError {
   const why = messageOf(cause);
   const text = `the reply from the leader's address cannot be read: ${why}`;
-  return new KvError(text, { code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown', cause });
+  return unknownOutcomeError(text, { cause });
 }
 
 /**
@@ -28,12 +28,11 @@ export function noLeaderError({ fields }: Pick<KvError, 'fields'>): KvError {
 export function notLeaderError(node: number | undefined, address: string | undefined): KvError {
   if (node === undefined || address === undefined)
     return noLeaderError({ fields: { code: 'KV_UNAVAILABLE', outcome: 'notApplied' } });
-  return new KvError(`this node does not lead the shard: ask node ${node} at ${address}`, {
-    code: 'KV_NOT_LEADER',
-    outcome: 'notApplied',
-    leaderNode: node,
-    leaderAddress: address,
-  });
+  return notAppliedError(
+    'KV_NOT_LEADER',
+    `this node does not lead the shard: ask node ${node} at ${address}`,
+    { leaderNode: node, leaderAddress: address },
+  );
 }
 
 /**

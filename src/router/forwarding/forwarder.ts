@@ -7,7 +7,12 @@
  * have been sent, the outcome is reported as unknown (rule D04).
  */
 import type { Dial } from '../../../proto/dial.js';
-import { KvError, messageOf } from '../../runtime/errors.js';
+import {
+  messageOf,
+  unavailableError,
+  unknownOutcomeError,
+  type KvError,
+} from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
 import { GrpcCall, type CallEnd } from '../../wire/grpc-call.js';
 import { NodeConnections } from '../../wire/node-connections.js';
@@ -220,18 +225,10 @@ const certificateRejectedText =
 
 export function connectionLostError(address: string, cause: Error): KvError {
   const text = `connection to the leader at ${address} broke while a request was under way`;
-  return new KvError(`${text}: ${cause.message}`, {
-    code: 'KV_UNKNOWN_OUTCOME',
-    outcome: 'unknown',
-    cause,
-  });
+  return unknownOutcomeError(`${text}: ${cause.message}`, { cause });
 }
 
 export function unreachableError(address: string, cause: unknown): KvError {
   const detail = messageOf(cause);
-  return new KvError(`cannot reach the leader at ${address}: ${detail}`, {
-    code: 'KV_UNAVAILABLE',
-    outcome: 'notApplied',
-    cause,
-  });
+  return unavailableError(`cannot reach the leader at ${address}: ${detail}`, { cause });
 }

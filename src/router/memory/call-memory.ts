@@ -8,7 +8,7 @@
  * - Small calls fail only at one and a half times the limit, so that they outlast a burst of large ones.
  */
 import { KiB, MiB } from '../../runtime/bytes.js';
-import { KvError } from '../../runtime/errors.js';
+import { overloadedError, type KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
 import type { MemoryReservation } from '../../shard/base/reply-budget.js';
 
@@ -124,9 +124,9 @@ export class CallReservation implements MemoryReservation {
   }
 
   createError(): KvError {
-    return new KvError(
+    return overloadedError(
       `${this.memory.describeShortage()}: try again later, or request less at once`,
-      { code: 'KV_OVERLOADED', outcome: 'notApplied', retryAfterMs: 100 },
+      { retryAfterMs: 100 },
     );
   }
 

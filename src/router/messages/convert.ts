@@ -17,7 +17,7 @@ import type {
   SessionMessage,
   TxnRequest,
 } from '../../../proto/messages.js';
-import { KvError, invalid } from '../../runtime/errors.js';
+import { invalid, KvError, notAppliedError, tooLargeError } from '../../runtime/errors.js';
 import type {
   Compare,
   Condition,
@@ -60,12 +60,7 @@ export function overLimitError(
   remedy?: string,
 ): KvError {
   const suffix = remedy === undefined ? '' : ` (${remedy})`;
-  return new KvError(`${what} is ${size}, the limit is ${limit}${suffix}`, {
-    code: 'KV_TOO_LARGE',
-    outcome: 'notApplied',
-    limit,
-    size,
-  });
+  return tooLargeError(`${what} is ${size}, the limit is ${limit}${suffix}`, { limit, size });
 }
 
 export function tooManyError(
@@ -199,10 +194,10 @@ function parseDelete(request: DeleteRequest, limits: ApiLimits): KeyOperation {
 function parseIncrement(request: IncrementRequest, limits: ApiLimits): KeyOperation {
   checkKey(request.key, limits);
   if (!Number.isSafeInteger(request.delta)) {
-    throw new KvError(`delta must lie within +-(2^53 - 1), got ${request.delta}`, {
-      code: 'KV_OUT_OF_RANGE',
-      outcome: 'notApplied',
-    });
+    throw notAppliedError(
+      'KV_OUT_OF_RANGE',
+      `delta must lie within +-(2^53 - 1), got ${request.delta}`,
+    );
   }
   const ttlMs = request.ttlMs ?? 0;
   checkNonNegativeInteger('ttl_ms', ttlMs);

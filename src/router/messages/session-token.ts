@@ -4,7 +4,7 @@
  */
 import { createCodec } from '../../../proto/definitions.js';
 import type { ReplyHeader, RequestHeader, SessionTokenMessage } from '../../../proto/messages.js';
-import { KvError, invalid, messageOf } from '../../runtime/errors.js';
+import { invalid, messageOf, notAppliedError, type KvError } from '../../runtime/errors.js';
 import { isPin } from '../../slots/pins.js';
 import { toSlotOrPin, pinSlotMax, slotCount, type Slot } from '../../slots/slot.js';
 import { mergePosition, type SlotPosition } from '../../shard/reads/slot-position.js';
@@ -96,9 +96,9 @@ function malformedTokenError(what: string): KvError {
 }
 
 function foreignTokenError(tokenCluster: string, clusterId: string): KvError {
-  return new KvError(
+  return notAppliedError(
+    'KV_TOKEN_MISMATCH',
     `the session token is of cluster '${tokenCluster}', this is cluster '${clusterId}': ` +
       'use that cluster, or start with a new token',
-    { code: 'KV_TOKEN_MISMATCH', outcome: 'notApplied' },
   );
 }

@@ -1,6 +1,6 @@
 /** Merges the views of several shards into one sequence in key order. */
 import { KiB, MiB } from '../../runtime/bytes.js';
-import { KvError } from '../../runtime/errors.js';
+import { unavailableError, type KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
 import type { KeyValue } from '../../shard/apply/command.js';
 import { MergeHeap } from '../../shard/reads/views/merge-heap.js';
@@ -185,11 +185,7 @@ function needsPage({ buffer, isDone }: ShardSource): boolean {
 }
 
 export function viewLostError(reason: string): KvError {
-  return new KvError(
+  return unavailableError(
     `the view of a shard has ended, because ${reason}: continue after the last key`,
-    {
-      code: 'KV_UNAVAILABLE',
-      outcome: 'notApplied',
-    },
   );
 }

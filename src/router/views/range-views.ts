@@ -6,7 +6,12 @@
  */
 import { heavyRoundWaitMsMax } from '../../config/job-budget.js';
 import { KiB } from '../../runtime/bytes.js';
-import { KvError, noClusterMessage } from '../../runtime/errors.js';
+import {
+  callEndedError,
+  KvError,
+  noClusterMessage,
+  unavailableError,
+} from '../../runtime/errors.js';
 import type { ClusterView } from '../../cluster/cluster-view.js';
 import { toPinRule } from '../../meta/topology/pins.js';
 import { findShard, type ShardRecord } from '../../meta/topology/topology.js';
@@ -27,13 +32,7 @@ import type { NodeLink } from '../forwarding/node-link.js';
 import { PageGuard, type ViewOpener } from './page-guard.js';
 import { RangeView } from './range-view.js';
 import { openRemoteView, servedViewsMax, ViewServer } from './remote-views.js';
-import {
-  callEndedError,
-  permitsMax,
-  waitingCallsMax,
-  ViewPermits,
-  type ViewCall,
-} from './view-permits.js';
+import { permitsMax, waitingCallsMax, ViewPermits, type ViewCall } from './view-permits.js';
 
 /** An interval within one hash tag, such as the queue of a lock, needs no permit up to this size. */
 const smallRangeBytesMax = 64 * KiB;
@@ -216,8 +215,12 @@ export class RangeViews {
       hints.successors.add(shard);
     const error = failure && toKvError(failure.reason);
     if (error !== undefined)
-      return error.code === 'KV_MOVING' ? error : unavailableError(error.message);
-    return unavailableError(all.length === 0 ? noClusterMessage : slotsMovingText);
+      return error.code === 'KV_MOVING'
+        ? error
+        : unavailableError(error.message, { retryAfterMs: 200 });
+    return unavailableError(all.length === 0 ? noClusterMessage : slotsMovingText, {
+      retryAfterMs: 200,
+    });
   }
 
   private listLikelyOwners(
@@ -258,11 +261,16 @@ export class RangeViews {
   private openLocal(shard: number, query: ViewQuery): Promise<ShardView> {
     return new Promise((resolve, reject) => {
       const local = this.options.findLocal(shard);
-      if (local === undefined) throw unavailableError(`this node does not serve shard ${shard}`);
+      if (local === undefined)
+        throw unavailableError(`this node does not serve shard ${shard}`, { retryAfterMs: 200 });
       let isLate = false;
       const cancel = this.options.clock.after(localOpenMsMax, () => {
         isLate = true;
-        reject(unavailableError(`shard ${shard} has no reachable leader: try again`));
+        reject(
+          unavailableError(`shard ${shard} has no reachable leader: try again`, {
+            retryAfterMs: 200,
+          }),
+        );
       });
       const deliver = (view: ShardView): void => {
         if (isLate) view.close();
@@ -274,7 +282,3 @@ export class RangeViews {
 }
 
 const slotsMovingText = 'slots of these keys are moving to another shard: try again';
-
-function unavailableError(message: string): KvError {
-  return new KvError(message, { code: 'KV_UNAVAILABLE', outcome: 'notApplied', retryAfterMs: 200 });
-}

@@ -4,7 +4,7 @@
  */
 import { randomUUID } from 'node:crypto';
 import type { ShardViewReply, ShardViewRequest } from '../../../proto/messages.js';
-import { invalid, KvError, messageOf } from '../../runtime/errors.js';
+import { invalid, messageOf, overloadedError } from '../../runtime/errors.js';
 import type { Cancel, Clock } from '../../runtime/clock.js';
 import type { ShardView, ViewPage, ViewQuery } from '../../shard/reads/views/shard-view.js';
 import { isEmptyInterval } from '../../slots/key-interval.js';
@@ -166,10 +166,9 @@ export class ViewServer {
     this.close(id);
     if (this.views.size >= servedViewsMax) {
       view.close();
-      throw new KvError(`other nodes hold ${servedViewsMax} views on this node: try again later`, {
-        code: 'KV_OVERLOADED',
-        outcome: 'notApplied',
-      });
+      throw overloadedError(
+        `other nodes hold ${servedViewsMax} views on this node: try again later`,
+      );
     }
     this.views.set(id, { view, cancelIdleTimer: () => undefined, isReading: false });
     return view;

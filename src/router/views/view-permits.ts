@@ -7,7 +7,7 @@
  * after one idle second, or 30 s after it was granted, so that slow clients cannot starve them. A
  * larger page allows more idle time, which limits the rate at which unread pages can pile up.
  */
-import { KvError } from '../../runtime/errors.js';
+import { callEndedError, overloadedError, type KvError } from '../../runtime/errors.js';
 import type { Cancel, Clock } from '../../runtime/clock.js';
 
 export const permitsMax = 64;
@@ -77,7 +77,7 @@ export class ViewPermits {
     return new Promise((resolve, reject) => {
       const permit = this.tryAcquire();
       if (permit !== undefined) resolve(permit);
-      else if (this.waiting.length >= waitingCallsMax) reject(overloadedError());
+      else if (this.waiting.length >= waitingCallsMax) reject(tooManyWaitingError());
       else this.waiting.push({ call, resolve, reject });
     });
   }
@@ -108,13 +108,9 @@ export class ViewPermits {
   }
 }
 
-export function callEndedError(): KvError {
-  return new KvError('the call has ended', { code: 'KV_CANCELLED', outcome: 'notApplied' });
-}
-
-function overloadedError(): KvError {
-  return new KvError(
+function tooManyWaitingError(): KvError {
+  return overloadedError(
     `${waitingCallsMax} ranges and watches already wait for this node: try again later`,
-    { code: 'KV_OVERLOADED', outcome: 'notApplied', retryAfterMs: 1000 },
+    { retryAfterMs: 1000 },
   );
 }

@@ -1,5 +1,13 @@
 /** Builds the errors that a shard returns, each with its code, outcome and remedy. */
-import { KvError } from '../../runtime/errors.js';
+import {
+  invalid,
+  notAppliedError,
+  overloadedError,
+  tooLargeError,
+  unavailableError,
+  unknownOutcomeError,
+  type KvError,
+} from '../../runtime/errors.js';
 import type { ProposeOutcome, ReadOutcome } from '../../group/group.js';
 import { isPin } from '../../slots/pins.js';
 import type { Slot } from '../../slots/slot.js';
@@ -19,24 +27,22 @@ export const movingRetryMs = 20;
 export function notServedError(state: SlotState, slot: Slot): KvError {
   const pin = isPin(slot) ? { pinSlot: slot } : {};
   if (isMoving(state)) {
-    return new KvError('the slot of this key is moving to another shard: try again', {
-      code: 'KV_MOVING',
-      outcome: 'notApplied',
-      retryAfterMs: movingRetryMs,
-      ...pin,
-    });
+    return notAppliedError(
+      'KV_MOVING',
+      'the slot of this key is moving to another shard: try again',
+      { retryAfterMs: movingRetryMs, ...pin },
+    );
   }
   const shardId = findNewOwner(state);
   const remedy =
     shardId === undefined
       ? 'if this persists, a restore may be incomplete, which `quorate cluster status` shows'
       : 'ask its owner';
-  return new KvError(`this shard does not own the slot of this key: ${remedy}`, {
-    code: 'KV_WRONG_SHARD',
-    outcome: 'notApplied',
-    ...(shardId === undefined ? {} : { shardId, slotEpoch: state.epoch }),
-    ...pin,
-  });
+  return notAppliedError(
+    'KV_WRONG_SHARD',
+    `this shard does not own the slot of this key: ${remedy}`,
+    { ...(shardId === undefined ? {} : { shardId, slotEpoch: state.epoch }), ...pin },
+  );
 }
 
 /**
@@ -44,55 +50,45 @@ export function notServedError(state: SlotState, slot: Slot): KvError {
  * pins the key, which gives it a slot of its own, or removes the pin.
  */
 export function keyMovedError(): KvError {
-  return new KvError('the key moved to another slot during the read: try again', {
-    code: 'KV_MOVING',
-    outcome: 'notApplied',
+  return notAppliedError('KV_MOVING', 'the key moved to another slot during the read: try again', {
     retryAfterMs: movingRetryMs,
   });
 }
 
 /** Builds the error for a slot that a transaction has locked for longer than usual. */
 export function slotLockedError(coordinator: number): KvError {
-  return new KvError(
+  return notAppliedError(
+    'KV_MOVING',
     `the slot of this key is locked by a transaction that shard ${coordinator} coordinates: try again, ` +
       'and check that this shard has a leader (quorate cluster check)',
-    { code: 'KV_MOVING', outcome: 'notApplied', retryAfterMs: movingRetryMs },
+    { retryAfterMs: movingRetryMs },
   );
 }
 
 /** Builds the error for a slot that a slow command, script or transaction is working on. */
 export function slotInUseError(): KvError {
-  return new KvError('the slot of this key is in use by a slow command or transaction: try again', {
-    code: 'KV_MOVING',
-    outcome: 'notApplied',
-    retryAfterMs: movingRetryMs,
-  });
+  return notAppliedError(
+    'KV_MOVING',
+    'the slot of this key is in use by a slow command or transaction: try again',
+    { retryAfterMs: movingRetryMs },
+  );
 }
 
 /** A follower's answer to a read of a locked slot. `Router` then passes the read to the leader. */
-export const lockedAtFollowerError = new KvError(
+export const lockedAtFollowerError = notAppliedError(
+  'KV_NOT_LEADER',
   'a transaction has locked the slot of this key, so only the leader of the shard can read it',
-  { code: 'KV_NOT_LEADER', outcome: 'notApplied' },
 );
 
 export function notBootstrappedError(): KvError {
-  return new KvError('the shard is still being created: try again', {
-    code: 'KV_UNAVAILABLE',
-    outcome: 'notApplied',
-    retryAfterMs,
-  });
+  return unavailableError('the shard is still being created: try again', { retryAfterMs });
 }
 
 export function sessionDeadlineError(session: Session, logTimeMs: number): KvError {
-  return new KvError(
+  return invalid(
     `session.not_after_ms lies ${session.notAfterMs - logTimeMs} ms ahead of the server, the limit is ` +
       `${sessionDeadlineMsMax}: nothing was applied; use the log time of this shard, and check the clocks of the nodes`,
-    {
-      code: 'KV_INVALID',
-      outcome: 'notApplied',
-      limit: sessionDeadlineMsMax,
-      size: session.notAfterMs - logTimeMs,
-    },
+    { limit: sessionDeadlineMsMax, size: session.notAfterMs - logTimeMs },
   );
 }
 
@@ -100,41 +96,32 @@ export function writeError(
   outcome: Exclude<ProposeOutcome<CommandResult>, { kind: 'applied' }>,
 ): KvError {
   if (outcome.kind === 'unknown') {
-    return new KvError(
+    return unknownOutcomeError(
       'leadership was lost while the write was under way: it may have been applied; retry with the same session, or read',
-      { code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown' },
     );
   }
   switch (outcome.reason) {
     case 'overloaded':
-      return new KvError(
+      return overloadedError(
         'too many writes are under way on this node: nothing was applied, try again later',
-        {
-          code: 'KV_OVERLOADED',
-          outcome: 'notApplied',
-          retryAfterMs,
-        },
+        { retryAfterMs },
       );
     case 'tooLarge':
-      return new KvError('the write is larger than the limit of a log entry: send less at once', {
-        code: 'KV_TOO_LARGE',
-        outcome: 'notApplied',
-      });
+      return tooLargeError('the write is larger than the limit of a log entry: send less at once');
     default:
-      return new KvError('this node knows no leader of the shard: nothing was applied, try again', {
-        code: 'KV_UNAVAILABLE',
-        outcome: 'notApplied',
-        retryAfterMs,
-      });
+      return unavailableError(
+        'this node knows no leader of the shard: nothing was applied, try again',
+        { retryAfterMs },
+      );
   }
 }
 
 /** Builds the error for a read that finds too many keys waiting for a slow disk. */
 export function diskBacklogError(keysMax: number): KvError {
-  return new KvError(
+  return overloadedError(
     `reads of more than ${keysMax} keys of this shard are waiting for the disk: try again later, ` +
       'read fewer keys at once, or raise --engine-memory-mib',
-    { code: 'KV_OVERLOADED', outcome: 'notApplied', retryAfterMs },
+    { retryAfterMs },
   );
 }
 
@@ -146,9 +133,7 @@ export function readError(
   reason: Extract<ReadOutcome, { kind: 'notReady' }>['reason'] | 'leaseLost',
 ): KvError {
   if (reason === 'overloaded') {
-    return new KvError('too many reads are under way on this node: try again later', {
-      code: 'KV_OVERLOADED',
-      outcome: 'notApplied',
+    return overloadedError('too many reads are under way on this node: try again later', {
       retryAfterMs,
     });
   }
@@ -160,14 +145,15 @@ export function readError(
     reason === 'restoring' || reason === 'leaseLost'
       ? messages[reason]
       : 'no leader or no quorum could be reached: try again';
-  return new KvError(message, { code: 'KV_UNAVAILABLE', outcome: 'notApplied', retryAfterMs });
+  return unavailableError(message, { retryAfterMs });
 }
 
 export function diskFullError(): KvError {
-  return new KvError(
+  return notAppliedError(
+    'KV_DISK_FULL',
     'the disks of most replicas of the shard are nearly full: writes are refused, reads and deletes still work; ' +
       'free space in the data directories of their nodes, or lower --disk-reserve-mib',
-    { code: 'KV_DISK_FULL', outcome: 'notApplied', retryAfterMs: 1000 },
+    { retryAfterMs: 1000 },
   );
 }
 
@@ -180,9 +166,8 @@ export function isSlotInUse({ code, message }: KvError): boolean {
 }
 
 export function crossSlotError(): KvError {
-  return new KvError(
+  return invalid(
     'the keys lie in more than one slot: give them the same {tag}, and pin all of them or none',
-    { code: 'KV_INVALID', outcome: 'notApplied' },
   );
 }
 
@@ -196,14 +181,14 @@ export const wrongTypeText =
 
 export function wrongTypeError(type: string): KvError {
   const message = type === 'lease' ? 'the key holds a lease, which has no value' : wrongTypeText;
-  return new KvError(message, { code: 'KV_WRONG_TYPE', outcome: 'notApplied' });
+  return notAppliedError('KV_WRONG_TYPE', message);
 }
 
 /** Builds the error for a value that was not read because it does not fit in the reply. */
 export function replyFullError(bytes: number, bytesMax: number): KvError {
-  return new KvError(
+  return tooLargeError(
     `value not read: the reply would exceed its limit of ${bytesMax} bytes; read fewer values at once, or this one with Get`,
-    { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit: bytesMax, size: bytes },
+    { limit: bytesMax, size: bytes },
   );
 }
 
@@ -212,16 +197,13 @@ export function replyFullError(bytes: number, bytesMax: number): KvError {
  * replica can satisfy it.
  */
 export function sessionTokenAheadError(): KvError {
-  return new KvError(
+  return notAppliedError(
+    'KV_TOKEN_MISMATCH',
     'the session token is newer than the data of this cluster, which was restored or recovered ' +
       'to an earlier state: start with a new token',
-    { code: 'KV_TOKEN_MISMATCH', outcome: 'notApplied' },
   );
 }
 
 export function abandonedError(): KvError {
-  return new KvError('the request has timed out or was cancelled', {
-    code: 'KV_DEADLINE',
-    outcome: 'notApplied',
-  });
+  return notAppliedError('KV_DEADLINE', 'the request has timed out or was cancelled');
 }

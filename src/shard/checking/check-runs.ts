@@ -3,7 +3,7 @@
  * A run lives only in the leader's memory, and ends when nobody polls it. Its caller starts another run
  * for the slots that are left. Both calls may be repeated, so a lost reply loses no finding.
  */
-import { KvError, messageOf } from '../../runtime/errors.js';
+import { messageOf, overloadedError } from '../../runtime/errors.js';
 import type { Cancel, Clock } from '../../runtime/clock.js';
 import { timeSliceMs } from '../../runtime/time-slice.js';
 import type { Slot } from '../../slots/slot.js';
@@ -57,9 +57,9 @@ export class CheckRuns {
     if (runs.has(id)) return;
     const ended = [...runs.values()].filter(({ isDone }) => isDone);
     if (runs.size - ended.length >= activeRunsMax)
-      throw new KvError(
+      throw overloadedError(
         `${activeRunsMax} checks of this shard's collections are running, which is the limit: try again later`,
-        { code: 'KV_OVERLOADED', outcome: 'notApplied', retryAfterMs: 1000, limit: activeRunsMax },
+        { retryAfterMs: 1000, limit: activeRunsMax },
       );
     if (runs.size >= knownRunsMax) ended[0]?.close();
     runs.set(id, new CheckRun(options, request, () => runs.delete(id)));

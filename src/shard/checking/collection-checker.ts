@@ -15,7 +15,7 @@ import {
   readPageInSteps,
 } from '../../../storage/index.js';
 import { copyBytes } from '../../runtime/bytes.js';
-import { KvError } from '../../runtime/errors.js';
+import { KvError, notAppliedError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
 import type { Log } from '../../observe/log.js';
 import type { Pause } from '../../runtime/time-slice.js';
@@ -233,8 +233,5 @@ class SlotCheck {
 }
 
 function slotBusyError(): KvError {
-  return new KvError('the slot has moved or is locked, and must be checked again', {
-    code: 'KV_MOVING',
-    outcome: 'notApplied',
-  });
+  return notAppliedError('KV_MOVING', 'the slot has moved or is locked, and must be checked again');
 }

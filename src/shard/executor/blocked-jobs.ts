@@ -5,7 +5,7 @@
  * B block in BLPOP on one list, the next pushed element goes to A.
  */
 import { toMapKey } from '../../runtime/bytes.js';
-import { KvError } from '../../runtime/errors.js';
+import { notAppliedError, type KvError } from '../../runtime/errors.js';
 import type { Cancel, Clock } from '../../runtime/clock.js';
 import { TransientMap } from '../../runtime/transient-map.js';
 import { findGiveUpMs } from '../../wire/give-up-time.js';
@@ -202,10 +202,7 @@ export class BlockedJobs<J extends BlockableJob> {
 
 /** Builds the error for a job whose client stopped waiting before the job ran. */
 export function waitCancelledError(): KvError {
-  return new KvError('the client has stopped waiting', {
-    code: 'KV_CANCELLED',
-    outcome: 'notApplied',
-  });
+  return notAppliedError('KV_CANCELLED', 'the client has stopped waiting');
 }
 
 export function getBlockedSinceMs({ startedAtMs, blocking }: BlockableJob): number {

@@ -5,7 +5,7 @@
  * time (rule D71). For example, a PEXPIREAT timestamp is converted to log time when the commit is
  * built, and back when the key is read.
  */
-import { KvError } from '../../runtime/errors.js';
+import { tooLargeError, type KvError } from '../../runtime/errors.js';
 import { instanceRange, type EngineSnapshot } from '../../../storage/index.js';
 import { asBuffer, MiB, toMapKey } from '../../runtime/bytes.js';
 import { noKey, slotOf, type Slot } from '../../slots/slot.js';
@@ -271,8 +271,8 @@ export function toKeyEntry(
 }
 
 function valuesTooLargeError(): KvError {
-  return new KvError(
+  return tooLargeError(
     `the values of the keys have more than ${snapshotBytesMax} bytes: name fewer keys in one command`,
-    { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit: snapshotBytesMax },
+    { limit: snapshotBytesMax },
   );
 }

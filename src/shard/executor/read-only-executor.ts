@@ -5,7 +5,7 @@
  * For example, if GET finds that a key expired after the last entry, the leader logs the current
  * time before it replies.
  */
-import { KvError } from '../../runtime/errors.js';
+import { notAppliedError, type KvError } from '../../runtime/errors.js';
 import { noKey, type Slot } from '../../slots/slot.js';
 import type { SlotState } from '../migration/slot-state.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
@@ -189,8 +189,5 @@ function getAppliedTime({ logTimeMs }: ShardMachine): ShardTime {
 }
 
 function needsLeaderError(): KvError {
-  return new KvError('only the leader of the shard knows its time: try again', {
-    code: 'KV_NOT_LEADER',
-    outcome: 'notApplied',
-  });
+  return notAppliedError('KV_NOT_LEADER', 'only the leader of the shard knows its time: try again');
 }

@@ -13,7 +13,7 @@ import {
   slotKey,
 } from '../../../storage/index.js';
 import { MiB } from '../../runtime/bytes.js';
-import { KvError } from '../../runtime/errors.js';
+import { tooLargeError, type KvError } from '../../runtime/errors.js';
 import { keySuccessor } from '../../slots/pins.js';
 import { isExpired } from '../apply/state/stored-values.js';
 import { decodeValue, type StoredValue } from '../apply/codecs/value-codec.js';
@@ -124,8 +124,8 @@ export class SnapshotLoader implements KeySource, ReadBudget {
 }
 
 export function readTooMuchError(what: string, limit: number, remedy = 'do less at once'): KvError {
-  return new KvError(
+  return tooLargeError(
     `a command or script may read ${limit} ${what}, and has changed nothing: ${remedy}`,
-    { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit },
+    { limit },
   );
 }

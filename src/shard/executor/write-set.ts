@@ -10,7 +10,7 @@ import { collectionIdBytes } from '../values/element-codec.js';
 import type { KeyChange, TransactionKeyspace } from '../values/keyspace.js';
 import type { CollectionValue } from '../values/collection-value.js';
 import { oneEntryLimits, requireWithinBudget, upgradeRemedy } from '../../config/job-budget.js';
-import { KvError } from '../../runtime/errors.js';
+import { tooLargeError, type KvError } from '../../runtime/errors.js';
 import type { TimeScale } from '../base/time-scale.js';
 import type { ValueThresholds } from '../values/thresholds.js';
 import type { Value } from '../values/value.js';
@@ -187,9 +187,9 @@ export class WriteSetBuilder {
 function checkElementSize(size: number, limits: ValueLimits): void {
   if (size <= defaultRequestBytesMax || size <= limits.requestBytesMax) return;
   const limit = limits.valueBytesMax;
-  throw new KvError(
+  throw tooLargeError(
     `size of an element in bytes is ${size}, the limit is ${limit} (--value-bytes-max)`,
-    { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit, size },
+    { limit, size },
   );
 }
 
@@ -238,9 +238,9 @@ export function checkWriteSetSize(writeSet: readonly Mutation[], keptBytes: numb
 
 function overOneEntryError(unit: 'bytes' | 'elements', size: number): KvError {
   const limit = oneEntryLimits[unit];
-  return new KvError(
+  return tooLargeError(
     `what changes together has at least ${size} ${unit}, the limit is ${limit}: change less at once, ${upgradeRemedy}`,
-    { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit, size },
+    { limit, size },
   );
 }
 

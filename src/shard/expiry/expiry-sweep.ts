@@ -12,6 +12,7 @@ import type { Group, ProposeOutcome } from '../../group/group.js';
 import { toMapKey } from '../../runtime/bytes.js';
 import type { Cancel, Clock } from '../../runtime/clock.js';
 import { keyspaceCounts } from '../../observe/keyspace-counts.js';
+import { asError } from '../../runtime/errors.js';
 import { timeSlice, type Pause } from '../../runtime/time-slice.js';
 import type { Slot } from '../../slots/slot.js';
 import { encodeExpire, type DueRecord } from '../apply/codecs/command-codec.js';
@@ -214,7 +215,7 @@ export class ExpirySweep {
       (error: unknown) => {
         // The node may stop while a read yields among tombstones.
         if (this.closed && error instanceof EngineClosed) return;
-        onFatal(error instanceof Error ? error : new Error(String(error)));
+        onFatal(asError(error));
       },
     );
   }

@@ -9,7 +9,7 @@
  */
 import type { Term } from '../../../raft/index.js';
 import type { EngineScan } from '../../../storage/index.js';
-import { KvError } from '../../runtime/errors.js';
+import { unavailableError, type KvError } from '../../runtime/errors.js';
 import type { Group } from '../../group/group.js';
 import type { WriteBarrier } from '../../group/write-barrier.js';
 import type { Clock } from '../../runtime/clock.js';
@@ -189,8 +189,8 @@ function confirmLeadership(group: Group<unknown>): Promise<boolean> {
 }
 
 function barrierUnavailableError(shard: number): KvError {
-  return new KvError(
+  return unavailableError(
     `shard ${shard} cannot be held now: its leader changes, or another backup begins: try again`,
-    { code: 'KV_UNAVAILABLE', outcome: 'notApplied', retryAfterMs: 200 },
+    { retryAfterMs: 200 },
   );
 }

@@ -6,6 +6,7 @@ import type { GroupId } from '../../../raft/index.js';
 import { hasFeature } from '../../config/level.js';
 import type { Cancel, Clock } from '../../runtime/clock.js';
 import type { Log } from '../../observe/log.js';
+import { asError } from '../../runtime/errors.js';
 import { IndexJob, type IndexedReplica } from './index-job.js';
 
 export interface IndexerOptions {
@@ -120,8 +121,7 @@ export class Indexer {
     } catch (error) {
       // A step also fails if the node shuts down and closes its engine. That is not fatal, and
       // `close` has already removed the replica in that case.
-      if (this.replicas.delete(group.id))
-        this.options.onFatal(error instanceof Error ? error : new Error(String(error)));
+      if (this.replicas.delete(group.id)) this.options.onFatal(asError(error));
     }
     return 0;
   }

@@ -6,7 +6,7 @@
  * stays valid when keys are pinned or unpinned.
  */
 import { asBuffer } from '../../runtime/bytes.js';
-import { invalid, KvError } from '../../runtime/errors.js';
+import { invalid } from '../../runtime/errors.js';
 import { keySuccessor } from '../../slots/pins.js';
 import { slot as slotNumber, slotCount, slotOf, type Slot } from '../../slots/slot.js';
 
@@ -38,10 +38,7 @@ export function decodeCursor(cursor: Uint8Array): ScanPosition {
   const bytes = asBuffer(cursor);
   const slot = bytes.length >= headerBytes ? bytes.readUInt16BE(1) : slotCount;
   if (bytes[0] !== formatVersion || slot >= slotCount || (bytes[3] ?? 3) > 2) {
-    throw new KvError('cursor: not a cursor of this version: start the scan again without one', {
-      code: 'KV_INVALID',
-      outcome: 'notApplied',
-    });
+    throw invalid('cursor: not a cursor of this version: start the scan again without one');
   }
   const key = bytes.subarray(headerBytes);
   const from = bytes[3] === 1 ? keySuccessor(key) : bytes[3] === 2 ? key : new Uint8Array();

@@ -6,7 +6,7 @@
  * if a slot migrates away during a get, the client receives a routing error, not "key not found".
  */
 import { EngineClosed } from '../../../storage/index.js';
-import type { KvError } from '../../runtime/errors.js';
+import { asError, type KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
 import type { Slot } from '../../slots/slot.js';
 import type { KeyValue } from '../apply/command.js';
@@ -220,7 +220,7 @@ export class ShardReads {
         if (reads.length > 0) await new Promise<void>(this.dependencies.atEndOfTick);
       }
     } catch (error) {
-      this.dependencies.onFatal(error instanceof Error ? error : new Error(String(error)));
+      this.dependencies.onFatal(asError(error));
     }
   }
 
@@ -272,7 +272,7 @@ export class ShardReads {
       void this.resumeAfterLocks(read, loadCount);
     } catch (error) {
       if (error instanceof EngineClosed) failRead(read, readError('closed'));
-      else dependencies.onFatal(error instanceof Error ? error : new Error(String(error)));
+      else dependencies.onFatal(asError(error));
     }
   }
 

@@ -6,7 +6,7 @@
  */
 import { decodeSlotKey, EngineClosed, KeyKind, kindRange } from '../../../storage/index.js';
 import { KiB } from '../../runtime/bytes.js';
-import { KvError } from '../../runtime/errors.js';
+import { asError, KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
 import { timeSlice, type Pause } from '../../runtime/time-slice.js';
 import { isPin, keySuccessor, prefixSuccessor, type HashSlotSegment } from '../../slots/pins.js';
@@ -141,10 +141,7 @@ export class ShardScans {
         (failure: unknown) => {
           // The node stopped while the scan was paused.
           if (failure instanceof EngineClosed) done(readError('closed'), undefined);
-          else
-            this.dependencies.onFatal(
-              failure instanceof Error ? failure : new Error(String(failure)),
-            );
+          else this.dependencies.onFatal(asError(failure));
         },
       );
     });

@@ -1,5 +1,5 @@
 /** Assembles the two roles that a replica has in transactions: coordinator and participant. */
-import { KvError } from '../../runtime/errors.js';
+import { unavailableError } from '../../runtime/errors.js';
 import type { TransactionCalls, TransactionLink } from './calls.js';
 import { Coordinator, type CoordinatorOptions } from './coordinator/coordinator.js';
 import type { RoundRunner } from './job.js';
@@ -43,10 +43,7 @@ export class ShardTransactions implements TransactionCalls, RoundRunner {
 export const noLink: TransactionLink = {
   locate: () => undefined,
   leaderOf: () => {
-    throw new KvError('this shard has no link to other shards', {
-      code: 'KV_UNAVAILABLE',
-      outcome: 'notApplied',
-    });
+    throw unavailableError('this shard has no link to other shards');
   },
   nearestOf: (shard) => noLink.leaderOf(shard),
 };

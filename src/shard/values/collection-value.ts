@@ -3,7 +3,7 @@
  * fully in memory. A large one is *expanded* into one record per element; its object buffers the
  * job's changes in memory and reads other elements on demand.
  */
-import { KvError } from '../../runtime/errors.js';
+import { tooLargeError, type KvError } from '../../runtime/errors.js';
 import type { CollectionType, ElementType } from './collection-type.js';
 import type { ElementId, StoredElements } from './stored-elements.js';
 import type { WorkMeter } from './work-meter.js';
@@ -45,9 +45,9 @@ export function writeSetTooLargeError(
   size: number,
   limit: number,
 ): KvError {
-  return new KvError(
+  return tooLargeError(
     `what changes together has ${size} ${unit}, the limit is ${limit}: change less at once`,
-    { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit, size },
+    { limit, size },
   );
 }
 

@@ -4,7 +4,7 @@
  * and `DEL b`, `changes()` yields a store of `a` and a removal of `b`, which become the write set.
  */
 import { MiB, toMapKey } from '../../runtime/bytes.js';
-import { KvError } from '../../runtime/errors.js';
+import { tooLargeError, type KvError } from '../../runtime/errors.js';
 import { databaseCount, getDatabasePrefix, toStoredKey } from '../../slots/databases.js';
 import { noKey } from '../../slots/slot.js';
 import type { Awaitable } from '../../runtime/awaitable.js';
@@ -586,9 +586,9 @@ function clampExpiry(expiresAtMs: number): number {
 }
 
 function storedTooLargeError(size: number, limit: number): KvError {
-  return new KvError(
+  return tooLargeError(
     `the values that are stored together have ${size} bytes, the limit is ${limit}: store fewer at once`,
-    { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit, size },
+    { limit, size },
   );
 }
 

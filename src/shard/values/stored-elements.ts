@@ -17,8 +17,8 @@ import {
 } from '../../../storage/index.js';
 import { asBuffer, MiB, noBytes } from '../../runtime/bytes.js';
 import { jobBudget } from '../../config/job-budget.js';
-import { KvError } from '../../runtime/errors.js';
 import { mapAwaitable, type Awaitable } from '../../runtime/awaitable.js';
+import { tooLargeError } from '../../runtime/errors.js';
 import { decodeElementContent } from './element-codec.js';
 import type { ValueThresholds } from './thresholds.js';
 import { WorkMeter, bytesPerUnit } from './work-meter.js';
@@ -102,9 +102,9 @@ export class ElementBudget extends WorkMeter {
   /** Throws KvError if the job may not read this many more bytes, or the node has no memory for them. */
   requireRoom(bytes: number): void {
     if (!this.hasRoom(bytes))
-      throw new KvError(
+      throw tooLargeError(
         `the elements that are read together have more than ${this.bytesMax} bytes: read fewer at once, for example with SCAN`,
-        { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit: this.bytesMax },
+        { limit: this.bytesMax },
       );
     this.reservation?.require(this.currentJobBytes + bytes);
   }

@@ -10,10 +10,10 @@ import {
   type UntypedHandleCall,
 } from '@grpc/grpc-js';
 import { asBuffer, KiB } from '../../../runtime/bytes.js';
-import { KvError } from '../../../runtime/errors.js';
+import { notAppliedError, type KvError } from '../../../runtime/errors.js';
 import { UnreadReplies } from '../../../router/memory/call-memory.js';
 import { toKvError, toStatusTrailers } from '../../../wire/status.js';
-import { pushbackTrailer, tooLargeError, type CallStatus } from '../call-status.js';
+import { pushbackTrailer, byteLimitError, type CallStatus } from '../call-status.js';
 import type { ListenerOptions } from '../listener.js';
 import type { AdminRow, MethodRow, UnaryRow } from '../method-table.js';
 import type { ReplyFlowControl } from '../reply-flow.js';
@@ -100,7 +100,7 @@ function serveUnary(
   // The guard has seen only the compressed size, and the limit of grpc-js is higher than this one.
   const size = request.request.length;
   if (size > row.messageBytesMax) {
-    const error = tooLargeError('request', size, row.messageBytesMax, '--request-bytes-max');
+    const error = byteLimitError('request', size, row.messageBytesMax, '--request-bytes-max');
     sendError(adaptErrorToAttempt(error, call));
     return;
   }
@@ -213,8 +213,5 @@ export function toGrpcJsError(error: unknown): StatusObject {
 }
 
 function cancelledError(): KvError {
-  return new KvError('the client cancelled the call', {
-    code: 'KV_CANCELLED',
-    outcome: 'notApplied',
-  });
+  return notAppliedError('KV_CANCELLED', 'the client cancelled the call');
 }

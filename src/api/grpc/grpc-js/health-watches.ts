@@ -5,7 +5,7 @@
  * channel with client-side health checking (gRFC A17) sends no call on a connection whose watch is
  * refused. The connection budget bounds these first watches, and all further ones share one limit.
  */
-import { KvError } from '../../../runtime/errors.js';
+import { overloadedError } from '../../../runtime/errors.js';
 import type { ReplyFlowControl } from '../reply-flow.js';
 import type { AdmittedCall } from './handlers.js';
 
@@ -39,9 +39,9 @@ export class HealthWatches {
     if (call.isFirstHealthWatch) this.connections.add(call.flow);
     else if (this.extraWatches.size < extraHealthWatchesMax) this.extraWatches.add(call);
     else
-      throw new KvError(
+      throw overloadedError(
         `too many watchers: this node serves one health watch per connection, and ${extraHealthWatchesMax} more: use Check instead`,
-        { code: 'KV_OVERLOADED', outcome: 'notApplied', limit: extraHealthWatchesMax },
+        { limit: extraHealthWatchesMax },
       );
   }
 

@@ -4,10 +4,10 @@
  * first.
  */
 import { KiB } from '../../../runtime/bytes.js';
-import { KvError } from '../../../runtime/errors.js';
+import { notAppliedError, type KvError } from '../../../runtime/errors.js';
 import { isPublicRpc } from '../../../router/admission/rpc-permissions.js';
 import { framePrefixBytes, parseTimeoutMs } from '../../../wire/grpc-frame.js';
-import { tooLargeError, toRejectionStatus, type CallStatus } from '../call-status.js';
+import { byteLimitError, toRejectionStatus, type CallStatus } from '../call-status.js';
 import type { ListenerOptions } from '../listener.js';
 import type { MethodRow } from '../method-table.js';
 import type { Evictable } from '../request-budget.js';
@@ -87,7 +87,7 @@ export class RequestGuard implements Evictable {
     const hasPrefix = this.messageBytes >= framePrefixBytes;
     const size = Math.max(hasPrefix ? announcedLength : 0, this.requestBytes - framePrefixBytes);
     if (method?.kind === 'unary' && size > method.messageBytesMax) {
-      this.evict(tooLargeError('request', size, method.messageBytesMax, '--request-bytes-max'));
+      this.evict(byteLimitError('request', size, method.messageBytesMax, '--request-bytes-max'));
       return;
     }
     // A bidirectional stream counts only with its incomplete message. Other calls count in full,
@@ -99,7 +99,7 @@ export class RequestGuard implements Evictable {
   private chargePublicCall(messages: number): void {
     this.requestBytes += (messages + 1) * overheadBytes;
     if (this.requestBytes > publicCallBytesMax)
-      this.evict(tooLargeError('the request of this call', this.requestBytes, publicCallBytesMax));
+      this.evict(byteLimitError('the request of this call', this.requestBytes, publicCallBytesMax));
     else if (messages > 0) this.renewDeadline();
   }
 
@@ -127,11 +127,7 @@ export class RequestGuard implements Evictable {
 
   expire(): void {
     const text = `the request brought no message and no end for ${publicRequestTimeoutMs} ms`;
-    this.evict(
-      this.isPublic
-        ? new KvError(text, { code: 'KV_DEADLINE', outcome: 'notApplied' })
-        : deadlineError(false),
-    );
+    this.evict(this.isPublic ? notAppliedError('KV_DEADLINE', text) : deadlineError(false));
   }
 
   private renewDeadline(): void {

@@ -9,7 +9,7 @@ import type { KvError } from '../../../runtime/errors.js';
 import { framePrefixBytes, parseUnaryBody } from '../../../wire/grpc-frame.js';
 import { ErrorCode } from '../../http2/frames.js';
 import type { ServerStream, StreamConsumer } from '../../http2/server-stream.js';
-import { tooLargeError, toRejectionStatus, type CallStatus } from '../call-status.js';
+import { byteLimitError, toRejectionStatus, type CallStatus } from '../call-status.js';
 import { decompress } from '../compression.js';
 import type { ListenerOptions } from '../listener.js';
 import type { ServerStreamRow, StreamRow } from '../method-table.js';
@@ -177,7 +177,7 @@ export class MessageStream implements StreamConsumer, StreamResponder, Evictable
   /** Ends the call and returns false if a message is too large. */
   private checkSize(size: number): boolean {
     const limit = this.options.method.messageBytesMax;
-    if (size > limit) this.evict(tooLargeError('a message', size, limit, '--request-bytes-max'));
+    if (size > limit) this.evict(byteLimitError('a message', size, limit, '--request-bytes-max'));
     return size <= limit;
   }
 

@@ -1,6 +1,6 @@
 /** Carries a unary call on a stream of the lean listener. */
 import { copyBytes } from '../../../runtime/bytes.js';
-import { isRedirect, KvError } from '../../../runtime/errors.js';
+import { isRedirect, overloadedError, type KvError } from '../../../runtime/errors.js';
 import { overloadError } from '../../../router/admission/admission-queue.js';
 import { frameMessage, encodeFramePrefix } from '../../../wire/grpc-frame.js';
 import { toGrpcStatusName, toStatusTrailers } from '../../../wire/status.js';
@@ -105,8 +105,8 @@ export class UnaryStream implements StreamConsumer, UnaryResponder {
 }
 
 function fragmentLimitError({ bytes: size, bytesMax: limit }: FragmentBudget): KvError {
-  return new KvError(
+  return overloadedError(
     `tiny frames of unfinished requests hold ${size} bytes on this connection, the limit is ${limit}: send larger frames`,
-    { code: 'KV_OVERLOADED', outcome: 'notApplied', limit, size },
+    { limit, size },
   );
 }

@@ -9,7 +9,7 @@
  * logged that less time was left.
  */
 import { toMapKey } from '../../../runtime/bytes.js';
-import type { KvError } from '../../../runtime/errors.js';
+import { asError, type KvError } from '../../../runtime/errors.js';
 import type { Group } from '../../../group/group.js';
 import type { Cancel, Clock } from '../../../runtime/clock.js';
 import { keyspaceCounts } from '../../../observe/keyspace-counts.js';
@@ -236,8 +236,7 @@ export class LeaseTimers {
     const { resetCount } = this;
     this.readUnreadSlots().catch((error: unknown) => {
       // After a reset the replica may be closed, and then its engine fails too.
-      if (resetCount === this.resetCount)
-        this.options.onFatal(error instanceof Error ? error : new Error(String(error)));
+      if (resetCount === this.resetCount) this.options.onFatal(asError(error));
     });
   }
 

@@ -11,6 +11,7 @@ import type { Cancel, Clock } from '../../../runtime/clock.js';
 import type { DiskSpace } from '../../../observe/disk-space.js';
 import type { StoredHistorySample } from '../../../observe/history-metrics.js';
 import type { Log } from '../../../observe/log.js';
+import { asError } from '../../../runtime/errors.js';
 import { timeSlice, type Pause } from '../../../runtime/time-slice.js';
 import type { Chain } from './history-codec.js';
 import { ReadTurns } from './read-turns.js';
@@ -152,8 +153,7 @@ export class HistoryRetention {
     this.checkDiskSpace();
     if (this.isTrimming) return;
     this.enforceLimits().catch((error: unknown) => {
-      if (!(error instanceof EngineClosed))
-        this.options.onFatal(error instanceof Error ? error : new Error(String(error)));
+      if (!(error instanceof EngineClosed)) this.options.onFatal(asError(error));
     });
   };
 

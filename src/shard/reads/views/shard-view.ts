@@ -10,6 +10,7 @@ import { EngineClosed } from '../../../../storage/index.js';
 import { noBytes } from '../../../runtime/bytes.js';
 import type { Group } from '../../../group/group.js';
 import type { Clock } from '../../../runtime/clock.js';
+import { asError } from '../../../runtime/errors.js';
 import { timeSlice, type Pause } from '../../../runtime/time-slice.js';
 import { findIntervalSlot, type KeyInterval } from '../../../slots/key-interval.js';
 import type { Slot } from '../../../slots/slot.js';
@@ -209,8 +210,7 @@ class LocalView implements ShardView {
       return { kvs, done: this.isDone };
     } catch (error) {
       this.close();
-      if (!(error instanceof EngineClosed))
-        this.options.onFatal(error instanceof Error ? error : new Error(String(error)));
+      if (!(error instanceof EngineClosed)) this.options.onFatal(asError(error));
       throw readError('closed');
     }
   }

@@ -39,7 +39,7 @@ import type { JobMeter } from './job-meter.js';
 import { checkReads } from './read-check.js';
 import { classifyRefusal, keysPerCallMax, type Blockage, type RoundCalls } from './round-calls.js';
 import {
-  callEndedError,
+  endedBeforeCommitError,
   jobTooLargeError,
   slotBusyError,
   tooManySlotsError,
@@ -141,7 +141,7 @@ export class CoordinatorReader implements RoundReader {
   async pause(): Promise<void> {
     await this.yieldIfDue();
     if (this.options.isAbandoned?.() === true)
-      this.options.calls.interrupt({ kind: 'failed', error: callEndedError() });
+      this.options.calls.interrupt({ kind: 'failed', error: endedBeforeCommitError() });
     this.options.calls.throwIfInterrupted();
   }
 

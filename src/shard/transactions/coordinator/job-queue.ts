@@ -14,7 +14,7 @@ import type { RoundLane } from '../../apply/transactions/part.js';
 import { isAbandonedWait, listDeclaredKeys, type RoundExecutor, type RoundJob } from '../job.js';
 import { Obstacles, type Obstacle, type ObstaclesOptions } from './obstacles.js';
 import { keysPerCallMax, type Blockage } from './round-calls.js';
-import { callEndedError } from './round-errors.js';
+import { endedBeforeCommitError } from './round-errors.js';
 
 export interface QueuedJob {
   readonly job: RoundJob;
@@ -245,7 +245,7 @@ export class JobQueue {
       entry.obstacle = this.findObstacle(listDeclaredKeys(job), []);
     const error =
       job.call.ended === true
-        ? callEndedError()
+        ? endedBeforeCommitError()
         : (this.options.checkOwnership(job) ?? this.wait(entry));
     if (error !== undefined) this.reject(entry, error);
     return error === undefined && entry.obstacle === undefined;

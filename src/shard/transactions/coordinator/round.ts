@@ -53,7 +53,7 @@ import { CoordinatorReader } from './coordinator-reader.js';
 import type { RoundLimits } from '../round-limits.js';
 import { JobMeter } from './job-meter.js';
 import { arePartsWithin } from './pieces.js';
-import { callEndedError } from './round-errors.js';
+import { endedBeforeCommitError } from './round-errors.js';
 import { Staging } from './staging.js';
 
 export interface RoundOptions {
@@ -329,7 +329,8 @@ export class Round {
   private limitHeavyJob(): void {
     if (this.elapsedMs > jobBudget.milliseconds)
       this.abort(overBudgetError('milliseconds', Math.ceil(this.elapsedMs)));
-    else if (this.batch.jobs.every(({ call }) => call.ended === true)) this.abort(callEndedError());
+    else if (this.batch.jobs.every(({ call }) => call.ended === true))
+      this.abort(endedBeforeCommitError());
   }
 }
 

@@ -14,7 +14,7 @@ import { reserveWaitMsMax } from '../participant/reservations.js';
 import type { JobQueue, QueuedJob } from './job-queue.js';
 import { ReadOnlyRunner } from './read-only-runner.js';
 import type { Setback } from './round-calls.js';
-import { callEndedError } from './round-errors.js';
+import { endedBeforeCommitError } from './round-errors.js';
 import type { Round, RoundOutcome } from './round.js';
 
 export interface SettlementOptions {
@@ -140,7 +140,7 @@ export class Settlement {
       const nextAnswerMs = clock.monotonicMs() + reserveWaitMsMax;
       for (const entry of entries) {
         const { ended, deadlineMs } = entry.job.call;
-        if (ended === true) queue.reject(entry, callEndedError());
+        if (ended === true) queue.reject(entry, endedBeforeCommitError());
         else if (nextAnswerMs >= findGiveUpMs(startMs, deadlineMs))
           queue.reject(entry, slotInUseError());
       }

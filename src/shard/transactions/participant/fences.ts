@@ -7,7 +7,7 @@
  * between keys. Invariant (D291): `release` returns true only if the fence has been in force without
  * interruption since `close`.
  */
-import { KvError } from '../../../runtime/errors.js';
+import { overloadedError, type KvError } from '../../../runtime/errors.js';
 import type { Group } from '../../../group/group.js';
 import type { Cancel, Clock } from '../../../runtime/clock.js';
 import type { Slot } from '../../../slots/slot.js';
@@ -157,8 +157,8 @@ export class Fences {
 }
 
 function tooManyFencesError(): KvError {
-  return new KvError(
+  return overloadedError(
     `a shard takes part in at most ${fencesMax} flushes, migrations and pins at once: try again later`,
-    { code: 'KV_OVERLOADED', outcome: 'notApplied', limit: fencesMax, retryAfterMs: 200 },
+    { limit: fencesMax, retryAfterMs: 200 },
   );
 }

@@ -14,7 +14,7 @@ import {
 } from '../../../../storage/index.js';
 import { MiB } from '../../../runtime/bytes.js';
 import { hasFeature } from '../../../config/level.js';
-import { KvError } from '../../../runtime/errors.js';
+import { tooLargeError, type KvError } from '../../../runtime/errors.js';
 import type { Clock } from '../../../runtime/clock.js';
 import { timeSlice } from '../../../runtime/time-slice.js';
 import type { Slot } from '../../../slots/slot.js';
@@ -282,8 +282,8 @@ export function findVisibleRevision(record: StoredRecord, logTimeMs: number): nu
 }
 
 function replyTooLargeError(): KvError {
-  return new KvError(
+  return tooLargeError(
     `a transaction may read ${replyBytesMax} bytes, and has changed nothing: name fewer keys at once`,
-    { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit: replyBytesMax },
+    { limit: replyBytesMax },
   );
 }

@@ -11,7 +11,7 @@
 import { KeyKind } from '../../../../storage/index.js';
 import { MiB } from '../../../runtime/bytes.js';
 import { hasFeature } from '../../../config/level.js';
-import { KvError } from '../../../runtime/errors.js';
+import { notAppliedError, overloadedError, type KvError } from '../../../runtime/errors.js';
 import type { Group, ProposeOutcome } from '../../../group/group.js';
 import type { Clock } from '../../../runtime/clock.js';
 import type { Log } from '../../../observe/log.js';
@@ -370,9 +370,7 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
     const { group, isLeading } = this.options;
     if (isLeading()) return;
     const { leaderNode } = group;
-    throw new KvError('this node does not lead the shard: ask its leader', {
-      code: 'KV_NOT_LEADER',
-      outcome: 'notApplied',
+    throw notAppliedError('KV_NOT_LEADER', 'this node does not lead the shard: ask its leader', {
       ...(leaderNode !== undefined && { leaderNode }),
     });
   }
@@ -387,8 +385,8 @@ function listSlots({ parts }: Prepare | Commit): readonly Slot[] {
 }
 
 function tooManyPreparedError(): KvError {
-  return new KvError(
+  return overloadedError(
     `a shard holds at most ${preparedBytesMax} bytes of unfinished transactions: nothing was applied, try again later`,
-    { code: 'KV_OVERLOADED', outcome: 'notApplied', limit: preparedBytesMax, retryAfterMs: 50 },
+    { limit: preparedBytesMax, retryAfterMs: 50 },
   );
 }

@@ -6,7 +6,7 @@ import type { ClientHttp2Stream, OutgoingHttpHeaders } from 'node:http2';
 import { tmpdir } from 'node:os';
 import type { Server } from '@grpc/grpc-js';
 import { KiB, MiB } from '../../../../runtime/bytes.js';
-import { KvError, messageOf } from '../../../../runtime/errors.js';
+import { messageOf, overloadedError, unavailableError } from '../../../../runtime/errors.js';
 import { isPublicRpc } from '../../../../router/admission/rpc-permissions.js';
 import { rpc } from '../../../../wire/rpc.js';
 import type { GrpcJsServer } from '../../grpc-js/grpc-js-server.js';
@@ -61,10 +61,7 @@ export class Relay {
     const session = this.getSession(String(headers[':path']));
     const streamsMax = publicStreamsMax + this.grpcJs.healthWatches.connectionCount;
     if (isAnonymous && session.openStreams >= streamsMax)
-      throw new KvError('too many unauthenticated calls at once: try again', {
-        code: 'KV_OVERLOADED',
-        outcome: 'notApplied',
-      });
+      throw overloadedError('too many unauthenticated calls at once: try again');
     try {
       return session.request(headers);
     } catch {
@@ -100,7 +97,7 @@ export class Relay {
       this.currentSessions.set(server, session);
       return session;
     } catch (cause) {
-      throw new KvError(messageOf(cause), { code: 'KV_UNAVAILABLE', outcome: 'notApplied' });
+      throw unavailableError(messageOf(cause));
     }
   }
 }

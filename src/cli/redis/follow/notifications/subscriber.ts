@@ -4,7 +4,7 @@
  */
 import { Redis } from 'ioredis';
 import { formatAddress } from '../../../../config/address.js';
-import { messageOf } from '../../../../runtime/errors.js';
+import { asError, messageOf } from '../../../../runtime/errors.js';
 import type { ServerOptions } from '../../connection.js';
 import { HistoryLost } from '../followed-server.js';
 
@@ -43,7 +43,7 @@ export class Subscriber {
       try {
         listener(Number.parseInt(text, 10), text.slice(text.indexOf(':') + 1), key);
       } catch (error) {
-        this.close(error instanceof Error ? error : new Error(messageOf(error)));
+        this.close(asError(error));
       }
     });
   }
