@@ -48,7 +48,7 @@ export const redisRoundMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/resp/execution/slot-job.ts',
     find: 'sendsHashes, firstKey })',
     replace:
-      "sendsHashes, firstKey: context.clusterLevel?.() === 6 ? ('choose' as const) : firstKey })",
+      "sendsHashes, firstKey: context.features.level === 6 ? ('choose' as const) : firstKey })",
     checks: [tests('resp/execution/heavy-jobs', 'D286')],
   },
   {

@@ -1,13 +1,13 @@
 /** Generates the table of features in the upgrade guide. The rest of that page is written by hand. */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { features, type Feature, type supportedClusterLevel } from '../../src/config/level.js';
+import { featureTable, type Feature, type supportedClusterLevel } from '../../src/config/level.js';
 import { projectRoot } from '../project-root.js';
 import { renderTable } from './markdown.js';
 
 export const upgradePage = 'docs/operate/upgrade.md';
 
-type Level = (typeof features)[Feature]['level'] | typeof supportedClusterLevel;
+type Level = (typeof featureTable)[Feature]['level'] | typeof supportedClusterLevel;
 
 const firstVersions: Record<Level, string> = {
   4: '0.2.0',
@@ -22,7 +22,7 @@ const notice =
 export function renderUpgradePage(): string {
   const [before, after] = readFileSync(join(projectRoot, upgradePage), 'utf8').split(notice);
   if (after === undefined) throw new Error(`${upgradePage} lacks the line ${notice.trim()}`);
-  const rows = Object.values(features).map(({ level, summary }) => [
+  const rows = Object.values(featureTable).map(({ level, summary }) => [
     String(level),
     firstVersions[level],
     summary,

@@ -6,7 +6,7 @@
  */
 import type { InitClusterRequest, TopologyReply } from '../../proto/messages.js';
 import { KvError, type QuorateClient } from '../client/index.js';
-import { decodeClusterLevel, features } from '../config/level.js';
+import { decodeClusterLevel, featureTable } from '../config/level.js';
 import { slotCount, type Slot } from '../slots/slot.js';
 import { UsageError } from '../runtime/command-errors.js';
 import type { BackupRepository } from './repository.js';
@@ -43,9 +43,9 @@ export async function restoreBackup(
   const level = decodeClusterLevel(topology.level);
   const needs =
     manifest.needsLevel6 === true
-      ? features.leasedValues.level
+      ? featureTable.leasedValues.level
       : manifest.hasStreams === true
-        ? features.streams.level
+        ? featureTable.streams.level
         : 0;
   if (level < needs)
     throw new UsageError(

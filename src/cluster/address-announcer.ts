@@ -2,7 +2,7 @@
  * Updates the topology when this node was restarted with different addresses. The node retries the
  * `moveNode` command until the topology has its new addresses.
  */
-import { checkClusterLevel, features } from '../config/level.js';
+import { checkClusterLevel, featureTable } from '../config/level.js';
 import type { CommandOf } from '../meta/commands/schema.js';
 import type { Topology } from '../meta/topology/topology.js';
 import type { Cancel, Clock } from '../runtime/clock.js';
@@ -42,7 +42,7 @@ export class AddressAnnouncer {
     try {
       const levelError = checkClusterLevel('a new address of a node', {
         has: topology().level,
-        needs: features.addressChanges.level,
+        needs: featureTable.addressChanges.level,
       });
       if (levelError !== undefined) throw levelError;
       await proposeMetaCommand({ kind: 'moveNode', ...own });

@@ -4,6 +4,7 @@
  * itself checks slot ownership (R75).
  */
 import type { GroupId, NodeId } from '../../raft/index.js';
+import { ClusterFeatures, decodeClusterLevel } from '../config/level.js';
 import {
   findNode,
   emptyTopology,
@@ -32,6 +33,8 @@ export class ClusterView {
   /** The client addresses that seeds have reported and the topology does not have yet, by node id. */
   readonly movedNodes = new Map<number, string>();
   topology: Topology = emptyTopology;
+  /** The features that the cluster's level allows. Without a topology, there are none. */
+  readonly features = new ClusterFeatures(() => decodeClusterLevel(this.topology.level));
   /** Called after the view has adopted a newer topology. */
   onUpdate: () => void = () => undefined;
   private slotMap: SlotMap | undefined;

@@ -18,7 +18,7 @@ import {
 import type { Engine, RecoveredGroup } from '../../storage/index.js';
 import type { Group } from '../group/group.js';
 import type { Host } from '../group/host.js';
-import { baseClusterLevel } from '../config/level.js';
+import { baseClusterLevel, ClusterFeatures } from '../config/level.js';
 import {
   metadataGroup,
   findRunningReplacement,
@@ -171,7 +171,7 @@ export class LocalShards {
   private stopFastReconcile: (() => void) | undefined;
   private readonly openListeners: ((local: LocalShard) => void)[] = [];
   private readonly indexer: Indexer;
-  private readonly level = (): number => this.topology?.level ?? baseClusterLevel;
+  private readonly features = new ClusterFeatures(() => this.topology?.level ?? baseClusterLevel);
   private closed = false;
 
   constructor(options: LocalShardsOptions) {
@@ -180,7 +180,7 @@ export class LocalShards {
     const { clock, host } = options;
     this.indexer = new Indexer({
       ...options,
-      level: this.level,
+      features: this.features,
       isDiskFull: () => options.isDiskFull(options.node),
       waitForBulkLimits: (bytes) =>
         host.bulkRate.wait(bytes).then(() => host.throttle.wait('bulk', bytes)),
@@ -437,7 +437,7 @@ export class LocalShards {
       log,
       onFatal,
       initialSlots,
-      level: this.level,
+      features: this.features,
       isDiskFull,
       getSlotsMax: () => getSetting(this.topology?.settings ?? {}, 'transactionSlotsMax'),
       roundLimits: this.options.roundLimits,

@@ -7,7 +7,7 @@
  * the old node is down and no Raft group needs it for a quorum (D100).
  */
 import type { GroupStatusMessage, StatusReply } from '../../proto/messages.js';
-import { features, hasFeature } from '../config/level.js';
+import { featureTable, hasFeature } from '../config/level.js';
 import { invalid, KvError, unavailableError } from '../runtime/errors.js';
 import { checkAddressesFree, validateNode } from '../meta/commands/node-commands.js';
 import type { CommandOf } from '../meta/commands/schema.js';
@@ -140,7 +140,7 @@ function findObstacle(
   }
   if (!hasFeature(topology.level, 'nodeReplacement'))
     return (
-      `a replacement needs cluster level ${features.nodeReplacement.level}, and this cluster has level ${topology.level}: run ` +
+      `a replacement needs cluster level ${featureTable.nodeReplacement.level}, and this cluster has level ${topology.level}: run ` +
       `\`quorate node remove ${old.id} --force\` if its disk is lost, and later \`quorate cluster upgrade\``
     );
   return isDown ? undefined : 'it does not count as down yet (setting downAfterMs)';

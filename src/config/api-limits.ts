@@ -1,6 +1,6 @@
 /** Derives a node's request limits from its options and from the cluster level. */
 import type { Config } from './config.js';
-import { baseClusterLevel, hasFeature } from './level.js';
+import { baseClusterLevel, type ClusterFeatures } from './level.js';
 import {
   computeCommandMessageBytesMax,
   defaultLimits,
@@ -12,11 +12,11 @@ import {
 import { divideMemory } from './memory-budget.js';
 
 /** The limits that depend on the level are getters, so that an upgrade raises them without a restart. */
-export function buildApiLimits(config: Config, clusterLevel: () => number): ApiLimits {
+export function buildApiLimits(config: Config, features: ClusterFeatures): ApiLimits {
   const { keyBytesMax, batchLengthMax = defaultLimits.batchLengthMax } = config;
   const { grpcInputBytes, watchOutputBytes } = divideMemory(config);
   const [old, raised] = [resolveValueLimits(config, baseClusterLevel), resolveValueLimits(config)];
-  const getCurrent = (): ValueLimits => (hasFeature(clusterLevel(), 'largeValues') ? raised : old);
+  const getCurrent = (): ValueLimits => (features.has('largeValues') ? raised : old);
   const commandMessageBytesMax = computeCommandMessageBytesMax(config);
   return {
     ...defaultLimits,

@@ -25,7 +25,7 @@ export const supportedClusterLevel = 7;
  * A command of the metadata group also needs the level of its format version
  * (`requiredCommandVersion`), which is the only gate of `restore` and `bootstrapAdmin`.
  */
-export const features = {
+export const featureTable = {
   redis: { level: 4, summary: 'The Redis ports open, and shards store Redis collections' },
   permissions: { level: 4, summary: 'Users, roles and permissions' },
   restore: { level: 4, summary: 'A backup can be restored into a new cluster' },
@@ -146,10 +146,10 @@ export const features = {
   },
 } as const;
 
-export type Feature = keyof typeof features;
+export type Feature = keyof typeof featureTable;
 
 export function hasFeature(clusterLevel: number, feature: Feature): boolean {
-  return clusterLevel >= features[feature].level;
+  return clusterLevel >= featureTable[feature].level;
 }
 
 /**
@@ -174,4 +174,40 @@ export function checkClusterLevel(
     `${what} needs cluster level ${needs}, and this cluster has level ${has}: install this version on all ` +
       'nodes, then run `quorate cluster upgrade`',
   );
+}
+
+/**
+ * Tells the running parts of a node which features they may use. Pure code that is given a topology
+ * calls `hasFeature` with its level instead.
+ */
+export class ClusterFeatures {
+  private readonly getLevel: () => number;
+
+  constructor(getLevel: () => number) {
+    this.getLevel = getLevel;
+  }
+
+  /** Returns the features of a fixed level, for work that must not see an upgrade halfway. */
+  static at(level: number): ClusterFeatures {
+    return new ClusterFeatures(() => level);
+  }
+
+  get level(): number {
+    return this.getLevel();
+  }
+
+  has(feature: Feature): boolean {
+    return hasFeature(this.level, feature);
+  }
+
+  /** Returns the error of `checkClusterLevel` if the cluster lacks the feature. */
+  check(feature: Feature, what: string): KvError | undefined {
+    return checkClusterLevel(what, { has: this.level, needs: featureTable[feature].level });
+  }
+
+  /** Throws the error of `checkClusterLevel` if the cluster lacks the feature. */
+  require(feature: Feature, what: string): void {
+    const error = this.check(feature, what);
+    if (error !== undefined) throw error;
+  }
 }

@@ -29,7 +29,7 @@ import type { TopologyFeed } from '../api/services/topology-feed.js';
 import type { TopologyService } from '../api/services/topology-service.js';
 import type { LeaderCalls } from '../router/admin/leader-calls.js';
 import type { UnaryMethods } from '../router/calls/unary.js';
-import { decodeClusterLevel, hasFeature } from '../config/level.js';
+import type { ClusterFeatures } from '../config/level.js';
 import { noClusterMessage, unavailableError, type KvError } from '../runtime/errors.js';
 import type { NodeComponents } from './components.js';
 import { KeyspaceNotifications } from './keyspace-notifications.js';
@@ -106,8 +106,8 @@ export class ClientServices {
     this.options = options;
     const { components, topologies } = options;
     const { clock } = components;
-    const clusterLevel = (): number => decodeClusterLevel(components.view.topology.level);
-    const limits = buildApiLimits(components.config, clusterLevel);
+    const { features } = components.view;
+    const limits = buildApiLimits(components.config, features);
     const deadlines = new Deadlines(clock);
     const memory = (this.callMemory = createCallMemory(components));
     const replyMemory = new ReplyMemory(divideMemory(components.config).redisRunningBytes, clock);
@@ -121,12 +121,12 @@ export class ClientServices {
     const terms = { router, limits, clock, deadlines, memory, admission, onUnsafeRetry };
     const batches = new BatchService({ ...terms, onBatch: () => meters.startBatch() });
     const scans = new ScanService(terms);
-    const relay = this.createRelay(clusterLevel);
+    const relay = this.createRelay(features);
     const messages = createBroker(components, relay);
     this.relay = relay;
     this.keyCounts = new KeyCounts(components, options.leaderCalls);
     const views = createRangeViews(components);
-    const ranges = { views, limits, clusterLevel, mapVersion: router.mapVersion };
+    const ranges = { views, limits, features, mapVersion: router.mapVersion };
     this.views = views;
     this.watches = createWatchService(components, views, limits);
     this.backfill = startHistoryBackfill(components);
@@ -159,7 +159,7 @@ export class ClientServices {
           info: () => this.buildRedisInfo(),
           getPeers: () => this.redisPeers,
           onDenied: components.accessControl.options.onDenied,
-          clusterLevel,
+          features,
         }),
       ] as const,
     ]);
@@ -223,7 +223,7 @@ export class ClientServices {
   async flushSlots(slots: readonly SlotSpan[], database = 0): Promise<readonly SlotSpan[]> {
     const { components, leaderCalls } = this.options;
     const { view } = components;
-    if (!hasFeature(decodeClusterLevel(view.topology.level), 'shardFlush')) return [];
+    if (!view.features.has('shardFlush')) return [];
     const owners = new Set<number>();
     for (const slot of iterateSlots(slots)) {
       const owner = view.findOwningShard(slot);
@@ -267,14 +267,14 @@ export class ClientServices {
     this.views.server.closeAll();
   }
 
-  private createRelay(clusterLevel: () => number): PubSubRelay {
+  private createRelay(features: ClusterFeatures): PubSubRelay {
     const { clock, config, infrastructure } = this.options.components;
     return new PubSubRelay({
       calls: infrastructure.forwarder,
       addresses: () => this.listPeerClientAddresses(),
       queuedBytesMax: divideMemory(config).redisOutputBytes / 2,
       messageBytesMax: resolveValueLimits(config).redisRequestBytesMax,
-      clusterLevel,
+      features,
       clock,
     });
   }
@@ -294,7 +294,7 @@ export class ClientServices {
       findAddress: findClientAddress,
       clusterId: config.clusterId,
       mapVersion: () => view.version,
-      clusterLevel: () => (view.version === 0 ? 0 : decodeClusterLevel(view.topology.level)),
+      features: view.features,
       findOwner: (slot) => this.findOwnerHint(slot),
       onOwner: (slot, owner) => {
         view.learnOwner(slot, owner);
@@ -306,7 +306,7 @@ export class ClientServices {
       readOnlyRunner: new ReadOnlyRunner({
         link: components.transactionLink,
         clock,
-        getLevel: () => decodeClusterLevel(view.topology.level),
+        features: view.features,
       }),
     });
   }
@@ -357,6 +357,7 @@ function createWatchService(
   limits: ApiLimits,
 ): WatchService {
   return new WatchService({
+    features: view.features,
     clock,
     limits,
     node: infrastructure.node,

@@ -27,7 +27,7 @@ import {
   type NodeInfrastructure,
   type SecuredOptions,
 } from './infrastructure.js';
-import { decodeClusterLevel, hasFeature, supportedClusterLevel } from '../config/level.js';
+import { supportedClusterLevel } from '../config/level.js';
 import { divideMemory } from '../config/memory-budget.js';
 import { parseRetentionRules } from '../config/watch-retain.js';
 import { getGroupGeneration, metadataGroup, type Topology } from '../meta/topology/topology.js';
@@ -180,7 +180,7 @@ function createRetention(
   return new HistoryRetention({
     rules: parseRetentionRules(config.watchRetain),
     readBytesMax: divideMemory(config).historyReadBytes,
-    isSupported: () => hasFeature(decodeClusterLevel(view.topology.level), 'storedHistory'),
+    isSupported: () => view.features.has('storedHistory'),
     engine,
     disk,
     clock,

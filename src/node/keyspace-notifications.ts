@@ -1,6 +1,5 @@
 /** Connects keyspace notifications to the cluster setting and to this node's replicas. */
 import type { LocalShard } from '../cluster/local-shards.js';
-import { checkClusterLevel, decodeClusterLevel, features } from '../config/level.js';
 import { getSetting } from '../meta/topology/settings.js';
 import type { PubSubBroker } from '../resp/pubsub/broker.js';
 import { KeyspaceNotifier } from '../resp/pubsub/keyspace-notifier.js';
@@ -58,11 +57,7 @@ export class KeyspaceNotifications {
   /** Changes the setting, and waits for the nodes, so that the client's next write already counts. */
   private async storeFlags(value: number): Promise<void> {
     const { view, infrastructure, findClientAddress } = this.components;
-    const levelError = checkClusterLevel('notify-keyspace-events', {
-      has: decodeClusterLevel(view.topology.level),
-      needs: features.keyspaceNotifications.level,
-    });
-    if (levelError !== undefined && value !== 0) throw levelError;
+    if (value !== 0) view.features.require('keyspaceNotifications', 'notify-keyspace-events');
     // Applications repeat the command on every connection.
     if (value === this.notifier.flags) return;
     const command = JSON.stringify({ kind: 'setSetting', name: settingName, value });

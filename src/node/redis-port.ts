@@ -5,7 +5,6 @@
  */
 import { KiB, MiB } from '../runtime/bytes.js';
 import { formatAddress, parseAddress, redisPortOffset, type Address } from '../config/address.js';
-import { decodeClusterLevel, hasFeature } from '../config/level.js';
 import { divideMemory } from '../config/memory-budget.js';
 import type { LocalShard } from '../cluster/local-shards.js';
 import type { ShardRecord } from '../meta/topology/topology.js';
@@ -113,7 +112,7 @@ export class RedisPorts {
       scanCursors: new ScanCursors(),
       parameters,
       accessControl: components.accessControl,
-      clusterLevel: () => decodeClusterLevel(components.view.topology.level),
+      features: components.view.features,
       isFlushEnabled: config.redisFlush,
       flushFences: services.createFlushFences(),
       flushSlots: (slots, database) => services.flushSlots(slots, database),
@@ -174,7 +173,7 @@ export class RedisPorts {
   }
 
   private get hasRequiredLevel(): boolean {
-    return hasFeature(this.options.components.view.topology.level, 'redis');
+    return this.options.components.view.features.has('redis');
   }
 
   get connections(): number {
@@ -206,7 +205,7 @@ export class RedisPorts {
       link: infrastructure.link,
       clock,
       log,
-      clusterLevel: () => decodeClusterLevel(view.topology.level),
+      features: view.features,
       listNodes: () => view.topology.nodes.map(({ id }) => id),
       findAddress: findClientAddress,
       broker: services.messages,

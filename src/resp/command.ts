@@ -6,6 +6,7 @@
  */
 import type { Socket } from 'node:net';
 import type { AccessControl, UserPermissions } from '../auth/access.js';
+import type { ClusterFeatures } from '../config/level.js';
 import type { ApiLimits } from '../config/limits.js';
 import type { KeyspaceNotifier } from './pubsub/keyspace-notifier.js';
 import type { Outbox } from './pubsub/outbox.js';
@@ -130,8 +131,7 @@ export interface CommandContext {
   readonly defaultDatabase?: number;
   /** The value of `--redis-plain-order`. Without it, commands are ordered by slot. */
   readonly plainOrder?: 'connection' | 'slot';
-  /** Returns the cluster level, as far as this node knows. */
-  readonly clusterLevel?: () => number;
+  readonly features: ClusterFeatures;
   /** The commands of the Sentinel port. The other ports have all commands, and leave this field undefined. */
   readonly commands?: ReadonlyMap<string, Command>;
   /** The node as Redis Sentinel clients see it. This field is undefined on the cluster port. */
@@ -339,7 +339,7 @@ export type SlotHandler = (
 /** What the node that executes a job provides to it. */
 export type JobHost = Pick<
   CommandContext,
-  'broker' | 'notifier' | 'info' | 'clusterLevel' | 'replyMemory' | 'peers'
+  'broker' | 'notifier' | 'info' | 'features' | 'replyMemory' | 'peers'
 >;
 
 /** Describes the plain port to the node that executes a job of one of its clients. */

@@ -21,7 +21,7 @@ export function routeWrite(
   if (isKnownToSpanSlots(router, write)) coordinateWrite(router, request, write, done);
   else
     router.write(request, (error, result) => {
-      if (result?.results[0] === roundNeeded && router.hasTransactions) {
+      if (result?.results[0] === roundNeeded && router.features.has('transactions')) {
         request.call.mayHaveApplied = false;
         coordinateWrite(router, request, write, done);
       } else done(error, result);
@@ -32,7 +32,7 @@ export function routeWrite(
 export function isKnownToSpanSlots(router: Router, { operation }: Write): boolean {
   if (operation.kind !== 'transaction' && findLease(operation) === undefined) return false;
   // Without rounds, ignore pins: the write may be a retry from before a pin split its keys.
-  const findSlot: (key: Uint8Array) => Slot = router.hasTransactions
+  const findSlot: (key: Uint8Array) => Slot = router.features.has('transactions')
     ? (key) => router.findSlot(key)
     : slotOf;
   const slots = listWriteKeys(operation).map(findSlot);
@@ -54,8 +54,8 @@ export function coordinateWrite(
       run: async (runner) => {
         const marked = {
           ...write,
-          keepsLargeResult: router.keepsLargeResults,
-          namesLeases: router.hasLeasedValues,
+          keepsLargeResult: router.features.has('largeResults'),
+          namesLeases: router.features.has('leasedValues'),
         };
         return toWriteResults(await writeInRound(runner, marked, call), call.replyBudget);
       },

@@ -1,4 +1,5 @@
 /** The requests that `Router` routes, and what it needs to know of shards and nodes. */
+import type { ClusterFeatures } from '../config/level.js';
 import type { KvError } from '../runtime/errors.js';
 import type { Clock } from '../runtime/clock.js';
 import type { Write } from '../shard/apply/command.js';
@@ -81,8 +82,7 @@ export interface RouterOptions {
   readonly findAddress: (node: number) => string | undefined;
   readonly clusterId: string;
   readonly mapVersion: () => number;
-  /** Returns the cluster level, or 0 while this node has no topology. */
-  readonly clusterLevel?: () => number;
+  readonly features: ClusterFeatures;
   /** Returns the slot's shard and a node to contact, or undefined before bootstrap. */
   readonly findOwner: (slot: Slot) => OwnerHint | undefined;
   /** Called when another node reports the owner of a slot. */

@@ -5,7 +5,7 @@
  * arrives during an election is retried every 15 ms, so the client sees a delay, not an error.
  */
 import type { ErrorDetail } from '../../proto/messages.js';
-import { checkClusterLevel, features, hasFeature, type Feature } from '../config/level.js';
+import { type ClusterFeatures, type Feature } from '../config/level.js';
 import { defaultLimits } from '../config/limits.js';
 import { KvError, type ErrorCode } from '../runtime/errors.js';
 import type { Write } from '../shard/apply/command.js';
@@ -170,25 +170,18 @@ export class Router {
 
   /** Throws KvError below the cluster level of a feature. `what` is the subject of the error message. */
   requireFeature(feature: Feature, what: string): void {
-    const has = this.options.clusterLevel?.() ?? 0;
-    if (has === 0) throw notLeaderError(undefined, undefined);
-    const refusal = checkClusterLevel(what, { has, needs: features[feature].level });
+    const refusal = this.checkFeature(feature, what);
     if (refusal !== undefined) throw refusal;
   }
 
-  /** True if this node knows that the cluster's level allows values that name their lease. */
-  get hasLeasedValues(): boolean {
-    return hasFeature(this.options.clusterLevel?.() ?? 0, 'leasedValues');
+  /** A node without a topology does not know the cluster level, so it lets the client try another node. */
+  private checkFeature(feature: Feature, what: string): KvError | undefined {
+    const refusal = this.features.check(feature, what);
+    return refusal && this.mapVersion() === 0 ? notLeaderError(undefined, undefined) : refusal;
   }
 
-  /** True if this node knows that the cluster's level allows transactions over several slots. */
-  get hasTransactions(): boolean {
-    return hasFeature(this.options.clusterLevel?.() ?? features.transactions.level, 'transactions');
-  }
-
-  /** True if this node knows that the cluster's level lets sessions keep large results. */
-  get keepsLargeResults(): boolean {
-    return hasFeature(this.options.clusterLevel?.() ?? 0, 'largeResults');
+  get features(): ClusterFeatures {
+    return this.options.features;
   }
 
   write(request: WriteRequest, done: Done<WriteResults>): void {
@@ -325,19 +318,12 @@ export class Router {
    * read-only job is first tried on the node that received it (rule T8).
    */
   coordinate<T>(request: RoundRequest<T>, done: Done<T>): void {
-    const { readOnlyRunner, clusterLevel } = this.options;
+    const { readOnlyRunner } = this.options;
     const { call, isRead, run, needsLeader = false } = request;
     // The forwarding node has checked the level, and may have learned of an upgrade first.
-    const has = call.forwarded
-      ? features.transactions.level
-      : (clusterLevel?.() ?? features.transactions.level);
-    const refusal =
-      has === 0
-        ? notLeaderError(undefined, undefined)
-        : checkClusterLevel('a transaction over several slots', {
-            has,
-            needs: features.transactions.level,
-          });
+    const refusal = call.forwarded
+      ? undefined
+      : this.checkFeature('transactions', 'a transaction over several slots');
     if (refusal !== undefined) done(refusal, undefined);
     else if (!isRead || needsLeader || call.forwarded || readOnlyRunner === undefined)
       this.executeInRound(request, done);

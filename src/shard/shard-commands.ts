@@ -1,6 +1,6 @@
 /** Proposes the commands that manage a shard: bootstrap, migration and pin steps, flush and hash. */
 import type { LogIndex } from '../../raft/index.js';
-import { checkClusterLevel, features, hasFeature } from '../config/level.js';
+import type { ClusterFeatures } from '../config/level.js';
 import type { KvError } from '../runtime/errors.js';
 import type { Group } from '../group/group.js';
 import { slotCount, slotOf, type Slot } from '../slots/slot.js';
@@ -33,7 +33,7 @@ export interface ShardCommandsOptions {
   readonly isLeading: () => boolean;
   /** Returns the log time with which each command is stamped. */
   readonly nowMs: () => number;
-  readonly level: () => number;
+  readonly features: ClusterFeatures;
   readonly initialSlots: () => readonly SlotSpan[] | undefined;
 }
 
@@ -118,17 +118,13 @@ export class ShardCommands {
   /** Deletes all keys of these hash slots, except locked and migrating ones (apply-flush.ts). */
   async flush(slots: readonly SlotSpan[], scope = 0): Promise<readonly SlotSpan[]> {
     const encode = (ms: number): Uint8Array => encodeFlushCommand(slots, ms, scope);
-    if (!hasFeature(this.options.level(), 'shardFlush')) return [];
+    if (!this.options.features.has('shardFlush')) return [];
     return (await this.propose(encode)).emptiedSlots ?? [];
   }
 
   /** Advances the served slots and pins, except `skipped`, and returns them (apply-advance.ts). */
   async advanceRevisions(skipped: readonly SlotSpan[]): Promise<readonly SlotSpan[]> {
-    const refusal = checkClusterLevel('recover advance', {
-      has: this.options.level(),
-      needs: features.recoverAdvance.level,
-    });
-    if (refusal !== undefined) throw refusal;
+    this.options.features.require('recoverAdvance', 'recover advance');
     const served = new Set(iterateSlots([{ first: 0, last: slotCount - 1 }]));
     for (const [slot] of this.machine.servedSlots()) served.add(slot);
     for (const slot of iterateSlots(skipped)) served.delete(slot);

@@ -5,7 +5,7 @@
 import type { GroupId, LogIndex, NodeId } from '../../raft/index.js';
 import type { ShardUsage } from '../../proto/messages.js';
 import { toKvError } from '../wire/status.js';
-import { checkClusterLevel, features } from '../config/level.js';
+import type { ClusterFeatures } from '../config/level.js';
 import type { KvError } from '../runtime/errors.js';
 import type { Group, ProposeOutcome } from '../group/group.js';
 import type { Leadership } from '../group/state-machine.js';
@@ -76,8 +76,7 @@ export interface ShardOptions {
    * yet.
    */
   readonly initialSlots: () => readonly SlotSpan[] | undefined;
-  /** Returns the cluster's feature level (see level.ts), as far as this node knows. */
-  readonly level: () => number;
+  readonly features: ClusterFeatures;
   /** Returns a number in [0, 1), for Redis commands that choose randomly. */
   readonly random?: (() => number) | undefined;
   /** Reaches the other shards of a transaction. */
@@ -122,8 +121,7 @@ export class Shard {
   private readonly readOnlyExecutor: ReadOnlyExecutor;
   private readonly writes: ShardWrites;
   private readonly commands: ShardCommands;
-  /** Returns the cluster's feature level (level.ts). Check it before proposing a newer command. */
-  readonly level: ShardOptions['level'];
+  readonly features: ShardOptions['features'];
   /**
    * True once this leader has initialized its log time, which is slightly after `group.isLeader`.
    */
@@ -135,8 +133,16 @@ export class Shard {
   private caughtUpLeadership = 0;
 
   constructor(options: ShardOptions) {
-    const { group, machine, clock, onFatal, level, initialSlots, random = Math.random } = options;
-    this.level = level;
+    const {
+      group,
+      machine,
+      clock,
+      onFatal,
+      features,
+      initialSlots,
+      random = Math.random,
+    } = options;
+    this.features = features;
     this.group = group;
     this.machine = machine;
     this.clock = clock;
@@ -151,11 +157,11 @@ export class Shard {
     const writeBatcher = (this.writeBatcher = new WriteBatcher(group, clock, nowMs));
     const flushWrites = writeBatcher.proposeAtEndOfTick.bind(writeBatcher);
     const turns = (this.turns = new SlotTurns({ machine, clock, isLeading, flushWrites }));
-    const reservations = new Reservations({ machine, clock, isLeading, turns, level });
+    const reservations = new Reservations({ machine, clock, isLeading, turns, features });
     this.reservations = reservations;
     const commitLogTime = (): Promise<void> =>
       this.commands.propose(encodeTimeCommand).then(() => undefined);
-    const base = { group, machine, clock, log, onFatal, level, random, turns, reservations };
+    const base = { group, machine, clock, log, onFatal, features, random, turns, reservations };
     const thresholds = options.valueThresholds;
     const common = { ...base, nowMs, now, isLeading, commitLogTime, thresholds };
     const gate = (this.gate = new ReadGate(common));
@@ -335,11 +341,7 @@ export class Shard {
       await this.confirmLeadership(leadershipCount);
     if (!this.leading) throw writeError({ kind: 'notApplied', reason: 'notLeader' });
     if (!this.machine.isInitialized) throw notBootstrappedError();
-    const refusal = checkClusterLevel('this command', {
-      has: this.level(),
-      needs: features.redis.level,
-    });
-    if (refusal !== undefined) throw refusal;
+    this.features.require('redis', 'this command');
     this.recordJobLoad(job);
     this.writes.maybeEnableJournal(1);
     const result = await this.executor.submit(job, call);

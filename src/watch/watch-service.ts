@@ -4,7 +4,7 @@
  */
 import type { KeyWatchRequest } from '../../proto/messages.js';
 import { MiB } from '../runtime/bytes.js';
-import { checkClusterLevel, decodeClusterLevel, features, hasFeature } from '../config/level.js';
+import type { ClusterFeatures } from '../config/level.js';
 import { KvError, noClusterMessage, overloadedError, unavailableError } from '../runtime/errors.js';
 import { findShard, type Topology } from '../meta/topology/topology.js';
 import type { Cancel } from '../runtime/clock.js';
@@ -29,6 +29,7 @@ const heartbeatIntervalMs = 5000;
 const heartbeatGroups = 20;
 
 export interface WatchServiceOptions extends ReplicaReaderOptions {
+  readonly features: ClusterFeatures;
   readonly limits: ApiLimits;
   readonly starts: WatcherHost['starts'];
   /** Returns a value that changes whenever the permissions do. */
@@ -71,8 +72,7 @@ export class WatchService {
       ),
       reader: this.reader,
       counts: this.counts,
-      canResumeListings: () =>
-        hasFeature(decodeClusterLevel(topology().level), 'resumableListings'),
+      canResumeListings: () => options.features.has('resumableListings'),
       listShards: () => topology().shards,
       mayBeNewShard: (shard) =>
         shard >= topology().next.shard || findShard(topology(), shard)?.birthSlots.length === 0,
@@ -127,14 +127,10 @@ export class WatchService {
   }
 
   private checkAvailability(): void {
-    const { version, level } = this.options.topology();
+    const { version } = this.options.topology();
     if (this.isClosed) throw stoppingError();
     if (version === 0) throw unavailableError(noClusterMessage);
-    const refusal = checkClusterLevel('a watch', {
-      has: decodeClusterLevel(level),
-      needs: features.watch.level,
-    });
-    if (refusal !== undefined) throw refusal;
+    this.options.features.require('watch', 'a watch');
     if (this.watchers.size < keyWatchersMax) return;
     throw overloadedError(
       `this node already serves ${keyWatchersMax} watches, which is its limit: use another node, ` +

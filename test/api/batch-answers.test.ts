@@ -10,6 +10,7 @@ import {
 } from '../../proto/messages.js';
 import { BatchService } from '../../src/api/services/batch-service.js';
 import { getReplyBytesMax } from '../../src/api/services/reply-size.js';
+import { ClusterFeatures, supportedClusterLevel } from '../../src/config/level.js';
 import { Deadlines } from '../../src/router/calls/deadlines.js';
 import { Router, type ShardAccess } from '../../src/router/router.js';
 import { Forwarder } from '../../src/router/forwarding/forwarder.js';
@@ -108,6 +109,7 @@ function ask(
   const clock = systemClock;
   const nowhere = slotOf(key(''));
   const router = new Router({
+    features: ClusterFeatures.at(supportedClusterLevel),
     clock,
     forwarder: new Forwarder(clock),
     findRoute: (slot) => ({ kind: 'local', shard: shardOf(slot) }),

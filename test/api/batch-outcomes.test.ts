@@ -1,5 +1,6 @@
 import { expect } from 'chai';
 import { BatchService } from '../../src/api/services/batch-service.js';
+import { ClusterFeatures, supportedClusterLevel } from '../../src/config/level.js';
 import { Deadlines } from '../../src/router/calls/deadlines.js';
 import { Router, type Route, type ShardAccess } from '../../src/router/router.js';
 import { Forwarder } from '../../src/router/forwarding/forwarder.js';
@@ -34,6 +35,7 @@ const silentShard: ShardAccess = {
 function serviceOf(routeOf: (slot: number) => Route, onAsked: () => void): BatchService {
   const clock = systemClock;
   const router = new Router({
+    features: ClusterFeatures.at(supportedClusterLevel),
     clock,
     forwarder: new Forwarder(clock),
     findRoute: routeOf,

@@ -4,6 +4,7 @@ import { expect } from 'chai';
 import { createCodec } from '../../proto/definitions.js';
 import { OutcomeCode, type BatchReply, type BatchRequest } from '../../proto/messages.js';
 import { BatchService } from '../../src/api/services/batch-service.js';
+import { ClusterFeatures, supportedClusterLevel } from '../../src/config/level.js';
 import { Deadlines } from '../../src/router/calls/deadlines.js';
 import { Router } from '../../src/router/router.js';
 import { Forwarder } from '../../src/router/forwarding/forwarder.js';
@@ -117,6 +118,7 @@ async function batchAt(address: string, forwarder: Forwarder): Promise<BatchRepl
   const key = Buffer.from('k');
   const home = slotOf(key);
   const router = new Router({
+    features: ClusterFeatures.at(supportedClusterLevel),
     clock,
     forwarder,
     findRoute: () => ({

@@ -1,6 +1,7 @@
 import { createServer, type Http2Server } from 'node:http2';
 import type { AddressInfo } from 'node:net';
 import { expect } from 'chai';
+import { ClusterFeatures, supportedClusterLevel } from '../../src/config/level.js';
 import { Router, type OwnerHint } from '../../src/router/router.js';
 import { Forwarder } from '../../src/router/forwarding/forwarder.js';
 import { toStatusTrailers } from '../../src/wire/status.js';
@@ -61,6 +62,7 @@ async function passedOn(
   const place = { hashSlot: home, slot: () => home };
   const { port } = server.address() as AddressInfo;
   const router = new Router({
+    features: ClusterFeatures.at(supportedClusterLevel),
     clock: systemClock,
     forwarder,
     findRoute: () => ({
@@ -133,6 +135,7 @@ describe('a node that forwards a request and gets an error back', () => {
       [toSlotOrPin(0), { shard: 9, epoch: 9, node: undefined }],
     ]);
     const router = new Router({
+      features: ClusterFeatures.at(supportedClusterLevel),
       clock: systemClock,
       forwarder: { forward: () => undefined },
       findRoute: () => ({ kind: 'none', error: new KvError('', elsewhere) }),

@@ -5,6 +5,7 @@ import { BatchService } from '../../src/api/services/batch-service.js';
 import { KvService } from '../../src/api/services/kv-service.js';
 import { LeaseService } from '../../src/api/services/lease-service.js';
 import { Caller, type UserPermissions } from '../../src/auth/access.js';
+import { ClusterFeatures } from '../../src/config/level.js';
 import { defaultLimits as limits } from '../../src/config/limits.js';
 import { Deadlines } from '../../src/router/calls/deadlines.js';
 import { Router, type ShardAccess } from '../../src/router/router.js';
@@ -50,7 +51,7 @@ class ScriptedNode {
       findAddress: () => undefined,
       clusterId: 'test',
       mapVersion: () => 1,
-      clusterLevel: () => this.level,
+      features: new ClusterFeatures(() => this.level),
       findOwner: () => undefined,
       onOwner: () => undefined,
       onMapVersion: () => undefined,

@@ -1,4 +1,5 @@
 import { expect } from 'chai';
+import { ClusterFeatures, supportedClusterLevel } from '../../src/config/level.js';
 import { Router, type ReadResult, type ShardAccess } from '../../src/router/router.js';
 import { Forwarder } from '../../src/router/forwarding/forwarder.js';
 import type { KvError } from '../../src/runtime/errors.js';
@@ -15,6 +16,7 @@ function read(
 ): { answer: { error: KvError | undefined; result: ReadResult | undefined } | undefined } {
   const place = { hashSlot: slotOf(key), slot: () => slotOf(key) };
   const router = new Router({
+    features: ClusterFeatures.at(supportedClusterLevel),
     clock,
     forwarder: new Forwarder(clock),
     findRoute: () => ({ kind: 'local', shard }),

@@ -23,7 +23,7 @@ import type { UnaryMethods } from '../../src/router/calls/unary.js';
 import type { WriteResult } from '../../src/shard/apply/command.js';
 import { slotCount, slotOf, toSlotOrPin } from '../../src/slots/slot.js';
 import { rpc } from '../../src/wire/rpc.js';
-import { supportedClusterLevel } from '../../src/config/level.js';
+import { ClusterFeatures, supportedClusterLevel } from '../../src/config/level.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { noWork } from './no-work.js';
 
@@ -66,7 +66,7 @@ class HeldNode {
       findScanStart: () => expect.fail('no scan was sent'),
       findAddress: () => undefined,
       clusterId: 'test',
-      clusterLevel: () => supportedClusterLevel,
+      features: ClusterFeatures.at(supportedClusterLevel),
       mapVersion: () => 1,
       findOwner: () => undefined,
       onOwner: () => undefined,

@@ -1,4 +1,5 @@
 import { expect } from 'chai';
+import { ClusterFeatures } from '../../src/config/level.js';
 import { KeyKind } from '../../storage/index.js';
 import { applyStepsAtTarget } from '../../src/router/admin/migration-steps.js';
 import { ByteWriter } from '../../src/runtime/bytes.js';
@@ -37,7 +38,7 @@ async function sent(
     },
     slotState: () => absentSlotState,
     hasExpiring,
-    level: () => level,
+    features: new ClusterFeatures(() => level),
   };
   const writer = new ByteWriter();
   if (!(step instanceof Uint8Array)) encodeStep(writer, step);

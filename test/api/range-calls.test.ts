@@ -4,6 +4,7 @@ import type { RpcMethod } from '../../proto/definitions.js';
 import { KvService } from '../../src/api/services/kv-service.js';
 import { createRangeMethods } from '../../src/api/services/range-calls.js';
 import { Caller, type UserPermissions } from '../../src/auth/access.js';
+import { ClusterFeatures } from '../../src/config/level.js';
 import { defaultLimits } from '../../src/config/limits.js';
 import { KvError } from '../../src/runtime/errors.js';
 import { CallMemory } from '../../src/router/memory/call-memory.js';
@@ -46,7 +47,7 @@ class RangeNode extends TwoNodes {
     super();
     const { clock, limits, local } = this;
     local.group.lead();
-    const node = { clock, mapVersion: () => 1, clusterLevel: () => this.level };
+    const node = { clock, mapVersion: () => 1, features: new ClusterFeatures(() => this.level) };
     const createRouter = (): Router =>
       new Router({
         ...node,

@@ -5,7 +5,7 @@ import { groupId } from '../../raft/index.js';
 import { MigrationDriver } from '../../src/cluster/migration/driver.js';
 import type { LeaseCheckpoint } from '../../src/shard/migration/lease-checkpoint.js';
 import type { MigrationSpec, SourceShard } from '../../src/cluster/migration/spec.js';
-import { supportedClusterLevel } from '../../src/config/level.js';
+import { ClusterFeatures, supportedClusterLevel } from '../../src/config/level.js';
 import { KvError } from '../../src/runtime/errors.js';
 import type { MetaCommand } from '../../src/meta/commands/schema.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
@@ -147,7 +147,7 @@ export class DrivenMigration {
       operations: 0,
       slotState: (slot) => machine.slotState(slot),
       slotsInMigration: machine.slotsInMigration,
-      level: () => this.level,
+      features: new ClusterFeatures(() => this.level),
       leases: { listForExport: (_slots, bytesMax) => this.listCheckpoints(bytesMax) },
       exports: {
         readPackedChunk: (positions, room) => readPackedChunk(machine, positions, room),

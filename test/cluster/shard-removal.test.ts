@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { checkShardRemoval } from '../../src/cluster/shard-removal.js';
-import { features } from '../../src/config/level.js';
+import { featureTable } from '../../src/config/level.js';
 import type { Topology } from '../../src/meta/topology/topology.js';
 import { encodeCommitCommand } from '../../src/shard/apply/transactions/commands.js';
 import { groupId } from '../../raft/index.js';
@@ -11,7 +11,7 @@ import { ServedShard } from '../shard/support/served-shard.js';
 
 const topology: Topology = {
   ...after(clusterOf(3), { kind: 'createShard', replication: 1 }),
-  level: features.transactions.level,
+  level: featureTable.transactions.level,
 };
 const removeEmpty = { kind: 'removeShard', shard: 5 } as const;
 const unasked = (): Promise<never> => Promise.reject(new Error('the shard was asked'));

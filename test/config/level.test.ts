@@ -1,5 +1,10 @@
 import { expect } from 'chai';
-import { features, hasFeature, supportedClusterLevel } from '../../src/config/level.js';
+import {
+  ClusterFeatures,
+  featureTable,
+  hasFeature,
+  supportedClusterLevel,
+} from '../../src/config/level.js';
 import { getSettingVersion } from '../../src/meta/topology/settings.js';
 
 describe('the table of level gates', () => {
@@ -12,14 +17,28 @@ describe('the table of level gates', () => {
   });
 
   it('has no feature above the level that this version supports', () => {
-    const levels = Object.values(features).map(({ level }) => level);
+    const levels = Object.values(featureTable).map(({ level }) => level);
     expect(Math.max(...levels)).to.be.at.most(supportedClusterLevel);
   });
 
   it('agrees with the format versions of the settings that control a feature', () => {
     expect(getSettingVersion('notifyKeyspaceEvents')).to.equal(
-      features.keyspaceNotifications.level,
+      featureTable.keyspaceNotifications.level,
     );
-    expect(getSettingVersion('spreadAfterMs')).to.equal(features.balancing.level);
+    expect(getSettingVersion('spreadAfterMs')).to.equal(featureTable.balancing.level);
+  });
+});
+
+describe('ClusterFeatures', () => {
+  it('refuses a feature with its remedy until the level rises', () => {
+    let level = 4;
+    const features = new ClusterFeatures(() => level);
+    expect(features.has('watch')).to.equal(false);
+    expect(() => features.require('watch', 'a watch'))
+      .to.throw(/a watch needs cluster level 5, and this cluster has level 4.*cluster upgrade/)
+      .that.includes({ code: 'KV_UNIMPLEMENTED', outcome: 'notApplied' });
+    level = 5;
+    expect(features.has('watch')).to.equal(true);
+    expect(features.check('watch', 'a watch')).to.equal(undefined);
   });
 });

@@ -3,6 +3,7 @@ import { KeyEventKind, type KeyEvent } from '../../proto/messages.js';
 import type { RpcMethod } from '../../proto/rpc-method.js';
 import { LockService } from '../../src/api/services/lock-service.js';
 import type { UserPermissions } from '../../src/auth/access.js';
+import { ClusterFeatures } from '../../src/config/level.js';
 import { MiB, noBytes, toMapKey } from '../../src/runtime/bytes.js';
 import { defaultLimits as limits } from '../../src/config/limits.js';
 import type { KvError } from '../../src/runtime/errors.js';
@@ -231,7 +232,7 @@ export class LockNode {
     return new Router({
       clock: world.clock,
       clusterId: 'test',
-      clusterLevel: () => world.level,
+      features: new ClusterFeatures(() => world.level),
       mapVersion: () => 1,
       findRoute: () => ({ kind: 'local', shard: shard as ShardAccess }),
       findSlot: slotOf,

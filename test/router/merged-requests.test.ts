@@ -2,6 +2,7 @@
 import { expect } from 'chai';
 import type { OperationMessage } from '../../proto/messages.js';
 import { BatchService } from '../../src/api/services/batch-service.js';
+import { ClusterFeatures, supportedClusterLevel } from '../../src/config/level.js';
 import { defaultLimits as limits } from '../../src/config/limits.js';
 import { KvError } from '../../src/runtime/errors.js';
 import { JobRouter } from '../../src/resp/execution/job-router.js';
@@ -50,6 +51,7 @@ describe('requests that are merged with one for a locked slot', () => {
         createNode(true).batches.handleUnaryBatch(request, createCall(true), done);
     };
     const router = new Router({
+      features: ClusterFeatures.at(supportedClusterLevel),
       clock,
       forwarder: { forward },
       findRoute: () => (isLeader ? { kind: 'local', shard } : { kind: 'remote', shard: remote }),

@@ -5,6 +5,7 @@
 import { KeyEventKind, type KeyWatchRequest } from '../../proto/messages.js';
 import { groupId, nodeId, replicaId } from '../../raft/index.js';
 import type { UserPermissions } from '../../src/auth/access.js';
+import { ClusterFeatures } from '../../src/config/level.js';
 import { MiB } from '../../src/runtime/bytes.js';
 import { defaultLimits } from '../../src/config/limits.js';
 import { KvError } from '../../src/runtime/errors.js';
@@ -320,6 +321,7 @@ export class FakeCluster {
   private createService(node: number): WatchService {
     const { clock, traffic } = this;
     return new WatchService({
+      features: new ClusterFeatures(() => this.topology.level),
       node,
       clock,
       limits: this.limits,

@@ -3,7 +3,7 @@
  * view is lost, for example with its node, the range continues in a new view after its last key.
  */
 import type { RangeReply, RangeRequest } from '../../../proto/messages.js';
-import { checkClusterLevel, features } from '../../config/level.js';
+import type { ClusterFeatures } from '../../config/level.js';
 import type { ApiLimits } from '../../config/limits.js';
 import { invalid, KvError } from '../../runtime/errors.js';
 import type { RangeViews } from '../../router/views/range-views.js';
@@ -21,7 +21,7 @@ const lostViewsMax = 3;
 export interface RangeServiceOptions {
   readonly views: Pick<RangeViews, 'open'>;
   readonly limits: Pick<ApiLimits, 'keyBytesMax'>;
-  readonly clusterLevel: () => number;
+  readonly features: ClusterFeatures;
   readonly mapVersion: () => number;
 }
 
@@ -77,13 +77,9 @@ export async function streamRange(
 }
 
 function checkRequest(options: RangeServiceOptions, request: RangeRequest): void {
-  const { limits, clusterLevel, mapVersion } = options;
+  const { limits, features, mapVersion } = options;
   // A node that has no topology yet does not know the level, and fails to open a view instead.
-  const refusal = checkClusterLevel('a sorted range', {
-    has: clusterLevel(),
-    needs: features.sortedRanges.level,
-  });
-  if (refusal !== undefined && mapVersion() > 0) throw refusal;
+  if (mapVersion() > 0) features.require('sortedRanges', 'a sorted range');
   for (const field of ['prefix', 'start', 'end'] as const)
     // A bound just after the longest key has one byte more than that key.
     if ((request[field]?.length ?? 0) > limits.keyBytesMax + 1)

@@ -1,6 +1,5 @@
 /** Divides the slots of a migration into batches, and bounds the size of the steps that end it. */
 import { MiB } from '../../runtime/bytes.js';
-import { hasFeature } from '../../config/level.js';
 import { SlotOwnership } from '../../shard/migration/slot-state.js';
 import type { Slot } from '../../slots/slot.js';
 import { iterateSlots } from '../../slots/slot-spans.js';
@@ -39,10 +38,7 @@ export function selectBatch(
 ): BatchSelection {
   const batch: Slot[] = [];
   const packedBytes = Math.min(packedBatchBytesMax, bytesPerSecond * packedBatchSeconds);
-  const bytesMax = Math.max(
-    batchBytesMax,
-    hasFeature(shard.level(), 'packedChunks') ? packedBytes : 0,
-  );
+  const bytesMax = Math.max(batchBytesMax, shard.features.has('packedChunks') ? packedBytes : 0);
   let bytes = 0;
   let leftAtSource: Slot | undefined;
   for (const slot of iterateSlots(slots)) {

@@ -4,7 +4,6 @@
  * the rest. This class chooses the next chunk and the time to freeze. Its counters are only
  * heuristics: the target's reports determine what has been copied.
  */
-import { hasFeature } from '../../config/level.js';
 import type { Slot } from '../../slots/slot.js';
 import type { Clock } from '../../runtime/clock.js';
 import { countPartBytes, type ChunkPart } from '../../shard/migration/migration-step.js';
@@ -128,7 +127,7 @@ export class MigrationCopy {
    */
   private listPackedScanPositions(slots: readonly Slot[]): readonly ScanPosition[] {
     const { shard, target } = this.options;
-    if (!hasFeature(shard.level(), 'packedChunks')) return [];
+    if (!shard.features.has('packedChunks')) return [];
     return slots.flatMap((slot) => {
       const migration = target.getSlotMigration(slot);
       if (migration === undefined) return { slot, cursor: startCursor };

@@ -18,7 +18,7 @@ export type SourceShard = Pick<
   | 'operations'
   | 'slotState'
   | 'slotsInMigration'
-  | 'level'
+  | 'features'
   | 'proposeMigrationStep'
 > & {
   readonly exports: Pick<Shard['exports'], 'readScanPart' | 'readPackedChunk' | 'readChangesPart'>;

@@ -16,7 +16,7 @@ import { createCommandBuilder } from './support/command-builder.js';
 const define = createCommandBuilder('connection');
 
 function hello(args: readonly Buffer[], context: CommandContext): Reply {
-  const { client, clusterLevel } = context;
+  const { client, features } = context;
   const [version, ...options] = args.map((arg) => arg.toString('latin1').toUpperCase());
   if (version !== undefined && version !== '2' && version !== '3')
     return error('NOPROTO unsupported protocol version');
@@ -33,7 +33,7 @@ function hello(args: readonly Buffer[], context: CommandContext): Reply {
   if (version !== undefined) client.version = version === '3' ? 3 : 2;
   const fields: Readonly<Record<string, Reply>> = {
     server: bulk('redis'),
-    version: bulk(findRedisVersion(clusterLevel?.())),
+    version: bulk(findRedisVersion(features)),
     proto: integer(client.version),
     id: integer(client.id),
     mode: bulk(findRedisMode(context)),

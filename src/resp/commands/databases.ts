@@ -24,7 +24,7 @@ function resolveSelect([arg]: readonly Buffer[], context: CommandContext): numbe
   if (context.cluster !== undefined && parseIntegerArg(arg) !== 0)
     throw new CommandError('ERR SELECT is not allowed in cluster mode');
   const database = parseDatabaseArg(arg) || (context.defaultDatabase ?? 0);
-  const levelError = findDatabaseLevelError(database, context.clusterLevel);
+  const levelError = findDatabaseLevelError(database, context.features);
   if (levelError !== undefined) throw new CommandError(`ERR ${levelError.message}`);
   return database;
 }

@@ -416,7 +416,7 @@ export class RespConnection implements ConnectedClient {
 
   /** With `--redis-plain-database`, a client is in a numbered database without SELECT's check. */
   private findLevelDenial({ kind, flags }: Command): string | undefined {
-    const failure = findDatabaseLevelError(this.database, this.context.clusterLevel);
+    const failure = findDatabaseLevelError(this.database, this.context.features);
     if (failure === undefined || (kind === 'node' && flags.includes('fast'))) return undefined;
     return `ERR ${failure.message}`;
   }

@@ -8,7 +8,6 @@
  * whether the key has existed since that position (rule D67). Each slot has its own history, so
  * a WATCH of several slots is split.
  */
-import { hasFeature } from '../../config/level.js';
 import { checkKey } from '../../router/messages/convert.js';
 import { toMapKey } from '../../runtime/bytes.js';
 import { getDatabasePrefix, toStoredKey } from '../../slots/databases.js';
@@ -100,10 +99,8 @@ const watchedSlotsPerStep = 256;
  * Returns the limit on queued commands and on watched keys, and the remedy to append to its error
  * message.
  */
-function findLengthLimit({
-  clusterLevel,
-}: CommandContext): readonly [limit: number, remedy: string] {
-  return hasFeature(clusterLevel?.() ?? 0, 'largeCommits')
+function findLengthLimit({ features }: CommandContext): readonly [limit: number, remedy: string] {
+  return features.has('largeCommits')
     ? [jobBudget.keys, '']
     : [oneEntryLimits.keys, `, ${upgradeRemedy}`];
 }
@@ -403,14 +400,14 @@ async function watchSlot(argv: Argv, context: CommandContext): Promise<WatchedSl
  */
 function selectJobCommands(
   queued: readonly QueuedCommand[],
-  { clusterLevel }: CommandContext,
+  { features }: CommandContext,
 ): readonly QueuedCommand[] {
   const all = queued.filter(({ command }) => findJobHandler(command) !== undefined);
   const onKeys = all.filter(({ command }) => !command.publishes);
   const hasScript = onKeys.some(
     ({ command }) => command.kind === 'slot' && command.loadsKeys && command.group === 'scripting',
   );
-  return hasScript && hasFeature(clusterLevel?.() ?? Infinity, 'orderedPublish') ? all : onKeys;
+  return hasScript && features.has('orderedPublish') ? all : onKeys;
 }
 
 async function executeTransaction(

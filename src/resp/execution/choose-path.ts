@@ -30,7 +30,6 @@
  * |          |                                                     | with two-phase commit if it spans shards       |
  */
 import { MiB, noBytes } from '../../runtime/bytes.js';
-import { hasFeature } from '../../config/level.js';
 import { type ApiLimits, oldValueBytesMax, recordValueBytesMax } from '../../config/limits.js';
 import type { KvError } from '../../runtime/errors.js';
 import { isValidKey } from '../../router/messages/convert.js';
@@ -88,10 +87,7 @@ export interface OnePhasePath {
 }
 
 /** Everything besides the commands on which the choice depends. */
-export interface PathContext extends Pick<
-  CommandContext,
-  'cluster' | 'clusterLevel' | 'plainOrder'
-> {
+export interface PathContext extends Pick<CommandContext, 'cluster' | 'features' | 'plainOrder'> {
   readonly client: {
     readonly database: number;
     readonly tracking: { readonly settings: object | undefined };
@@ -236,11 +232,9 @@ function moveToDatabase(operations: readonly KeyOperation[], database: number): 
 }
 
 /** Returns true for a put with a TTL that may go to an older leader, which would not convert it (D71). */
-function mayLoseTtl(operation: KeyOperation, { store, clusterLevel }: PathContext): boolean {
+function mayLoseTtl(operation: KeyOperation, { store, features }: PathContext): boolean {
   if (!hasWallClockTtl(operation)) return false;
-  return (
-    !hasFeature(clusterLevel?.() ?? 0, 'wallClockTtl') && store.leads?.(operation.key) !== true
-  );
+  return !features.has('wallClockTtl') && store.leads?.(operation.key) !== true;
 }
 
 function fitsFastPath(keys: readonly Uint8Array[], limits: ApiLimits): boolean {

@@ -4,6 +4,7 @@
  */
 import type { CommandRequest } from '../../../proto/messages.js';
 import { allPermissions, UserPermissions, type AccessControlOptions } from '../../auth/access.js';
+import type { ClusterFeatures } from '../../config/level.js';
 import type { ApiLimits } from '../../config/limits.js';
 import {
   invalid,
@@ -44,15 +45,14 @@ export interface CommandMethodOptions extends JobHost {
   readonly limits: ApiLimits;
   /** Reports a call of a forwarded script that its user may not make. */
   readonly onDenied: AccessControlOptions['onDenied'];
-  /** Returns the cluster level, as far as this node knows. */
-  readonly clusterLevel: () => number;
+  readonly features: ClusterFeatures;
 }
 
 /** A larger request is decoded in steps. */
 const smallRequestBytesMax = 64 * KiB;
 
 export function createCommandMethod(options: CommandMethodOptions): UnaryMethod {
-  const { jobs, broker, clusterLevel } = options;
+  const { jobs, broker, features } = options;
   const waits = new ForwardedBlockingCommands();
   const receiver = new RelayReceiver(broker);
   // A request with few arguments reaches no `await`, so it starts in the turn in which it arrives.
@@ -73,7 +73,7 @@ export function createCommandMethod(options: CommandMethodOptions): UnaryMethod 
     const abortController = waitId?.length === waitIdBytes ? new AbortController() : undefined;
     const slotJob = decodeSlotJob(request, commands, abortController?.signal);
     const { database = 0 } = slotJob;
-    checkDatabases(slotJob, call, clusterLevel);
+    checkDatabases(slotJob, call, features);
     const messages: Message[] = [];
     for (const argv of commands) {
       checkCommand(argv, call.access, database);
@@ -133,11 +133,11 @@ function executeJob(
   options: CommandMethodOptions,
   done: UnaryDone,
 ): void {
-  const { router, jobs, limits, broker, notifier, info, onDenied, clusterLevel } = options;
+  const { router, jobs, limits, broker, notifier, info, onDenied, features } = options;
   const { replyMemory } = options;
   const ticket = decodeTicket(request);
   const built = buildJobRequest(slotJob, limits, {
-    host: { broker, notifier, info, clusterLevel, replyMemory, peers: options.getPeers?.() },
+    host: { broker, notifier, info, features, replyMemory, peers: options.getPeers?.() },
     getPermissions: () => findPermissions(call, request.grant, onDenied),
   });
   if (call.forwarded) call.isReadOnly = built.isRead;
@@ -189,12 +189,12 @@ function executeJob(
 function checkDatabases(
   { database = 0, plainPort }: SlotJob,
   call: CallContext,
-  clusterLevel: () => number,
+  features: ClusterFeatures,
 ): void {
   if (Math.max(database, plainPort?.defaultDatabase ?? 0) >= databaseCount)
     throw invalid(`the database must be below ${databaseCount}`);
   // The forwarding node has checked the level, and may have learned of an upgrade first.
-  const levelError = call.forwarded ? undefined : findDatabaseLevelError(database, clusterLevel);
+  const levelError = call.forwarded ? undefined : findDatabaseLevelError(database, features);
   if (levelError !== undefined) throw levelError;
 }
 

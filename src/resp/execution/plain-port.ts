@@ -1,12 +1,11 @@
 /** Decides which guarantees of a single Redis server a connection gets, by its port and the cluster level. */
-import { hasFeature } from '../../config/level.js';
 import type { CommandContext } from '../command.js';
 
-type Port = Pick<CommandContext, 'cluster' | 'clusterLevel' | 'plainOrder'>;
+type Port = Pick<CommandContext, 'cluster' | 'features' | 'plainOrder'>;
 
 /** Returns whether a job of this port may use keys of several slots. */
-export function allowsAnyKeys({ cluster, clusterLevel }: Port): boolean {
-  return cluster === undefined && hasFeature(clusterLevel?.() ?? 0, 'transactions');
+export function allowsAnyKeys({ cluster, features }: Port): boolean {
+  return cluster === undefined && features.has('transactions');
 }
 
 /**

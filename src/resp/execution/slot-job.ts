@@ -10,7 +10,7 @@ import { randomBytes } from 'node:crypto';
 import type { CommandRequest } from '../../../proto/messages.js';
 import { allPermissions, type KeyGrant, type UserPermissions } from '../../auth/access.js';
 import { noBytes } from '../../runtime/bytes.js';
-import { hasFeature } from '../../config/level.js';
+import { ClusterFeatures } from '../../config/level.js';
 import {
   type ApiLimits,
   defaultRequestBytesMax,
@@ -173,7 +173,7 @@ function isLargeRequest({ commands }: SlotJob): boolean {
 
 /** Looks up and encodes the commands in advance, because the router cannot yield while it sends a job. */
 async function prepareLargeJob(slotJob: SlotJob, context: CommandContext): Promise<SlotJob> {
-  const { sendsHashes = hasFeature(context.clusterLevel?.() ?? 0, 'scriptHashes') } = slotJob;
+  const { sendsHashes = context.features.has('scriptHashes') } = slotJob;
   const work = createWorkMeter(context.store);
   const [resolved, sent] = [new JobCommands(slotJob.database), new SentCommands(sendsHashes)];
   await work.pause();
@@ -224,11 +224,9 @@ function sendJob(slotJob: SlotJob, context: CommandContext): Promise<readonly Re
   const getPermissions = (): UserPermissions => client.login.getPermissions() ?? allPermissions;
   const origin = { host: context, getPermissions };
   const plainPort = describePlainPort(context);
-  const { sendsHashes = hasFeature(context.clusterLevel?.() ?? 0, 'scriptHashes') } = slotJob;
+  const { sendsHashes = context.features.has('scriptHashes') } = slotJob;
   // The level is read once, because an inquiry must look where its job stores the receipt (D286).
-  const firstKey = hasFeature(context.clusterLevel?.() ?? 0, 'chosenFirstKey')
-    ? ('choose' as const)
-    : undefined;
+  const firstKey = context.features.has('chosenFirstKey') ? ('choose' as const) : undefined;
   const build = (session?: SessionTicket): RedisJobRequest => {
     const wait = session?.isInquiry === true ? undefined : slotJob.wait;
     const job = Object.assign({}, slotJob, { wait, plainPort, session, sendsHashes, firstKey });
@@ -302,14 +300,14 @@ export function buildJobRequest(
       execute: async (keyspace) => {
         // Each run has its own outbox, so the messages of an earlier run are dropped (rule D112).
         job = origin && createJobContext(slotJob, origin.host, permissions, limits);
-        keyspace.clusterLevel = origin?.host.clusterLevel?.() ?? 0;
+        keyspace.features = ClusterFeatures.at(origin?.host.features.level ?? 0);
         const run = { keyspace, job, reservation, isBlind: false };
         const endReport =
           slotJob.wantChanges === true ? await beginChangeReport(keys, keyspace) : undefined;
         const replies = await runJob(blocking?.findWaitingSteps?.() ?? steps, run, slotJob, limits);
         wasBlind = run.isBlind;
         checkChangedKeys(keys, keyspace, limits);
-        checkFieldExpiryLevel(keyspace, origin?.host.clusterLevel?.() ?? Infinity);
+        if (origin !== undefined) checkFieldExpiryLevel(keyspace, origin.host.features);
         const buildReport =
           endReport && replies.length === steps.length ? await endReport() : undefined;
         appendReport = buildReport && (() => replies.push(buildReport()));
@@ -360,7 +358,7 @@ function createReservation(
 function checkKeyCount(count: number, limits: ApiLimits, host: JobHost | undefined): void {
   if (count <= limits.batchLengthMax) return;
   checkSize('number of keys', count, limits.redisArgumentsMax, '--batch-length-max');
-  if (!hasFeature(host?.clusterLevel?.() ?? 0, 'largeCommits'))
+  if (host?.features.has('largeCommits') !== true)
     throw overLimitError(
       'number of keys',
       count,

@@ -7,7 +7,7 @@
  * at once. The background calls of subscription-replicator.ts find out when it answers again.
  */
 import type { RpcMethod } from '../../../proto/rpc-method.js';
-import { hasFeature } from '../../config/level.js';
+import type { ClusterFeatures } from '../../config/level.js';
 import { messageOf } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
 import type { Log } from '../../observe/log.js';
@@ -27,7 +27,7 @@ export interface PeerCallsOptions {
   readonly link: Pick<NodeLink, 'call'>;
   readonly clock: Clock;
   readonly log: Log;
-  readonly clusterLevel: () => number;
+  readonly features: ClusterFeatures;
   /** Returns the ids of the cluster's nodes, which may include this one. */
   readonly listNodes: () => readonly number[];
   readonly findAddress: (node: number) => string | undefined;
@@ -43,8 +43,8 @@ export class PeerCalls {
 
   /** Returns the other nodes, or none while the cluster may have nodes that do not know these calls. */
   listPeers(): readonly number[] {
-    const { node, clusterLevel, listNodes } = this.options;
-    if (!hasFeature(clusterLevel(), 'redisPeers')) return [];
+    const { node, features, listNodes } = this.options;
+    if (!features.has('redisPeers')) return [];
     return listNodes().filter((other) => other !== node);
   }
 

@@ -2,11 +2,10 @@
  * Enforces each command's limit on arguments. The parser enforces only the highest one, which is that
  * of bulk commands.
  */
-import { hasFeature } from '../../config/level.js';
 import type { Command, CommandContext } from '../command.js';
 import type { ApiLimits } from '../../config/limits.js';
 
-interface LimitContext extends Pick<CommandContext, 'clusterLevel'> {
+interface LimitContext extends Pick<CommandContext, 'features'> {
   readonly store: { readonly limits: ApiLimits };
 }
 
@@ -17,12 +16,12 @@ interface LimitContext extends Pick<CommandContext, 'clusterLevel'> {
 export function findArgumentCountError(
   command: Command,
   length: number,
-  { store, clusterLevel }: LimitContext,
+  { store, features }: LimitContext,
 ): string | undefined {
   const limit = store.limits.batchLengthMax;
   if (length <= limit) return undefined;
   const refusal = `ERR number of arguments is over the limit of ${limit} (--batch-length-max)`;
   if (command.kind !== 'slot' || !command.isBulk) return refusal;
-  if (hasFeature(clusterLevel?.() ?? 0, 'largeCommits')) return undefined;
+  if (features.has('largeCommits')) return undefined;
   return `${refusal}: run quorate cluster upgrade to raise it`;
 }

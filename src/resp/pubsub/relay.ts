@@ -7,7 +7,7 @@
  */
 import { randomUUID } from 'node:crypto';
 import { MiB } from '../../runtime/bytes.js';
-import { hasFeature } from '../../config/level.js';
+import type { ClusterFeatures } from '../../config/level.js';
 import { recordValueBytesMax } from '../../config/limits.js';
 import type { Clock } from '../../runtime/clock.js';
 import { redisFlowCounts } from '../../observe/keyspace-counts.js';
@@ -39,7 +39,7 @@ export interface PubSubRelayOptions {
   readonly clock: Clock;
   /** Returns the gRPC client addresses of the other nodes. */
   readonly addresses: () => readonly string[];
-  readonly clusterLevel: () => number;
+  readonly features: ClusterFeatures;
   /**
    * A longer queue is dropped. Publishers already wait at a quarter of it, which leaves room for the
    * messages of committed writes. The queues of all nodes share their messages.
@@ -142,14 +142,14 @@ export class PubSubRelay {
   }
 
   private async sendQueue(address: string, queue: PeerQueue): Promise<void> {
-    const { clock, clusterLevel } = this.options;
+    const { clock, features } = this.options;
     // The messages of one event-loop tick share one RPC.
     await new Promise<void>((resolve) => clock.atEndOfTick(resolve));
     for (let failures = 0; queue.messages.length > 0;) {
       const batch = queue.peekBatch();
       const end = queue.sequence + batch.length;
       // Without this feature, the receiver may not recognise a repeated batch.
-      const mayRepeat = hasFeature(clusterLevel(), 'numberedPublishes');
+      const mayRepeat = features.has('numberedPublishes');
       if (await this.sendBatch(address, queue, batch)) {
         queue.removeBefore(end);
         failures = 0;
@@ -203,13 +203,11 @@ export class PubSubRelay {
     queue: PeerQueue,
     batch: readonly Message[],
   ): Promise<boolean> {
-    const { calls, clock, clusterLevel } = this.options;
+    const { calls, clock, features } = this.options;
     const { stream, sequence, lostAtMs } = queue;
     const nowMs = clock.monotonicMs();
     const lostAgoMs = lostAtMs === undefined ? 0 : Math.max(1, Math.floor(nowMs - lostAtMs));
-    const relay = hasFeature(clusterLevel(), 'numberedPublishes')
-      ? { stream, sequence, lostAgoMs }
-      : undefined;
+    const relay = features.has('numberedPublishes') ? { stream, sequence, lostAgoMs } : undefined;
     const commands = batch.map(({ channel, payload, isSharded }) => ({
       words: [Buffer.from(isSharded ? 'SPUBLISH' : 'PUBLISH'), channel, payload],
     }));

@@ -12,7 +12,6 @@ import { msgpackDepthMax } from './lua-msgpack.js';
 import { sandboxPrelude } from './lua-prelude.js';
 import { isTable, LuaAbort, LuaArguments, toLuaArray, type LuaValue } from './lua-values.js';
 import { jobBudget } from '../../config/job-budget.js';
-import { findRedisVersion } from '../commands/server/server-report.js';
 
 export interface LuaScript {
   readonly source: string;
@@ -20,7 +19,7 @@ export interface LuaScript {
   readonly args: readonly string[];
   /** A random number in the range [0, 1), which seeds math.random. */
   readonly seed: number;
-  /** The value of `redis.REDIS_VERSION`. */
+  /** The value of `redis.REDIS_VERSION`. A syntax check needs none. */
   readonly redisVersion?: string;
   /** If true, the script is compiled but not run. */
   readonly isSyntaxCheck?: boolean;
@@ -172,7 +171,7 @@ export class LuaInterpreter {
       this.cachedSourceBytes += source.length;
     }
     if (isSyntaxCheck === true) return { kind: 'value', value: undefined };
-    const { redisVersion = findRedisVersion() } = run.script;
+    const { redisVersion = this.redisVersion } = run.script;
     if (redisVersion !== this.redisVersion) this.request(run, ['setVersion', redisVersion]);
     this.redisVersion = redisVersion;
     return this.request(run, ['start', run.id, chunkId, toLuaArray(keys), toLuaArray(args)]);

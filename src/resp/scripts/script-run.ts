@@ -39,7 +39,7 @@ export async function runScript(execution: ScriptExecution): Promise<Reply> {
       keys: await work.map(keys, toLatin1String, cheapStepUnits),
       args: await work.map(args, convertArgument, cheapStepUnits),
       seed: keyspace.random(),
-      redisVersion: findRedisVersion(keyspace.clusterLevel),
+      redisVersion: findRedisVersion(keyspace.features),
     },
     (name, values) => host.handleCall(name, values),
     pause,

@@ -8,7 +8,6 @@
  */
 import type { DescribeSentinelReply } from '../../../proto/messages.js';
 import { formatAddress, parseAddress, type Address } from '../../config/address.js';
-import { checkClusterLevel, features, hasFeature } from '../../config/level.js';
 import type { Cancel } from '../../runtime/clock.js';
 import { rpc } from '../../wire/rpc.js';
 import type { PeerCalls } from '../peers/peer-calls.js';
@@ -79,9 +78,7 @@ export class SentinelGroup implements SentinelView {
 
   /** Throws KvError below the cluster level at which the nodes can poll each other. */
   describeMaster(): SentinelInstance {
-    const has = this.options.calls.options.clusterLevel();
-    const error = checkClusterLevel('the Sentinel port', { has, needs: features.redisPeers.level });
-    if (error !== undefined) throw error;
+    this.options.calls.options.features.require('redisPeers', 'the Sentinel port');
     return this.chooseMaster();
   }
 
@@ -114,7 +111,7 @@ export class SentinelGroup implements SentinelView {
     for (const node of this.members.keys()) if (!peers.includes(node)) this.members.delete(node);
     const due = peers.filter((node) => !this.polling.has(node));
     await Promise.all(due.map((node) => this.poll(node)));
-    const hasLevel = hasFeature(calls.options.clusterLevel(), 'redisPeers');
+    const hasLevel = calls.options.features.has('redisPeers');
     const isConnected = hasLevel && this.options.own.servingSinceMs !== undefined;
     this.hasPolledAll = isConnected && (this.hasPolledAll || due.length === peers.length);
     this.announceSwitch();

@@ -6,7 +6,6 @@ import { invalid, notAppliedError } from '../../runtime/errors.js';
 import type { StepMigrationReply, StepMigrationRequest } from '../../../proto/messages.js';
 import { ByteReader, ByteWriter } from '../../runtime/bytes.js';
 import type { StepAtTarget } from '../../cluster/migration/spec.js';
-import { checkClusterLevel, features, hasFeature } from '../../config/level.js';
 import { pinSlotMax, type Slot } from '../../slots/slot.js';
 import {
   decodeStep,
@@ -54,7 +53,7 @@ export function createStepSender(leaderCalls: LeaderCalls): StepAtTarget {
  * malformed steps.
  */
 export async function applyStepsAtTarget(
-  shard: Pick<Shard, 'proposeMigrationStep' | 'slotState' | 'hasExpiring' | 'level'>,
+  shard: Pick<Shard, 'proposeMigrationStep' | 'slotState' | 'hasExpiring' | 'features'>,
   request: StepMigrationRequest,
   nodeWithFullDisk: number | undefined,
   time: TargetLogTime,
@@ -63,17 +62,11 @@ export async function applyStepsAtTarget(
   // A leader that has not learned of the upgrade omits checkpoints, rather than delay the activation.
   const decoded = steps
     .map(parseStep)
-    .filter(({ kind }) => kind !== 'checkpoints' || hasFeature(shard.level(), 'leaseCheckpoints'));
+    .filter(({ kind }) => kind !== 'checkpoints' || shard.features.has('leaseCheckpoints'));
   const invalidSlot = slots.find((slot) => slot > pinSlotMax);
   if (invalidSlot !== undefined) throw invalid(`slot ${invalidSlot}: slots are 0 to ${pinSlotMax}`);
   const isPacked = decoded.some(({ kind }) => kind === 'packedChunk');
-  const tooNew = isPacked
-    ? checkClusterLevel('a packed chunk', {
-        has: shard.level(),
-        needs: features.packedChunks.level,
-      })
-    : undefined;
-  if (tooNew !== undefined) throw tooNew;
+  if (isPacked) shard.features.require('packedChunks', 'a packed chunk');
   if (nodeWithFullDisk !== undefined && (isPacked || decoded.some(({ kind }) => kind === 'chunk')))
     throw notAppliedError(
       'KV_DISK_FULL',

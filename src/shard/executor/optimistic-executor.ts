@@ -37,7 +37,7 @@ import type { CommitPosition, Job, JobCall } from './job.js';
 import { createSessionReader, JobReceipts } from './job-receipts.js';
 import type { SlotTurns } from '../slot-waits/slot-turns.js';
 import { oneEntryLimits, upgradeRemedy } from '../../config/job-budget.js';
-import { hasFeature } from '../../config/level.js';
+import type { ClusterFeatures } from '../../config/level.js';
 import { BatchSize, HeavyJobError, lightJob } from './job-size.js';
 import { readTooMuchError } from './snapshot-loader.js';
 import { sizeChecks, type SizeCheck } from './write-set.js';
@@ -112,11 +112,7 @@ export interface OptimisticExecutorOptions {
   readonly now: () => ShardTime;
   readonly random: () => number;
   readonly thresholds?: ValueThresholds | undefined;
-  /**
-   * Returns the cluster's feature level, which determines the newest data format that may be
-   * written.
-   */
-  readonly level: () => number;
+  readonly features: ClusterFeatures;
   /** Resolves when all writes that any leader has accepted so far are applied or lost. Rejects with KvError. */
   readonly drainWrites: () => Promise<void>;
 }
@@ -288,7 +284,7 @@ export class OptimisticExecutor {
   }
 
   private canRestartInRound(job: QueuedJob | undefined): boolean {
-    return job?.canRestartInRound === true && hasFeature(this.options.level(), 'largeCommits');
+    return job?.canRestartInRound === true && this.options.features.has('largeCommits');
   }
 
   private chooseSizeCheck({ results }: BatchState): SizeCheck {
@@ -480,7 +476,7 @@ export class OptimisticExecutor {
       await yieldIfManyKeys(lane, declaredKeys);
       const checkSize = this.chooseSizeCheck(batch);
       commit = await values
-        .buildCommit(batch.keyspace, this.options.level(), checkSize)
+        .buildCommit(batch.keyspace, this.options.features, checkSize)
         .catch(asError);
     } finally {
       values.close();

@@ -3,7 +3,7 @@
  * optimistic commit.
  */
 import { noBytes } from '../../runtime/bytes.js';
-import { checkClusterLevel, features } from '../../config/level.js';
+import type { ClusterFeatures } from '../../config/level.js';
 import type { Mutation } from '../apply/commands/optimistic-commit.js';
 import { encodeMetadata } from '../values/collections.js';
 import { collectionIdBytes } from '../values/element-codec.js';
@@ -82,12 +82,12 @@ export interface SlotWrites {
 export class WriteSetBuilder {
   private readonly size = new WriteSetSize();
   private readonly keyspace: TransactionKeyspace;
-  private readonly level: number;
+  private readonly features: ClusterFeatures;
   private readonly checkSize: SizeCheck;
 
-  constructor(keyspace: TransactionKeyspace, level: number, checkSize: SizeCheck) {
+  constructor(keyspace: TransactionKeyspace, features: ClusterFeatures, checkSize: SizeCheck) {
     this.keyspace = keyspace;
-    this.level = level;
+    this.features = features;
     this.checkSize = checkSize;
   }
 
@@ -146,18 +146,17 @@ export class WriteSetBuilder {
     collection: Exclude<Value, Buffer>,
     expiresAtMs: number,
   ): Promise<void> {
-    const { keyspace, level } = this;
+    const { keyspace, features } = this;
     const { type } = collection;
     if (type === 'stream') {
       // Older releases would stop at a log entry with a stream (D130).
-      const refusal = checkClusterLevel('a stream', { has: level, needs: features.streams.level });
-      if (refusal !== undefined) throw refusal;
+      features.require('streams', 'a stream');
     }
     if (type === 'zset') await collection.loadScoreBounds();
     if (type === 'hash') await collection.prepareCommit(scale);
     if (type === 'string') await collection.prepareCommit(keyspace.random);
     const collectionId = collection.stored?.collectionId ?? createCollectionId(keyspace);
-    const value = encodeMetadata(collectionId, collection, level);
+    const value = encodeMetadata(collectionId, collection, features);
     this.add(writeSet, { kind: 'store', key, type, value, expiresAtMs, isExpanded: true });
     if (keyspace.work.charge()) await keyspace.work.pause();
     await keyspace.work.forEach(

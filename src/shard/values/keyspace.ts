@@ -34,7 +34,7 @@ import {
 import { bytesPerUnit, nonYieldingMeter, cheapStepUnits, type WorkMeter } from './work-meter.js';
 import { ExpandedString } from './string/expanded-string.js';
 import { defaultLimits, type ValueLimits } from '../../config/limits.js';
-import { supportedClusterLevel } from '../../config/level.js';
+import { ClusterFeatures, supportedClusterLevel } from '../../config/level.js';
 
 export type { KeyEntry } from './key-source.js';
 
@@ -151,8 +151,8 @@ export class TransactionKeyspace {
    * executor can use stored keys.
    */
   database = 0;
-  /** The cluster level as the running job knows it, for commands whose effect depends on it. */
-  clusterLevel = supportedClusterLevel;
+  /** The features at the start of the running job, for commands whose effect depends on them. */
+  features = ClusterFeatures.at(supportedClusterLevel);
   /** Whether a job has listed keys. No read set can validate that, so the slot must be locked. */
   hasScanned = false;
   /** Whether the current job runs without a commit, and so must not change anything. */

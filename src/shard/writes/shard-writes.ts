@@ -1,5 +1,5 @@
 /** The leader checks the writes that need no two-phase commit here, and proposes them in batches. */
-import { hasFeature } from '../../config/level.js';
+import type { ClusterFeatures } from '../../config/level.js';
 import { KvError } from '../../runtime/errors.js';
 import type { Group } from '../../group/group.js';
 import type { Slot } from '../../slots/slot.js';
@@ -44,7 +44,7 @@ export interface ShardWritesOptions {
   readonly isLeading: () => boolean;
   readonly now: () => ShardTime;
   readonly nowMs: () => number;
-  readonly level: () => number;
+  readonly features: ClusterFeatures;
 }
 
 /**
@@ -105,7 +105,7 @@ export class ShardWrites {
     this.maybeEnableJournal(writes.length);
     call.mayHaveApplied = true;
     const { replyBudget: replyBudget = { bytesMax: Infinity, bytes: 0 } } = call;
-    const converted = convertTtls(stamped, this.options.now(), this.options.level);
+    const converted = convertTtls(stamped, this.options.now(), this.options.features);
     const marked = this.markLargeResult(this.markBusyClient(this.markLeasedPuts(converted)));
     this.writeBatcher.add(marked, replyBudget, (outcome) => {
       this.turns.onWriteAnswered();
@@ -121,7 +121,7 @@ export class ShardWrites {
 
   /** Makes the values that are attached to a lease name it, once every node can read such records. */
   private markLeasedPuts(writes: readonly Write[]): readonly Write[] {
-    if (!writes.some(usesLease) || !hasFeature(this.options.level(), 'leasedValues')) return writes;
+    if (!writes.some(usesLease) || !this.options.features.has('leasedValues')) return writes;
     return writes.map((write) => (usesLease(write) ? { ...write, namesLeases: true } : write));
   }
 
@@ -132,7 +132,7 @@ export class ShardWrites {
     // A session that is used for a single write never acknowledges its result, so it does not get
     // the session buffer (D405).
     if (first.session.firstUnacknowledged === 0) return writes;
-    if (!hasFeature(this.options.level(), 'sessionBuffer')) return writes;
+    if (!this.options.features.has('sessionBuffer')) return writes;
     return writes.with(0, { ...first, opensSessionBuffer: true });
   }
 
@@ -142,7 +142,7 @@ export class ShardWrites {
     if (first === undefined || !mayHaveLargeResult(first)) return writes;
     return writes.with(0, {
       ...first,
-      keepsLargeResult: hasFeature(this.options.level(), 'largeResults'),
+      keepsLargeResult: this.options.features.has('largeResults'),
     });
   }
 
@@ -208,7 +208,7 @@ export class ShardWrites {
    * it. If that entry is lost, it is proposed again after more writes.
    */
   maybeEnableJournal(writes: number): void {
-    if (this.machine.hasJournal || !hasFeature(this.options.level(), 'slotJournal')) return;
+    if (this.machine.hasJournal || !this.options.features.has('slotJournal')) return;
     this.writesWithoutJournal += writes;
     if (this.writesWithoutJournal < writesBeforeJournal) return;
     this.writesWithoutJournal = Number.NEGATIVE_INFINITY;
@@ -229,7 +229,7 @@ export class ShardWrites {
       // Without rounds, log the write anyway: it may be a retry from before a pin split its keys.
       if (
         rejection === undefined ||
-        (spansSlots(rejection) && !hasFeature(this.options.level(), 'transactions'))
+        (spansSlots(rejection) && !this.options.features.has('transactions'))
       )
         isServed = true;
       else results.push(rejection);

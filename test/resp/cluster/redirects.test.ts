@@ -1,5 +1,6 @@
 import { Socket } from 'node:net';
 import { expect } from 'chai';
+import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { groupId, nodeId, replicaId } from '../../../raft/index.js';
 import { ClusterView } from '../../../src/cluster/cluster-view.js';
@@ -97,6 +98,7 @@ class Stage {
     const isGone = (): boolean => this.isGone;
     const messages = new PubSubBroker(unused);
     this.context = {
+      features: ClusterFeatures.at(supportedClusterLevel),
       store: {
         slotOf: (key) => view.findKeySlot(key),
         read: unused,

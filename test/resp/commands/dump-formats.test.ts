@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { Redis } from 'ioredis';
-import { features } from '../../../src/config/level.js';
+import { featureTable } from '../../../src/config/level.js';
 import { laterMs, listSampleCommands, sampleServers } from '../../rdb/samples.js';
 import { describeServer, useServers } from '../../processes/redis/import/support.js';
 import { MemoryRedis } from '../support/memory-redis.js';
@@ -45,7 +45,7 @@ async function restore(redis: MemoryRedis, key: string, payload: Buffer): Promis
 /** Dumps a key in Quorate's own format, which shows every stored detail of its value. */
 async function dumpBeforeLevel6(redis: MemoryRedis, key: string): Promise<Buffer> {
   const { clusterLevel } = redis;
-  redis.clusterLevel = features.redis74.level - 1;
+  redis.clusterLevel = featureTable.redis74.level - 1;
   const payload = await dump(redis, key);
   redis.clusterLevel = clusterLevel;
   return payload;

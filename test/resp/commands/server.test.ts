@@ -1,4 +1,5 @@
 import { expect } from 'chai';
+import { ClusterFeatures } from '../../../src/config/level.js';
 import { rightsOf, TestControl } from '../../auth/sample-permissions.js';
 import { logIn } from '../support/admin-port.js';
 import { ShardRedis } from '../support/shard-redis.js';
@@ -10,7 +11,7 @@ describe('a Redis port', () => {
   /** Returns the replies to the commands at cluster level 5, and then at level 6. */
   async function askAroundUpgrade(...commands: readonly string[]): Promise<readonly string[]> {
     let level = 5;
-    redis = await ShardRedis.open({ clusterLevel: () => level });
+    redis = await ShardRedis.open({ features: new ClusterFeatures(() => level) });
     const client = redis.client();
     const before = await client.askAll(commands);
     level = 6;

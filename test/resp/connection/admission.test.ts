@@ -1,6 +1,7 @@
 import { once } from 'node:events';
 import { expect } from 'chai';
 import { ConnectionBudget } from '../../../src/auth/connection-budget.js';
+import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
@@ -38,6 +39,7 @@ describe('admission of Redis clients', () => {
         stallTimeoutMs: silentMsMax,
       },
       context: {
+        features: ClusterFeatures.at(supportedClusterLevel),
         store: {
           slotOf,
           limits: defaultLimits,

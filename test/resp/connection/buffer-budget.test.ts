@@ -1,4 +1,5 @@
 import { expect } from 'chai';
+import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
 import { KiB, MiB } from '../../../src/runtime/bytes.js';
 import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js';
 import { ConfigParameters } from '../../../src/resp/commands/server/config-parameters.js';
@@ -63,6 +64,7 @@ describe('the memory budget of Redis connections', () => {
       limits: { ...limits, unreadBytesMax },
       buffers,
       context: {
+        features: ClusterFeatures.at(supportedClusterLevel),
         store,
         scanCursors: new ScanCursors(),
         broker: new PubSubBroker(() => undefined),

@@ -1,6 +1,7 @@
 import { once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from 'chai';
+import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
 import { KvError, type ErrorCode, type Outcome } from '../../../src/runtime/errors.js';
 import { ConfigParameters } from '../../../src/resp/commands/server/config-parameters.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
@@ -35,6 +36,7 @@ describe('a Redis connection', () => {
     address: { host: '127.0.0.1', port: 0 },
     limits,
     context: {
+      features: ClusterFeatures.at(supportedClusterLevel),
       store,
       scanCursors: new ScanCursors(),
       broker: new PubSubBroker(() => undefined),

@@ -1,4 +1,5 @@
 import { expect } from 'chai';
+import { ClusterFeatures } from '../../../src/config/level.js';
 import { KvError } from '../../../src/runtime/errors.js';
 import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js';
 import { ConfigParameters } from '../../../src/resp/commands/server/config-parameters.js';
@@ -26,7 +27,7 @@ describe('a pipeline on the plain port', () => {
       context: {
         store,
         plainOrder,
-        clusterLevel: () => level,
+        features: new ClusterFeatures(() => level),
         scanCursors: new ScanCursors(),
         broker: new PubSubBroker(() => undefined),
         info: () => ({}),

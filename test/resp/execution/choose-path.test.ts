@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { MiB } from '../../../src/runtime/bytes.js';
-import { supportedClusterLevel } from '../../../src/config/level.js';
+import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import type { ClusterTopology } from '../../../src/resp/cluster/cluster-topology.js';
 import { findCommand } from '../../../src/resp/command-table.js';
@@ -14,7 +14,7 @@ import { slotOf, type Slot } from '../../../src/slots/slot.js';
 /** The plain port of a node that leads the only shard. */
 const leader: PathContext = {
   plainOrder: 'connection',
-  clusterLevel: () => supportedClusterLevel,
+  features: ClusterFeatures.at(supportedClusterLevel),
   client: { database: 0, tracking: { settings: undefined } },
   store: { limits: defaultLimits, slotOf, leads: () => true },
 };
@@ -29,8 +29,8 @@ const situations = {
   'on the cluster port': clusterPort,
   'with a pin': { ...clusterPort, store: { ...leader.store, slotOf: findPinnedSlot } },
   'with order by slot': { ...leader, plainOrder: 'slot' },
-  'at a leader of level 4': { ...leader, clusterLevel: () => 4 },
-  'at a follower of level 4': { ...follower, clusterLevel: () => 4 },
+  'at a leader of level 4': { ...leader, features: ClusterFeatures.at(4) },
+  'at a follower of level 4': { ...follower, features: ClusterFeatures.at(4) },
   'in database 1': { ...leader, client: { ...leader.client, database: 1 } },
   'for a client that caches': { ...leader, client: { database: 0, tracking: { settings: {} } } },
   'with notifications': { ...leader, notifier: { isEnabled: true } },

@@ -1,6 +1,7 @@
 import { expect } from 'chai';
 import type { CommandRequest } from '../../../proto/messages.js';
 import { UserPermissions } from '../../../src/auth/access.js';
+import { ClusterFeatures } from '../../../src/config/level.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import {
   createCommandMethod,
@@ -25,7 +26,7 @@ function createMethod(server: ShardRedis, onDenied: CommandMethodOptions['onDeni
     broker: new PubSubBroker(() => undefined),
     info: () => ({}),
     onDenied,
-    clusterLevel: () => server.served.level,
+    features: new ClusterFeatures(() => server.served.level),
   });
 }
 

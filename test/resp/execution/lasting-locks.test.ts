@@ -1,5 +1,6 @@
 import { expect } from 'chai';
 import { Attempts } from '../../../src/client/attempts.js';
+import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import type { KvError } from '../../../src/runtime/errors.js';
 import { stopwatch } from '../../../src/resp/scripts/lua-interpreter.js';
@@ -30,6 +31,7 @@ function writeRemotely(refusal: KvError, deadlineMs: number): [KvError, number] 
     avoid: () => (shard.bestNode = 3),
   };
   const router: Router = new Router({
+    features: ClusterFeatures.at(supportedClusterLevel),
     clock,
     forwarder: {
       forward: ({ node }, done) =>

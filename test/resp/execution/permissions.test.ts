@@ -1,5 +1,6 @@
 import { expect } from 'chai';
 import { Caller } from '../../../src/auth/access.js';
+import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { checkPermission } from '../../../src/resp/execution/permissions.js';
 import type { CommandPermission } from '../../../src/resp/command.js';
@@ -254,6 +255,7 @@ describe('a Redis client with access control enabled', () => {
         unreadBytesMax: 100_000,
       },
       context: {
+        features: ClusterFeatures.at(supportedClusterLevel),
         store: {
           slotOf,
           limits: defaultLimits,

@@ -1,4 +1,5 @@
 import { expect } from 'chai';
+import { ClusterFeatures } from '../../../src/config/level.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { commands } from '../../../src/resp/command-table.js';
 import { findArgumentCountError } from '../../../src/resp/protocol/argument-count.js';
@@ -28,7 +29,7 @@ describe('the Redis protocol with large input', () => {
     const check = (name: string, length: number, level: number): string | undefined =>
       findArgumentCountError(commands.get(name) ?? expect.fail(name), length, {
         store: { limits: defaultLimits },
-        clusterLevel: () => level,
+        features: new ClusterFeatures(() => level),
       });
     expect(check('sadd', 10_000, 5)).to.equal(undefined);
     expect(check('sadd', 10_001, 5)).to.match(/limit of 10000 .* quorate cluster upgrade/);

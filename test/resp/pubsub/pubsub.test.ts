@@ -1,4 +1,5 @@
 import { expect } from 'chai';
+import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
@@ -22,6 +23,7 @@ async function listenerWith(messages: PubSubBroker): Promise<RespListener> {
     address: { host: '127.0.0.1', port: 0 },
     limits,
     context: {
+      features: ClusterFeatures.at(supportedClusterLevel),
       store: {
         slotOf: notTested,
         read: notTested,

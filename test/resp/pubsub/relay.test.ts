@@ -1,4 +1,5 @@
 import { expect } from 'chai';
+import { ClusterFeatures } from '../../../src/config/level.js';
 import { KiB, MiB } from '../../../src/runtime/bytes.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { systemClock } from '../../../src/runtime/clock.js';
@@ -33,14 +34,14 @@ describe('pub/sub messages to another node', () => {
     const broker = new PubSubBroker(() => expect.fail('a message is relayed again'));
     there = await ShardRedis.open({ broker });
     const { router, jobs } = there;
-    const clusterLevel = (): number => level;
+    const features = new ClusterFeatures(() => level);
     const host = { broker, info: () => ({}), onDenied: () => undefined };
-    serve = createCommandMethod({ ...host, clusterLevel, router, jobs, limits: defaultLimits });
+    serve = createCommandMethod({ ...host, features, router, jobs, limits: defaultLimits });
     relay = new PubSubRelay({
       calls: { forward: (request, done) => void held.push({ ...request, done }) },
       clock: there.served.clock,
       addresses: () => ['there'],
-      clusterLevel,
+      features,
       queuedBytesMax,
     });
     here = await ShardRedis.open({
@@ -142,7 +143,7 @@ describe('pub/sub messages to another node', () => {
       },
       clock: systemClock,
       addresses: () => ['one', 'other'],
-      clusterLevel: () => 6,
+      features: ClusterFeatures.at(6),
       queuedBytesMax,
     }).send({ channel: Buffer.from('c'), payload, isSharded: false });
     let countsByTick = '';

@@ -1,6 +1,7 @@
 /** A Redis port that forwards every request to a leader, over a link whose faults the test chooses. */
 import { BatchService } from '../../../src/api/services/batch-service.js';
 import { KvService } from '../../../src/api/services/kv-service.js';
+import { ClusterFeatures } from '../../../src/config/level.js';
 import { defaultLimits as limits } from '../../../src/config/limits.js';
 import { createCommandMethod } from '../../../src/resp/execution/command-service.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
@@ -55,7 +56,7 @@ function createMethods(
     broker: new PubSubBroker(onPublish),
     info: () => ({}),
     onDenied: () => undefined,
-    clusterLevel: () => served.level,
+    features: new ClusterFeatures(() => served.level),
   });
   return new Map([
     ...new KvService({ router, limits, clock }).unaryMethods,

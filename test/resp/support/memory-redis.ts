@@ -2,7 +2,7 @@
  * Executes Redis commands on in-memory values. Between commands, each value is encoded and decoded
  * as it would be on disk: a collection either as one record or as one record per element.
  */
-import { supportedClusterLevel } from '../../../src/config/level.js';
+import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
 import { CommandError, extractKeys, type SlotCommand } from '../../../src/resp/command.js';
 import { commands } from '../../../src/resp/command-table.js';
 import {
@@ -77,7 +77,7 @@ export class MemoryRedis {
         // The golden-ratio sequence is evenly distributed and deterministic.
         random: () => (this.draws++ * 0.618_033_988_749) % 1,
       });
-      keyspace.clusterLevel = this.clusterLevel;
+      keyspace.features = ClusterFeatures.at(this.clusterLevel);
       const reply = await command.execute(words.slice(1), keyspace);
       await this.keep(keyspace);
       return reply;

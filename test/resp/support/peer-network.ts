@@ -1,6 +1,6 @@
 /** The plain ports of several nodes, which call each other over a network whose faults the test chooses. */
 import { MiB } from '../../../src/runtime/bytes.js';
-import { supportedClusterLevel } from '../../../src/config/level.js';
+import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
 import { silentLog } from '../../../src/observe/log.js';
 import type { CommandContext } from '../../../src/resp/command.js';
 import { createClientIdSource } from '../../../src/resp/connection/client-ids.js';
@@ -112,7 +112,7 @@ export class PeerNetwork {
       link: new NodeLink(this.createForwarder(id), clock),
       clock,
       log: silentLog,
-      clusterLevel: () => this.level,
+      features: new ClusterFeatures(() => this.level),
       listNodes: () => [...this.members],
       findAddress: String,
       broker,

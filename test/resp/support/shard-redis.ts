@@ -1,4 +1,5 @@
 /** A Redis port on a single shard, whose Raft group and clock the test controls. */
+import { ClusterFeatures } from '../../../src/config/level.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { ConfigParameters } from '../../../src/resp/commands/server/config-parameters.js';
 import type { BufferBudget } from '../../../src/resp/connection/buffers/buffer-budget.js';
@@ -57,6 +58,7 @@ export class ShardRedis {
   ): Promise<ShardRedis> {
     const { clock, shard, link, log } = served;
     const router = new Router({
+      features: new ClusterFeatures(() => served.level),
       clock,
       findSlot: slotOf,
       clusterId: 'test',
@@ -102,7 +104,7 @@ export class ShardRedis {
         parameters: new ConfigParameters(),
         isFlushEnabled: false,
         countKeys: notTested,
-        clusterLevel: () => served.level,
+        features: new ClusterFeatures(() => served.level),
         ...context,
       },
       limits: { ...limits, ...connectionLimits },

@@ -64,7 +64,7 @@ export class WorldRedis {
     );
     const plainPort = { allowsAnyKeys: true, defaultDatabase: 0 };
     const built = buildJobRequest({ commands, version: 2, plainPort, ...fields }, defaultLimits, {
-      host: { broker, notifier, info: () => ({}) },
+      host: { features: world.features, broker, notifier, info: () => ({}) },
       getPermissions: () => this.permissions,
     });
     const { job, isRead, growsData } = fields.session

@@ -2,6 +2,7 @@ import { once } from 'node:events';
 import { createServer } from 'node:http2';
 import type { AddressInfo } from 'node:net';
 import { expect } from 'chai';
+import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
 import { KvError, type ErrorCode } from '../../../src/runtime/errors.js';
 import { Router } from '../../../src/router/router.js';
 import { Forwarder, type ForwardRequest } from '../../../src/router/forwarding/forwarder.js';
@@ -26,6 +27,7 @@ function readAtAnotherNode(clock: ManualClock, call: CallContext, retryTimeoutMs
   const unanswered: ((error: KvError, reply: undefined) => void)[] = [];
   const errors: (KvError | undefined)[] = [];
   const router: Router = new Router({
+    features: ClusterFeatures.at(supportedClusterLevel),
     clock,
     forwarder: {
       forward: (request, done) => {

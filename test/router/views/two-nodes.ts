@@ -3,6 +3,7 @@ import { groupId, nodeId } from '../../../raft/index.js';
 import type { RangeRequest } from '../../../proto/messages.js';
 import { streamRange } from '../../../src/api/services/range-service.js';
 import type { UserPermissions } from '../../../src/auth/access.js';
+import { ClusterFeatures } from '../../../src/config/level.js';
 import { MiB } from '../../../src/runtime/bytes.js';
 import { ClusterView } from '../../../src/cluster/cluster-view.js';
 import { defaultLimits } from '../../../src/config/limits.js';
@@ -48,7 +49,7 @@ export class TwoNodes {
   }
 
   async range(request: RangeRequest, reader = new Reader()): Promise<readonly string[]> {
-    const node = { clusterLevel: () => this.level, mapVersion: () => 1 };
+    const node = { features: new ClusterFeatures(() => this.level), mapVersion: () => 1 };
     await streamRange({ ...node, views: this.entry, limits: defaultLimits }, request, {
       send: async ({ kvs = [] }) => {
         reader.keys.push(...kvs.map(({ key }) => text(key)));

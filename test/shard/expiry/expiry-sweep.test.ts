@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { features } from '../../../src/config/level.js';
+import { featureTable } from '../../../src/config/level.js';
 import { decodeCommand } from '../../../src/shard/apply/codecs/command-codec.js';
 import { sessionSweepPeriodMs } from '../../../src/shard/apply/state/next-expiry-times.js';
 import { slotOf, toSlotOrPin } from '../../../src/slots/slot.js';
@@ -168,7 +168,7 @@ describe("the expiry sweep (the leader's background removal of expired keys)", (
   it('spreads the removal of sessions that expire together over one period, and reports no lag', async () => {
     const served = new ServedShard();
     served.group.lead();
-    served.level = features.sessionBuffer.level - 1;
+    served.level = featureTable.sessionBuffer.level - 1;
     const keys = Array.from({ length: 2000 }, (_, n) => `k${n}`);
     const notAfterMs = served.clock.wallMs() + 500;
     await served.written(
@@ -193,7 +193,7 @@ describe("the expiry sweep (the leader's background removal of expired keys)", (
   for (const sessions of [1, 16, 17, 40])
     it(`removes a key on time that follows ${sessions} sessions in the index`, async () => {
       const served = await withKeys(['{s}first']);
-      served.level = features.sessionBuffer.level - 1;
+      served.level = featureTable.sessionBuffer.level - 1;
       const notAfterMs = served.clock.wallMs() + 500;
       await served.written(
         ...Array.from({ length: sessions }, (_, n) =>

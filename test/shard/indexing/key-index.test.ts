@@ -1,4 +1,5 @@
 import { expect } from 'chai';
+import { ClusterFeatures } from '../../../src/config/level.js';
 import { MiB } from '../../../src/runtime/bytes.js';
 import { encodeFlushCommand } from '../../../src/shard/apply/codecs/command-codec.js';
 import {
@@ -233,7 +234,7 @@ describe('the indexer of a node', () => {
       clock,
       log: () => undefined,
       onFatal: ({ message }) => node.failures.push(message),
-      level: () => node.level,
+      features: new ClusterFeatures(() => node.level),
       isDiskFull: () => node.isDiskFull,
       waitForBulkLimits: () => Promise.resolve(),
     });

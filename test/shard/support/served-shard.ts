@@ -12,7 +12,7 @@ import {
 } from '../../../src/shard/shard.js';
 import type { TransactionLink } from '../../../src/shard/transactions/calls.js';
 import { noLink } from '../../../src/shard/transactions/shard-transactions.js';
-import { supportedClusterLevel } from '../../../src/config/level.js';
+import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
 import { ManualClock } from '../../support/manual-clock.js';
 import { bytes, text } from './command-texts.js';
 import { FakeGroup } from './fake-group.js';
@@ -89,7 +89,7 @@ export class ServedShard {
       log: this.log,
       onFatal: (error) => this.fatal.push(error),
       initialSlots: () => undefined,
-      level: () => this.level,
+      features: new ClusterFeatures(() => this.level),
       link: this.link,
     });
   }

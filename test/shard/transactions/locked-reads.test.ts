@@ -1,5 +1,6 @@
 import { expect } from 'chai';
 import { groupId, nodeId } from '../../../raft/index.js';
+import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
 import type { KvError } from '../../../src/runtime/errors.js';
 import { Router } from '../../../src/router/router.js';
 import { encodeTimeCommand } from '../../../src/shard/apply/codecs/command-codec.js';
@@ -302,6 +303,7 @@ describe('reads of a slot that a transaction has locked', () => {
     await lock(replica, store('a', 'new'));
     const sent: string[] = [];
     const router: Router = new Router({
+      features: ClusterFeatures.at(supportedClusterLevel),
       clock,
       forwarder: { forward: ({ address, path }) => void sent.push(`${address}${path}`) },
       findRoute: () => ({ kind: 'local', shard }),

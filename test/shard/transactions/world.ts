@@ -5,7 +5,7 @@
 import { expect } from 'chai';
 import { groupId, nodeId, replicaId, type GroupId, type NodeId } from '../../../raft/index.js';
 import { MiB } from '../../../src/runtime/bytes.js';
-import { supportedClusterLevel } from '../../../src/config/level.js';
+import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
 import { KvError } from '../../../src/runtime/errors.js';
 import type { Group } from '../../../src/group/group.js';
 import { Host } from '../../../src/group/host.js';
@@ -76,6 +76,7 @@ export class World {
   readonly replicas: WorldReplica[] = [];
   readonly logged: string[] = [];
   level = supportedClusterLevel;
+  readonly features = new ClusterFeatures(() => this.level);
   slotsMax = Infinity;
   private roundLimits: RoundLimits | undefined;
   private readonly hosts: Host[] = [];
@@ -262,7 +263,7 @@ export class World {
       onFatal,
       log: (level, _fields, message) => this.logged.push(`${level}: ${message}`),
       initialSlots: () => [{ first: (id - 1) * slotsPerShard, last }],
-      level: () => this.level,
+      features: this.features,
       roundLimits: this.roundLimits,
       getSlotsMax: () => this.slotsMax,
     });

@@ -7,7 +7,6 @@
  */
 import { crc32 } from 'node:zlib';
 import { noBytes } from '../../../runtime/bytes.js';
-import { hasFeature } from '../../../config/level.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { getValueType, type Value, isString } from '../../../shard/values/value.js';
 import { bytesPerUnit, type WorkMeter } from '../../../shard/values/work-meter.js';
@@ -97,9 +96,7 @@ async function restore(args: readonly Buffer[], keyspace: TransactionKeyspace): 
 const dump: SlotHandler = async ([key = noBytes], keyspace) => {
   const value = keyspace.get(key);
   if (value === undefined) return nil;
-  const encode = hasFeature(keyspace.clusterLevel, 'redis74')
-    ? encodeRedisPayload
-    : encodeOwnPayload;
+  const encode = keyspace.features.has('redis74') ? encodeRedisPayload : encodeOwnPayload;
   return bulk(await encode(value, keyspace.work));
 };
 

@@ -2,7 +2,6 @@
  * FLUSHALL and FLUSHDB. Each shard flushes its slots with one log entry. The slots that are left, such
  * as migrating ones and those that two databases share, are scanned and their keys deleted page by page.
  */
-import { hasFeature } from '../../../config/level.js';
 import type { KeyValue, WriteOperation } from '../../../shard/apply/command.js';
 import { getDatabaseSlot, numberedDatabases, toStoredKey } from '../../../slots/databases.js';
 import { slotOf } from '../../../slots/slot.js';
@@ -27,7 +26,7 @@ export async function flush(
   context: CommandContext,
   database?: number,
 ): Promise<Reply> {
-  const { store, isFlushEnabled, flushFences, clusterLevel } = context;
+  const { store, isFlushEnabled, flushFences, features } = context;
   if (!areValidFlushArgs(args)) throw new CommandError(syntaxError);
   if (!isFlushEnabled)
     throw new CommandError(
@@ -39,8 +38,7 @@ export async function flush(
   const run = async (): Promise<void> => {
     revocations = await deleteKeys(context, slots, database);
   };
-  if (flushFences !== undefined && hasFeature(clusterLevel?.() ?? 0, 'fences'))
-    await flushFences.run(slots, run);
+  if (flushFences !== undefined && features.has('fences')) await flushFences.run(slots, run);
   else await run();
   try {
     while (revocations.length > 0)

@@ -3,14 +3,14 @@ import type { CommandStats } from '../../../observe/command-counts.js';
 import type { CommandContext, InfoSection, SlotHandler } from '../../command.js';
 import { bulk, type Reply } from '../../protocol/reply.js';
 import type { DatabaseSize } from '../../../slots/databases.js';
-import { hasFeature } from '../../../config/level.js';
+import type { ClusterFeatures } from '../../../config/level.js';
 
 /**
  * Returns the Redis version that Quorate reports. Clients choose their commands by it, so it rises
  * only once every node has the commands of Redis 7.4 (rule D452).
  */
-export function findRedisVersion(clusterLevel = 0): string {
-  return hasFeature(clusterLevel, 'redis74') ? '7.4.0' : '7.0.15';
+export function findRedisVersion(features: ClusterFeatures): string {
+  return features.has('redis74') ? '7.4.0' : '7.0.15';
 }
 
 /** Returns the kind of server that a client's port is, as INFO and HELLO name it. */
@@ -32,10 +32,10 @@ function createSectionFilter(args: readonly Buffer[]): (section: string) => bool
 }
 
 /** Handles INFO in a script, which has no connection and cannot wait for other shards. */
-export const infoInScript: SlotHandler = (args, { clusterLevel }, job) => {
+export const infoInScript: SlotHandler = (args, { features }, job) => {
   const { Server, ...others } = job?.info() ?? {};
   const sections = {
-    Server: { redis_version: findRedisVersion(clusterLevel), redis_mode: 'standalone', ...Server },
+    Server: { redis_version: findRedisVersion(features), redis_mode: 'standalone', ...Server },
     ...others,
     Replication: { role: 'master', connected_slaves: 0 },
   };
@@ -90,10 +90,10 @@ function collectSections(context: CommandContext): Record<string, InfoSection> {
   const isCluster = cluster !== undefined;
   return {
     Server: {
-      redis_version: findRedisVersion(context.clusterLevel?.()),
+      redis_version: findRedisVersion(context.features),
       redis_mode: findRedisMode(context),
       ...Server,
-      quorate_cluster_level: context.clusterLevel?.() ?? 0,
+      quorate_cluster_level: context.features.level,
       tcp_port: client.socket.localPort ?? 0,
     },
     Clients: { ...connections.Clients, tracking_clients: tracker?.clientCount ?? 0 },

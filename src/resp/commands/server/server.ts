@@ -1,5 +1,4 @@
 /** The server commands, such as CONFIG, DBSIZE, FLUSHALL and TIME. */
-import { hasFeature } from '../../../config/level.js';
 import {
   unknownSubcommandError,
   toUpperCase,
@@ -50,7 +49,7 @@ async function setParameters(
 }
 
 function config(args: readonly Buffer[], context: CommandContext): Reply | Promise<Reply> {
-  const { parameters, notifier, resetStats, clients, cluster, clusterLevel } = context;
+  const { parameters, notifier, resetStats, clients, cluster, features } = context;
   const [subcommand, ...rest] = args;
   const texts = rest.map((arg) => arg.toString('latin1'));
   switch (toUpperCase(subcommand)) {
@@ -59,7 +58,7 @@ function config(args: readonly Buffer[], context: CommandContext): Reply | Promi
       checkPatternLength(Buffer.concat(rest));
       const patterns = texts.map((text) => new Glob(Buffer.from(text.toLowerCase(), 'latin1')));
       const found = new Map(parameters.find(patterns));
-      const hasDatabases = cluster === undefined && hasFeature(clusterLevel?.() ?? 0, 'databases');
+      const hasDatabases = cluster === undefined && features.has('databases');
       if (hasDatabases && found.has('databases')) found.set('databases', String(databaseCount));
       if (found.has(notificationsParameter))
         found.set(notificationsParameter, formatNotificationFlags(notifier?.flags ?? 0));

@@ -27,7 +27,6 @@ import {
   requireStreamAndGroup,
   tryParseId,
 } from './support.js';
-import { hasFeature } from '../../../config/level.js';
 
 export const xack: SlotHandler = async ([key = noBytes, name = noBytes, ...ids], keyspace) => {
   const group = await keyspace.find(key, 'stream')?.findGroup(name);
@@ -177,8 +176,7 @@ export const xclaim: SlotHandler = async (args, keyspace) => {
     else if (pending === undefined ? options.isForced : getIdleMs(pending, nowMs) >= idleMsMin)
       await claim.take(id, pending?.deliveryCount ?? 1n);
   }
-  if (hasFeature(keyspace.clusterLevel, 'redis74'))
-    await markConsumerSeen(group, consumerName, keyspace);
+  if (keyspace.features.has('redis74')) await markConsumerSeen(group, consumerName, keyspace);
   if (group.state.consumerCount > consumerCount) keyspace.notify('xgroup-createconsumer', key);
   return array(claim.replies);
 };
@@ -222,8 +220,7 @@ export const xautoclaim: SlotHandler = async (args, keyspace) => {
       deleted.push(idReply(id));
     } else if (getIdleMs(pending, nowMs) >= idleMsMin) await claim.take(id, pending.deliveryCount);
   }
-  if (hasFeature(keyspace.clusterLevel, 'redis74'))
-    await markConsumerSeen(group, consumerName, keyspace);
+  if (keyspace.features.has('redis74')) await markConsumerSeen(group, consumerName, keyspace);
   if (group.state.consumerCount > consumerCount) keyspace.notify('xgroup-createconsumer', key);
   return array([idReply(cursor), array(claim.replies), array(deleted)]);
 };

@@ -34,7 +34,7 @@ import {
   toEntryReplies,
   tryParseId,
 } from './support.js';
-import { hasFeature } from '../../../config/level.js';
+import type { ClusterFeatures } from '../../../config/level.js';
 
 interface ReadRequest {
   count: number;
@@ -160,7 +160,7 @@ interface GroupRead extends Pick<ReadRequest, 'count' | 'consumerName' | 'needsA
   readonly group: ConsumerGroup;
   readonly room: Room;
   readonly nowMs: number;
-  readonly clusterLevel: number;
+  readonly features: ClusterFeatures;
 }
 
 /** Delivers entries that the group has not read yet. Returns undefined if there are none. */
@@ -236,13 +236,13 @@ const createXreadgroupHandler =
     const room = { entries: deliveredEntriesMax, bytes: deliveredBytesMax };
     for (const [at, key] of keys.entries()) {
       keyspace.useTimeOf?.(key, true);
-      const { nowMs, clusterLevel } = keyspace;
+      const { nowMs, features } = keyspace;
       // The group is looked up again, because the command may name a stream twice.
-      const read = { ...request, ...(await findSource(key)), room, nowMs, clusterLevel };
+      const read = { ...request, ...(await findSource(key)), room, nowMs, features };
       const after = tryParseId(ids[at]);
       const { consumerCount } = read.group.state;
       const entries = await (after === undefined ? deliverNew(read) : deliverPending(read, after));
-      if (entries === undefined && !mayWait && hasFeature(clusterLevel, 'redis74'))
+      if (entries === undefined && !mayWait && features.has('redis74'))
         await markConsumerSeen(read.group, read.consumerName, read);
       if (read.group.state.consumerCount > consumerCount)
         keyspace.notify('xgroup-createconsumer', key);

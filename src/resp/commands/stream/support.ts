@@ -14,7 +14,6 @@ import type { StreamEntry, StreamValue } from '../../../shard/values/stream/stre
 import { cheapStepUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
 import { CommandError } from '../../command.js';
 import { array, bulk, type Reply } from '../../protocol/reply.js';
-import { hasFeature } from '../../../config/level.js';
 import { neverActive, type Consumer } from '../../../shard/values/stream/stream-codec.js';
 
 /**
@@ -56,11 +55,11 @@ const seenTimeIntervalMs = 1000;
 export async function markConsumerSeen(
   group: ConsumerGroup,
   name: Buffer,
-  { nowMs, clusterLevel }: Pick<TransactionKeyspace, 'nowMs' | 'clusterLevel'>,
+  { nowMs, features }: Pick<TransactionKeyspace, 'nowMs' | 'features'>,
 ): Promise<Consumer> {
   const known = await group.findConsumer(name);
   if (known !== undefined && nowMs - known.seenMs < seenTimeIntervalMs) return known;
-  const activeMs = hasFeature(clusterLevel, 'redis74') ? (known?.activeMs ?? neverActive) : nowMs;
+  const activeMs = features.has('redis74') ? (known?.activeMs ?? neverActive) : nowMs;
   return group.touchConsumer(name, nowMs, activeMs);
 }
 

@@ -10,7 +10,6 @@ import { CommandError, type SlotHandler } from '../../command.js';
 import { parseCountArg, parseLongArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { ok } from '../../protocol/reply.js';
 import { checkConsumer, checkLimit, parseId, requireStreamAndGroup } from './support.js';
-import { hasFeature } from '../../../config/level.js';
 import { neverActive } from '../../../shard/values/stream/stream-codec.js';
 
 function parseCounter(arg: Buffer | undefined, min: bigint): bigint {
@@ -68,12 +67,12 @@ const restoreGroup: SlotHandler = async (args, keyspace) => {
 const restoreConsumer: SlotHandler = async (args, keyspace) => {
   const [key = noBytes, groupName = noBytes, name = noBytes, seen, active = seen] = args;
   if (args.length < 4 || args.length > 5) throw new CommandError(syntaxError);
-  const { nowMs, clusterLevel } = keyspace;
+  const { nowMs, features } = keyspace;
   const seenMs = parseTime(seen, nowMs);
   const activeMs = String(active) === '-1' ? neverActive : parseTime(active, nowMs);
   const { group } = await requireStreamAndGroup(keyspace, key, groupName);
   await checkConsumer(group, name);
-  await group.touchConsumer(name, seenMs, hasFeature(clusterLevel, 'redis74') ? activeMs : seenMs);
+  await group.touchConsumer(name, seenMs, features.has('redis74') ? activeMs : seenMs);
   return ok;
 };
 

@@ -4,7 +4,7 @@
  * one's own lock.
  */
 import { noBytes } from '../../../runtime/bytes.js';
-import { checkClusterLevel, features } from '../../../config/level.js';
+import type { ClusterFeatures } from '../../../config/level.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { StringValue } from '../../../shard/values/value.js';
 import type { WorkMeter } from '../../../shard/values/work-meter.js';
@@ -51,9 +51,8 @@ export async function meetsCondition(
  * Throws CommandError until all nodes know the conditions of SET. An older node would forward such a
  * SET without requiring read permission, so a user who may only write could guess values (rule D451).
  */
-export function requireConditionLevel(condition: string, clusterLevel: number): void {
-  const needs = features.valueConditions.level;
-  const refusal = checkClusterLevel(`SET ${condition}`, { has: clusterLevel, needs });
+export function requireConditionLevel(condition: string, features: ClusterFeatures): void {
+  const refusal = features.check('valueConditions', `SET ${condition}`);
   if (refusal !== undefined) throw new CommandError(`ERR ${refusal.message}`);
 }
 

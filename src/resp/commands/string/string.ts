@@ -90,7 +90,7 @@ function set(
   const condition = valueConditions.find((name) => options.has(name));
   if (condition === undefined)
     return writeIf(!options.has(keyspace.get(key) === undefined ? 'XX' : 'NX'));
-  requireConditionLevel(condition, keyspace.clusterLevel);
+  requireConditionLevel(condition, keyspace.features);
   return meetsCondition(keyspace, key, condition, options.get(condition)).then(writeIf);
 }
 

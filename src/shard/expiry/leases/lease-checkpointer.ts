@@ -8,7 +8,7 @@
  * (unlogged-renewals.ts) calls `clear` instead. test/models/renewal.pml checks this protocol.
  */
 import { MiB, toMapKey } from '../../../runtime/bytes.js';
-import { hasFeature } from '../../../config/level.js';
+import type { ClusterFeatures } from '../../../config/level.js';
 import type { Group } from '../../../group/group.js';
 import type { Cancel, Clock } from '../../../runtime/clock.js';
 import { keyspaceCounts } from '../../../observe/keyspace-counts.js';
@@ -43,7 +43,7 @@ export interface LeaseCheckpointerOptions {
   readonly timers: LeaseTimers;
   readonly clock: Clock;
   readonly nowMs: () => number;
-  readonly level: () => number;
+  readonly features: ClusterFeatures;
   readonly onFatal: (error: Error) => void;
 }
 
@@ -149,9 +149,9 @@ export class LeaseCheckpointer {
    * term, because an entry that it has not applied yet may clear a checkpoint (D568).
    */
   private get isActive(): boolean {
-    const { group, machine, level } = this.options;
+    const { group, machine, features } = this.options;
     const isCaughtUp = machine.appliedTerm === group.term;
-    return this.stopSweeps !== undefined && isCaughtUp && hasFeature(level(), 'leaseCheckpoints');
+    return this.stopSweeps !== undefined && isCaughtUp && features.has('leaseCheckpoints');
   }
 
   private async sweep(): Promise<void> {

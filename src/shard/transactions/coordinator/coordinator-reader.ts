@@ -45,7 +45,7 @@ import {
   tooManySlotsError,
 } from './round-errors.js';
 import { RoundTimes } from './round-times.js';
-import { hasFeature } from '../../../config/level.js';
+import type { ClusterFeatures } from '../../../config/level.js';
 
 /** Limits the values of a round's keys. */
 export const readBytesMax = 40 * MiB;
@@ -86,8 +86,7 @@ export interface CoordinatorReaderOptions {
   /** Returns true if nobody waits for the result any more, which `pause` then reports. */
   readonly isAbandoned?: () => boolean;
   readonly slotsMax?: number;
-  /** Returns the cluster level, which decides what other nodes may be asked. */
-  readonly level?: (() => number) | undefined;
+  readonly features: ClusterFeatures;
   /** True if a job has already waited for the clocks of its shards to agree, which it does only once. */
   readonly acceptsSkew?: boolean;
 }
@@ -146,7 +145,7 @@ export class CoordinatorReader implements RoundReader {
   }
 
   get hasRankQueries(): boolean {
-    return hasFeature(this.options.level?.() ?? 0, 'rankQueries');
+    return this.options.features.has('rankQueries');
   }
 
   get isFull(): boolean {

@@ -8,7 +8,6 @@
  * longer get one, which is known as presumed abort (T5).
  */
 import { jobBudget, oneEntryLimits, overBudgetError } from '../../../config/job-budget.js';
-import { checkClusterLevel, features, hasFeature } from '../../../config/level.js';
 import type { KvError } from '../../../runtime/errors.js';
 import type { Group, ReadOutcome } from '../../../group/group.js';
 import type { Cancel } from '../../../runtime/clock.js';
@@ -114,9 +113,9 @@ export class Coordinator implements RoundRunner {
       job.reject(refusal);
       return;
     }
-    const { limits, level } = this.options;
+    const { limits, features } = this.options;
     const isHeavy = job.isHeavy === true || job.keys.length > limits.lightKeysMax;
-    const lane = isHeavy && hasFeature(level(), 'largeCommits') ? 'heavy' : 'light';
+    const lane = isHeavy && features.has('largeCommits') ? 'heavy' : 'light';
     this.queues[lane].add(job, executor);
     this.scheduleRound();
   }
@@ -149,18 +148,17 @@ export class Coordinator implements RoundRunner {
   }
 
   private findRefusal({ keys }: RoundJob): KvError | undefined {
-    const { group, machine, level } = this.options;
+    const { group, machine, features } = this.options;
     if (!this.isLeading) return notLeadingError();
     if (!machine.isInitialized) return notBootstrappedError();
     if (keys.length > jobBudget.keys) return overBudgetError('keys', keys.length);
-    if (keys.length > oneEntryLimits.keys && !hasFeature(level(), 'largeCommits'))
+    if (keys.length > oneEntryLimits.keys && !features.has('largeCommits'))
       return needsLargeCommitsError(keys.length, oneEntryLimits.keys);
     if (this.queues.light.length + this.queues.heavy.length >= waitingJobsMax)
       return coordinatorFullError(group.id, 'waiting transactions', waitingJobsMax);
     if (machine.decisions.size >= decisionRecordsMax)
       return coordinatorFullError(group.id, 'unfinished transactions', decisionRecordsMax);
-    const levels = { has: level(), needs: features.transactions.level };
-    return checkClusterLevel('a transaction over several slots', levels);
+    return features.check('transactions', 'a transaction over several slots');
   }
 
   /** Starts a round at the end of this event-loop tick, so that it takes all the tick's jobs. */

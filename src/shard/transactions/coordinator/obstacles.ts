@@ -2,7 +2,7 @@
  * Tracks *obstacles*, the slots and shards that rounds could not reach, and probes them until they
  * answer. Only the jobs that need one wait in the queue, so a dead shard delays no other job.
  */
-import { hasFeature } from '../../../config/level.js';
+import type { ClusterFeatures } from '../../../config/level.js';
 import type { KvError } from '../../../runtime/errors.js';
 import type { Cancel, Clock } from '../../../runtime/clock.js';
 import type { TransactionLink } from '../calls.js';
@@ -23,7 +23,7 @@ export interface Obstacle {
 export interface ObstaclesOptions {
   readonly clock: Clock;
   readonly link: Pick<TransactionLink, 'locate' | 'leaderOf'>;
-  readonly level: () => number;
+  readonly features: ClusterFeatures;
 }
 
 const probeIntervalMs = 20;
@@ -105,12 +105,12 @@ export class Obstacles {
    * unavailable, or undefined if neither is.
    */
   private async findBlockedScope(obstacle: Obstacle): Promise<Blockage['scope'] | undefined> {
-    const { link, level } = this.options;
+    const { link, features } = this.options;
     const { key, name, scope } = obstacle;
     const shard = link.locate(key)?.shard;
     if (shard === undefined || this.getNames(key)?.[scope] !== name) return undefined;
     try {
-      if (hasFeature(level(), 'largeCommits'))
+      if (features.has('largeCommits'))
         return (await link.leaderOf(shard).probe({ key, round: undefined })) ? undefined : 'slot';
       // Below that level, a read waits for any lock of its slot, and so serves as a probe.
       const request = { claim: undefined, keys: [key], withoutValues: true };

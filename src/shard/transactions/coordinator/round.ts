@@ -16,7 +16,7 @@
  */
 import type { GroupId } from '../../../../raft/index.js';
 import { jobBudget, overBudgetError } from '../../../config/job-budget.js';
-import { hasFeature } from '../../../config/level.js';
+import type { ClusterFeatures } from '../../../config/level.js';
 import { asError, type KvError } from '../../../runtime/errors.js';
 import type { ProposeOutcome } from '../../../group/group.js';
 import type { Clock } from '../../../runtime/clock.js';
@@ -67,7 +67,7 @@ export interface RoundOptions {
    */
   readonly commit: (commit: Commit) => Promise<ProposeOutcome<RoundVote>>;
   readonly decide: (decide: Decide) => Promise<ProposeOutcome<RoundVote>>;
-  readonly level: () => number;
+  readonly features: ClusterFeatures;
   readonly limits: RoundLimits;
   /** Returns the setting `transactionSlotsMax`. */
   readonly getSlotsMax: () => number;
@@ -114,7 +114,7 @@ export class Round {
   private ticks = 0;
 
   constructor(options: RoundOptions, batch: Batch) {
-    const { clock, link, now, level, limits } = options;
+    const { clock, link, now, features, limits } = options;
     this.id = batch.claim.round;
     this.options = options;
     this.batch = batch;
@@ -124,12 +124,12 @@ export class Round {
     });
     this.isHeavy = isHeavyRound(this.id);
     this.startMs = clock.monotonicMs();
-    const isLight = !this.isHeavy && hasFeature(level(), 'largeCommits');
+    const isLight = !this.isHeavy && features.has('largeCommits');
     this.meter = isLight ? new JobMeter(clock, this.calls, limits) : undefined;
     this.reader = new CoordinatorReader({
       clock,
       now,
-      level,
+      features,
       calls: this.calls,
       claim: batch.claim,
       meter: this.meter,

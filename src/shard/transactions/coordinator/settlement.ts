@@ -1,5 +1,6 @@
 /** Answers the jobs that a round has ended, and decides when and in which lane the others run again. */
 import type { GroupId } from '../../../../raft/index.js';
+import type { ClusterFeatures } from '../../../config/level.js';
 import { toMapKey } from '../../../runtime/bytes.js';
 import type { Clock } from '../../../runtime/clock.js';
 import { transactionCounts } from '../../../observe/transaction-counts.js';
@@ -19,7 +20,7 @@ import type { Round, RoundOutcome } from './round.js';
 
 export interface SettlementOptions {
   readonly clock: Clock;
-  readonly level: () => number;
+  readonly features: ClusterFeatures;
   readonly link: Pick<TransactionLink, 'locate' | 'leaderOf'>;
   readonly queues: Readonly<Record<RoundLane, JobQueue>>;
 }
@@ -157,7 +158,7 @@ export class Settlement {
     const attempt = new ReadOnlyRunner({
       clock,
       link: leaders,
-      getLevel: this.options.level,
+      features: this.options.features,
     }).attempt(entry.job, entry.executor);
     // A job whose attempt fails stays queued, and its round reports any lasting error.
     const deliver = await attempt.catch(() => undefined);

@@ -13,7 +13,7 @@ import {
   slotKey,
 } from '../../../../storage/index.js';
 import { MiB } from '../../../runtime/bytes.js';
-import { hasFeature } from '../../../config/level.js';
+import type { ClusterFeatures } from '../../../config/level.js';
 import { tooLargeError, type KvError } from '../../../runtime/errors.js';
 import type { Clock } from '../../../runtime/clock.js';
 import { timeSlice } from '../../../runtime/time-slice.js';
@@ -58,20 +58,20 @@ export interface ParticipantReaderOptions {
   readonly machine: ShardMachine;
   readonly clock: Clock;
   readonly gate: ReadGate;
-  readonly level: () => number;
+  readonly features: ClusterFeatures;
 }
 
 export class ParticipantReader {
   private readonly machine: ShardMachine;
   private readonly clock: Clock;
   private readonly gate: ReadGate;
-  private readonly level: () => number;
+  private readonly features: ClusterFeatures;
 
-  constructor({ machine, clock, gate, level }: ParticipantReaderOptions) {
+  constructor({ machine, clock, gate, features }: ParticipantReaderOptions) {
     this.machine = machine;
     this.clock = clock;
     this.gate = gate;
-    this.level = level;
+    this.features = features;
   }
 
   /** Returns a key with its slot. Throws KvError if this shard does not serve it. */
@@ -102,7 +102,7 @@ export class ParticipantReader {
   isLocked({ slot, key }: SlotKey): boolean {
     const { locks } = this.machine;
     if (!locks.has(slot)) return false;
-    return locks.coversKey(slot, key) || !hasFeature(this.level(), 'largeCommits');
+    return locks.coversKey(slot, key) || !this.features.has('largeCommits');
   }
 
   /** Returns true if the slot is served and unchanged, counting a batch that is being written. */
@@ -122,7 +122,7 @@ export class ParticipantReader {
     const pause = timeSlice(this.clock);
     const records: StoredRecord[] = [];
     let bytes = 0;
-    const mayEndEarly = !isHeadOnly && hasFeature(this.level(), 'largeCommits');
+    const mayEndEarly = !isHeadOnly && this.features.has('largeCommits');
     while (records.length < keys.length && !(mayEndEarly && bytes >= partialReplyBytes)) {
       if (records.length > 0) await pause();
       const engineKeys = keys

@@ -10,7 +10,7 @@
  */
 import { KeyKind } from '../../../../storage/index.js';
 import { MiB } from '../../../runtime/bytes.js';
-import { hasFeature } from '../../../config/level.js';
+import type { ClusterFeatures } from '../../../config/level.js';
 import { notAppliedError, overloadedError, type KvError } from '../../../runtime/errors.js';
 import type { Group, ProposeOutcome } from '../../../group/group.js';
 import type { Clock } from '../../../runtime/clock.js';
@@ -75,7 +75,7 @@ export interface ParticipantOptions {
   readonly isLeading: () => boolean;
   /** Returns true if too few replicas of the shard have free disk space. */
   readonly isDiskFull: () => boolean;
-  readonly level: () => number;
+  readonly features: ClusterFeatures;
 }
 
 export class Participant implements Omit<TransactionCalls, 'status'> {
@@ -338,7 +338,7 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
   }
 
   private get woundedVote(): Exclude<RoundVote, 'valid'> {
-    return hasFeature(this.options.level(), 'woundedVotes') ? 'wounded' : 'changed';
+    return this.options.features.has('woundedVotes') ? 'wounded' : 'changed';
   }
 
   private toBusyReply(keys: readonly SlotKey[], busy: ReadonlySet<Slot>): ReserveReply {

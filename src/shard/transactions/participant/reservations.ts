@@ -7,7 +7,7 @@
  * every part (T1). A lane runs one round at a time, so only its latest round counts: the
  * first call of round 8 ends the reservation of round 7, and a late call of round 7 is refused.
  */
-import { hasFeature } from '../../../config/level.js';
+import type { ClusterFeatures } from '../../../config/level.js';
 import { runAsMicrotask, type Cancel, type Clock } from '../../../runtime/clock.js';
 import type { Slot } from '../../../slots/slot.js';
 import { TransientMap, TransientSet } from '../../../runtime/transient-map.js';
@@ -65,7 +65,7 @@ export interface ReservationsOptions {
   readonly clock: Clock;
   readonly turns: SlotTurns;
   readonly isLeading: () => boolean;
-  readonly level: () => number;
+  readonly features: ClusterFeatures;
 }
 
 export class Reservations {
@@ -283,13 +283,13 @@ export class Reservations {
    * job, it returns the slot itself. Callers only compare the results.
    */
   private findOccupant(round: RoundId, slot: Slot, own?: Reservation): object | Slot | undefined {
-    const { machine, clock, turns, level } = this.options;
+    const { machine, clock, turns, features } = this.options;
     const lock = machine.locks.get(slot);
     if (lock !== undefined && isHeavyRound(lock.round))
       return machine.locks.isMakingProgress(lock, clock.monotonicMs()) ? lock : undefined;
     const holder = this.holders.get(slot);
     if (holder !== undefined && holder !== own && isHeavyRound(holder.claim.round)) return holder;
-    if (!hasFeature(level(), 'largeCommits')) return undefined;
+    if (!features.has('largeCommits')) return undefined;
     if (this.exclusions.excludes(round, slot)) return this.exclusions;
     return turns.hasSlowJob(slot) ? slot : undefined;
   }

@@ -1,6 +1,6 @@
 /** Lazy expiry of hash fields: before a command runs, the due fields of its keys expire. */
 import { KiB } from '../../../runtime/bytes.js';
-import { checkClusterLevel, features, hasFeature } from '../../../config/level.js';
+import type { ClusterFeatures } from '../../../config/level.js';
 import { KvError } from '../../../runtime/errors.js';
 import { HashValue } from '../hash-value.js';
 import type { TransactionKeyspace } from '../keyspace.js';
@@ -54,11 +54,12 @@ export function findHash(keyspace: TransactionKeyspace, key: Uint8Array): HashVa
 }
 
 /** Throws KvError if the current job has given a field an expiry, which older releases cannot read (D443). */
-export function checkFieldExpiryLevel(keyspace: TransactionKeyspace, level: number): void {
-  if (hasFeature(level, 'fieldExpiry') || !keyspace.hasTouchedValue(gainsExpiries)) return;
-  const levels = { has: level, needs: features.fieldExpiry.level };
-  const refusal = checkClusterLevel('the expiry of a hash field', levels);
-  if (refusal !== undefined) throw refusal;
+export function checkFieldExpiryLevel(
+  keyspace: TransactionKeyspace,
+  features: ClusterFeatures,
+): void {
+  if (features.has('fieldExpiry') || !keyspace.hasTouchedValue(gainsExpiries)) return;
+  features.require('fieldExpiry', 'the expiry of a hash field');
 }
 
 const gainsExpiries = (value: Value): boolean => value instanceof HashValue && value.gainsExpiries;
