@@ -15,7 +15,7 @@ import { pausedChangesMax } from '../../src/cluster/migration/drivers.js';
 import { buildApiLimits } from '../../src/config/api-limits.js';
 import { instancesMax, loadConfig } from '../../src/config/config.js';
 import { ClusterFeatures, supportedClusterLevel } from '../../src/config/level.js';
-import { defaultLimits, oldRequestBytesMax, oldValueBytesMax } from '../../src/config/limits.js';
+import { defaultLimits } from '../../src/config/limits.js';
 import { divideMemory } from '../../src/config/memory-budget.js';
 import { seedsMax } from '../../src/config/seed-options.js';
 import { retentionRulesMax } from '../../src/config/watch-retain.js';
@@ -84,7 +84,7 @@ import { pinSlotMax, slotCount } from '../../src/slots/slot.js';
 import { admissionShares, lockWaitersMax, queueShare } from '../../src/locks/queue-mirrors.js';
 import { keyWatchersMax } from '../../src/watch/watch-service.js';
 import { formatCode, renderPage, renderTable } from './markdown.js';
-import { jobBudget, oneEntryLimits } from '../../src/config/job-budget.js';
+import { jobBudget } from '../../src/config/job-budget.js';
 
 type Row = readonly [limit: string, value: string, beyond: string, option?: string];
 
@@ -122,13 +122,13 @@ const requests: readonly Row[] = [
   ['key', size(config.keyBytesMax), `${tooLargeOrErr}. A key cannot be empty`, '--key-bytes-max'],
   [
     'value in gRPC, or element of a Redis collection, such as a hash field with its value, or a stream entry',
-    `${size(defaultLimits.valueBytesMax)}, or ${size(oldValueBytesMax)} below cluster level 6`,
+    size(defaultLimits.valueBytesMax),
     tooLargeOrErr,
     '--value-bytes-max',
   ],
   [
     'Redis string, argument of a script, or published message',
-    `${size(defaultLimits.redisStringBytesMax)}, or ${size(oldValueBytesMax)} below cluster level 6`,
+    size(defaultLimits.redisStringBytesMax),
     tooLargeOrErr,
     '--value-bytes-max',
   ],
@@ -138,25 +138,13 @@ const requests: readonly Row[] = [
     tooLarge,
     '--request-bytes-max',
   ],
-  [
-    'Redis command',
-    `${size(defaultLimits.redisRequestBytesMax)}, or ${size(oldRequestBytesMax)} below cluster level 6`,
-    '`ERR`',
-    '--request-bytes-max',
-  ],
+  ['Redis command', size(defaultLimits.redisRequestBytesMax), '`ERR`', '--request-bytes-max'],
   [
     'operations in a batch or transaction',
     count(defaultLimits.batchLengthMax),
     `${tooLarge}. A batch that also exceeds ${count(refusedBatchLengthMax)} ends its Pipeline`,
     '--batch-length-max',
   ],
-  ['positions in a session token', count(tokenPositionsMax), tooLarge],
-  [
-    'gRPC reply to a batch or transaction',
-    `${size(defaultLimits.replyBytesMax)}; up to ${size(defaultLimits.largeReplyBytesMax)} if the request sets \`reply_bytes_max\`, as the client library does`,
-    `Values that do not fit, and all later reads of a batch, return ${tooLarge}. Writes are still applied`,
-  ],
-  ['gRPC counter', `±${count(Number.MAX_SAFE_INTEGER)}`, '`KV_OUT_OF_RANGE`'],
   [
     'duration of a call',
     `${duration(defaultLimits.timeoutMsDefault)} without a deadline, and at most ${duration(defaultLimits.timeoutMsMax)}; in the client library at most ${duration(clientTimeoutMsMax)}`,
@@ -173,32 +161,11 @@ const requests: readonly Row[] = [
     'The scan continues in the next page',
   ],
   [
-    "time for which a session keeps a write's result",
-    duration(sessionDeadlineMsMax),
-    'A later retry fails with `KV_SESSION_EXPIRED`',
+    'gRPC reply to a batch or transaction',
+    `${size(defaultLimits.replyBytesMax)}; up to ${size(defaultLimits.largeReplyBytesMax)} if the request sets \`reply_bytes_max\`, as the client library does`,
+    `Values that do not fit, and all later reads of a batch, return ${tooLarge}. Writes are still applied`,
   ],
-  [
-    'result that a session keeps',
-    `${size(resultBytesMax)} of values; ${size(largeResultsBytesMax)} of transaction results per client and slot`,
-    'A retry fails with `KV_SESSION_FORGOTTEN`',
-  ],
-  [
-    'operations queued in one client of the library',
-    `${count(pendingOperationsMax)}, ${size(pendingBytesMax)}`,
-    overloaded,
-  ],
-  [
-    'uncommitted writes of a shard',
-    size(config.uncommittedMib * MiB),
-    overloadedOrTryAgain,
-    '--uncommitted-mib',
-  ],
-  [
-    'free disk space of a node',
-    `at least ${size(config.diskReserveMib * MiB)}`,
-    'The node gives up its leaderships. If most replicas are that full, writes get `KV_DISK_FULL`, or `OOM` in Redis',
-    '--disk-reserve-mib',
-  ],
+  ['gRPC counter', `±${count(Number.MAX_SAFE_INTEGER)}`, '`KV_OUT_OF_RANGE`'],
 ];
 
 const transactions: readonly Row[] = [
@@ -215,17 +182,10 @@ const transactions: readonly Row[] = [
     duration(jobBudget.milliseconds),
     'It is aborted without effect',
   ],
-  [
-    'transaction or Redis command below cluster level 6',
-    `${count(oneEntryLimits.keys)} keys or commands, ${count(oneEntryLimits.elements)} changed elements, ${size(oneEntryLimits.bytes)}`,
-    `${tooLargeOrErr}: run \`quorate cluster upgrade\``,
-  ],
-  ['transactions that wait at one shard', count(waitingJobsMax), overloadedOrTryAgain],
-  ['prepared transactions of one shard', size(preparedBytesMax), overloadedOrTryAgain],
   ['commands in MULTI', count(jobBudget.keys), '`ERR`, and EXEC fails'],
   [
     'size of the commands in MULTI',
-    `about ${size(defaultLimits.redisRequestBytesMax)}, or ${size(oldRequestBytesMax)} below cluster level 6`,
+    `about ${size(defaultLimits.redisRequestBytesMax)}`,
     '`ERR`, and EXEC fails',
     '--request-bytes-max',
   ],
@@ -243,6 +203,10 @@ const transactions: readonly Row[] = [
 ];
 
 const coordination: readonly Row[] = [
+  ['TTL of a lease', `${duration(leaseTtlMsMin)} to ${duration(leaseTtlMsMax)}`, '`KV_INVALID`'],
+  ['keys of a lease', `${count(leaseKeysMax)}, with ${size(leaseKeyBytesMax)} of names`, tooLarge],
+  ['leases in one transaction', count(leasesPerTransactionMax), tooLarge],
+  ['watches per node', count(keyWatchersMax), overloaded],
   [
     'calls that wait for a lock or a leader, per node',
     count(lockWaitersMax * admissionShares.newWaiter),
@@ -253,7 +217,6 @@ const coordination: readonly Row[] = [
     count(lockWaitersMax * admissionShares.newWaiter * queueShare),
     overloaded,
   ],
-  ['watches per node', count(keyWatchersMax), overloaded],
   [
     'watch history in memory, per node',
     size(config.watchHistoryMib * MiB),
@@ -290,12 +253,20 @@ const coordination: readonly Row[] = [
     `${count(deletionStepKeysMax)}, or a whole transaction within one hash tag`,
     'The deletion takes several transactions',
   ],
-  ['TTL of a lease', `${duration(leaseTtlMsMin)} to ${duration(leaseTtlMsMax)}`, '`KV_INVALID`'],
-  ['keys of a lease', `${count(leaseKeysMax)}, with ${size(leaseKeyBytesMax)} of names`, tooLarge],
-  ['leases in one transaction', count(leasesPerTransactionMax), tooLarge],
 ];
 
 const redis: readonly Row[] = [
+  [
+    'data that a command reads from large collections',
+    `${size(readBytesPerJobMax)}, or ${size(readBytesPerWritingJobMax)} if it writes`,
+    '`ERR`: use HSCAN, SSCAN, ZSCAN or ranges',
+  ],
+  ['reply of KEYS', size(keysReplyBytesMax), '`ERR`: use SCAN'],
+  [
+    'reply of XREAD, XREADGROUP or XAUTOCLAIM',
+    `${size(deliveredBytesMax)}; for the last two also ${count(deliveredEntriesMax)} entries`,
+    'The reply ends early: call again',
+  ],
   [
     'arguments of a command that lists keys or elements, such as DEL, ZADD or EVAL',
     count(defaultLimits.redisArgumentsMax),
@@ -315,12 +286,6 @@ const redis: readonly Row[] = [
   ],
   ['pattern', size(patternBytesMax), '`ERR`'],
   [
-    'data that a command reads from large collections',
-    `${size(readBytesPerJobMax)}, or ${size(readBytesPerWritingJobMax)} if it writes`,
-    '`ERR`: use HSCAN, SSCAN, ZSCAN or ranges',
-  ],
-  ['reply of KEYS', size(keysReplyBytesMax), '`ERR`: use SCAN'],
-  [
     'new values per command, transaction or script',
     `${size(storedBytesMax)} held, ${size(copiedBytesMax)} built in total`,
     '`ERR`. Each SETBIT, SETRANGE or APPEND copies a string that is not in chunks',
@@ -333,10 +298,16 @@ const redis: readonly Row[] = [
     '`ERR`',
   ]),
   [
-    'reply of XREAD, XREADGROUP or XAUTOCLAIM',
-    `${size(deliveredBytesMax)}; for the last two also ${count(deliveredEntriesMax)} entries`,
-    'The reply ends early: call again',
+    'keys that CLIENT TRACKING remembers, per node',
+    size(config.redisTrackingMib * MiB),
+    'The oldest keys are invalidated',
+    '--redis-tracking-mib',
   ],
+  ['prefixes of CLIENT TRACKING, per connection', count(prefixesMax), '`ERR`'],
+  ['connections in MONITOR, per node', count(monitorsMax), '`ERR`'],
+];
+
+const scripts: readonly Row[] = [
   [
     'run time of a script, without its commands',
     `${duration(scriptTimeoutMs)}, ${count(stepsMax)} Lua steps and ${count(stepsPerCall)} more per command`,
@@ -344,7 +315,6 @@ const redis: readonly Row[] = [
   ],
   ['commands that a script calls', count(jobBudget.calls), 'The script is aborted without effect'],
   ['memory of a script', size(memoryBytesMax), 'The script is aborted without effect'],
-  ["nested tables in a script's result", count(resultDepthMax), '`ERR`'],
   [
     'undeclared keys of a script',
     `${count(jobBudget.keys)} that exist, ${count(jobBudget.lookups)} in all, ${size(loadedBytesMax)}`,
@@ -355,6 +325,7 @@ const redis: readonly Row[] = [
     `${count(outboxMessagesMax)}, ${size(defaultLimits.redisRequestBytesMax)}`,
     '`ERR`',
   ],
+  ["nested tables in a script's result", count(resultDepthMax), '`ERR`'],
   [
     'cached scripts per node',
     size(scriptCacheBytesMax),
@@ -365,15 +336,43 @@ const redis: readonly Row[] = [
     `${count(loadedScriptsLimits.count)}, ${size(loadedScriptsLimits.bytes)}, each up to ${size(sharedScriptBytesMax)}`,
     'Those that were loaded first remain only in the caches, as does a larger script',
   ],
-  ['reply that a node recovers after a leader fails', size(receiptBytesMax), '`UNKNOWN`'],
+];
+
+const sessions: readonly Row[] = [
   [
-    'keys that CLIENT TRACKING remembers, per node',
-    size(config.redisTrackingMib * MiB),
-    'The oldest keys are invalidated',
-    '--redis-tracking-mib',
+    "time for which a session keeps a write's result",
+    duration(sessionDeadlineMsMax),
+    'A later retry fails with `KV_SESSION_EXPIRED`',
   ],
-  ['prefixes of CLIENT TRACKING, per connection', count(prefixesMax), '`ERR`'],
-  ['connections in MONITOR, per node', count(monitorsMax), '`ERR`'],
+  [
+    'result that a session keeps',
+    `${size(resultBytesMax)} of values; ${size(largeResultsBytesMax)} of transaction results per client and slot`,
+    'A retry fails with `KV_SESSION_FORGOTTEN`',
+  ],
+  ['positions in a session token', count(tokenPositionsMax), tooLarge],
+  ['reply that a node recovers after a leader fails', size(receiptBytesMax), '`UNKNOWN`'],
+];
+
+const load: readonly Row[] = [
+  [
+    'free disk space of a node',
+    `at least ${size(config.diskReserveMib * MiB)}`,
+    'The node gives up its leaderships. If most replicas are that full, writes get `KV_DISK_FULL`, or `OOM` in Redis',
+    '--disk-reserve-mib',
+  ],
+  [
+    'operations queued in one client of the library',
+    `${count(pendingOperationsMax)}, ${size(pendingBytesMax)}`,
+    overloaded,
+  ],
+  [
+    'uncommitted writes of a shard',
+    size(config.uncommittedMib * MiB),
+    overloadedOrTryAgain,
+    '--uncommitted-mib',
+  ],
+  ['transactions that wait at one shard', count(waitingJobsMax), overloadedOrTryAgain],
+  ['prepared transactions of one shard', size(preparedBytesMax), overloadedOrTryAgain],
 ];
 
 const connections: readonly Row[] = [
@@ -490,15 +489,19 @@ function renderSection(title: string, rows: readonly Row[]): string {
 
 export function renderLimitsPage(): string {
   return renderPage('Limits', [
-    'This page lists the limits that an application or an operator can meet. The last column names the\n' +
-      '[server option](server-options.md) that changes a limit, and the others are fixed. [Errors](errors.md) explains the codes.',
-    `Some limits follow the node's memory. They are given for \`--memory-mib ${config.memoryMib}\`, and\n` +
-      '[tuning](../operate/tuning.md#the-memory-limit) shows how a node divides its memory, and\n' +
-      '[what that leaves out](../operate/tuning.md#memory-outside-the-limit). Redis collections have no size limit.',
+    'Most applications meet only the limits of the first two tables: the sizes of [keys, values and requests](#keys-and-requests),\n' +
+      'and the work of one [transaction or Redis command](#transactions). Redis collections have no size limit.',
+    'The last column names the [server option](server-options.md) that changes a limit, and the other limits are fixed.\n' +
+      `Those that follow the node's [memory](../operate/tuning.md#the-memory-limit) are given for \`--memory-mib ${config.memoryMib}\`.\n` +
+      '[Errors](errors.md) explains the codes. A cluster whose upgrade is unfinished can have\n' +
+      '[lower limits](../operate/upgrade.md#at-a-lower-level).',
     renderSection('Keys and requests', requests),
     renderSection('Transactions', transactions),
-    renderSection('Watches, ranges and leases', coordination),
     renderSection('Redis commands', redis),
+    renderSection('Redis scripts', scripts),
+    renderSection('Watches, ranges and leases', coordination),
+    renderSection('Sessions and retries', sessions),
+    renderSection('Disk space and queues', load),
     renderSection('Connections', connections),
     renderSection('Cluster', cluster),
   ]);

@@ -9,6 +9,12 @@ export const upgradePage = 'docs/operate/upgrade.md';
 
 type Level = (typeof featureTable)[Feature]['level'] | typeof supportedClusterLevel;
 
+interface FeatureRow {
+  readonly level: Level;
+  readonly summary: string;
+  readonly isInternal?: boolean;
+}
+
 const firstVersions: Record<Level, string> = {
   4: '0.2.0',
   5: '0.3.0',
@@ -22,11 +28,10 @@ const notice =
 export function renderUpgradePage(): string {
   const [before, after] = readFileSync(join(projectRoot, upgradePage), 'utf8').split(notice);
   if (after === undefined) throw new Error(`${upgradePage} lacks the line ${notice.trim()}`);
-  const rows = Object.values(featureTable).map(({ level, summary }) => [
-    String(level),
-    firstVersions[level],
-    summary,
-  ]);
+  const allFeatures: readonly FeatureRow[] = Object.values(featureTable);
+  const rows = allFeatures
+    .filter(({ isInternal = false }) => !isInternal)
+    .map(({ level, summary }) => [String(level), firstVersions[level], summary]);
   const table = renderTable(['level', 'first version', 'feature'], rows);
   return `${before}${notice}${table}\n${after.replace(/^(\|.*\n)*/, '')}`;
 }

@@ -20,7 +20,8 @@ export const supportedClusterLevel = 7;
 
 /**
  * Every feature that needs more than the base level. The table in docs/operate/upgrade.md is
- * generated from this one. The level of a released feature never changes.
+ * generated from this one, without the optimizations that are marked `isInternal`.
+ * The level of a released feature never changes.
  *
  * A command of the metadata group also needs the level of its format version
  * (`requiredCommandVersion`), which is the only gate of `restore` and `bootstrapAdmin`.
@@ -31,7 +32,11 @@ export const featureTable = {
   restore: { level: 4, summary: 'A backup can be restored into a new cluster' },
   addressChanges: { level: 4, summary: 'A node can restart at a new address' },
   balancing: { level: 4, summary: 'Replicas and leaders are balanced automatically' },
-  slotJournal: { level: 4, summary: 'Shards keep a slot journal, which makes writes cheaper' },
+  slotJournal: {
+    level: 4,
+    isInternal: true,
+    summary: 'Shards keep a slot journal, which makes writes cheaper',
+  },
   transactions: {
     level: 5,
     summary: 'Transactions across slots, over gRPC and on the plain Redis port',
@@ -52,19 +57,26 @@ export const featureTable = {
   },
   scoreBounds: {
     level: 5,
+    isInternal: true,
     summary: 'Large sorted sets store their first and last member, which keeps ZPOPMIN fast',
   },
-  shardFlush: { level: 5, summary: 'FLUSHALL and FLUSHDB take one log entry per shard' },
+  shardFlush: {
+    level: 5,
+    isInternal: true,
+    summary: 'FLUSHALL and FLUSHDB take one log entry per shard',
+  },
   incrementalBackups: {
     level: 5,
     summary: 'An incremental backup stores only the changed records of a slot',
   },
   packedChunks: {
     level: 5,
+    isInternal: true,
     summary: 'Migrations and restores copy records in packed chunks, on worker threads',
   },
   sessionBuffer: {
     level: 5,
+    isInternal: true,
     summary: 'Shards buffer the sessions of busy clients, which makes their writes cheaper',
   },
   nodeReplacement: {
@@ -78,6 +90,7 @@ export const featureTable = {
   },
   callChannel: {
     level: 5,
+    isInternal: true,
     summary: 'Nodes forward requests on their Raft connection, as soon as both support this level',
   },
   leasedValues: { level: 6, summary: 'A key that is attached to a lease names that lease' },
@@ -85,21 +98,29 @@ export const featureTable = {
   resumableListings: { level: 6, summary: 'A watch continues its listing on another node' },
   storedHistory: { level: 6, summary: 'Nodes keep the history of watches on disk' },
   largeResults: { level: 6, summary: 'The retry of a large transaction returns all its results' },
-  rankQueries: { level: 6, summary: 'Transactions across slots use the rank cache of sorted sets' },
+  rankQueries: {
+    level: 6,
+    isInternal: true,
+    summary: 'Transactions across slots use the rank cache of sorted sets',
+  },
   woundedVotes: {
     level: 6,
+    isInternal: true,
     summary: 'Two-phase commit tells a lost reservation from a conflict',
   },
   wallClockTtl: {
     level: 6,
+    isInternal: true,
     summary: 'A SET with a TTL is forwarded as a plain put, which is cheaper',
   },
   scriptHashes: {
     level: 6,
+    isInternal: true,
     summary: 'A node forwards the hash of a script, and its source only if the leader lacks it',
   },
   chosenFirstKey: {
     level: 6,
+    isInternal: true,
     summary: 'Redis commands with five or more keys share a coordinator',
   },
   numberedPublishes: { level: 6, summary: 'A node detects that it has missed pub/sub messages' },
@@ -130,7 +151,11 @@ export const featureTable = {
     summary: 'The Redis ports report version 7.4, and stream consumers record their active time',
   },
   valueConditions: { level: 6, summary: 'SET accepts IFEQ and the related conditions' },
-  stallNotices: { level: 6, summary: 'Followers wait longer for a leader that reports stalls' },
+  stallNotices: {
+    level: 6,
+    isInternal: true,
+    summary: 'Followers wait longer for a leader that reports stalls',
+  },
   largeCommits: {
     level: 6,
     summary: 'Large transactions run apart from small ones, and commit in several log entries',
