@@ -14,11 +14,15 @@ import { slotOf } from '../slots/slot.js';
 import { Unhealthy, UsageError } from '../runtime/command-errors.js';
 import { configurationSchema } from './configuration.js';
 
+/** Format 1 is for full backups without streams. */
+const plainFormat = 1;
+/** Format 2 compresses the list of slots, and allows a base backup and streams. */
+const incrementalFormat = 2;
 /**
  * Format 3 has the same layout as format 2. Its higher number makes earlier releases reject a backup
  * that has records of cluster level 6, which they cannot decode.
  */
-const [plainFormat, incrementalFormat, level6Format] = [1, 2, 3];
+const level6Format = 3;
 
 const nonNegativeInt = z.number().int().nonnegative();
 const packSchema = z.object({ sha256: z.string().regex(/^[0-9a-f]{64}$/), bytes: nonNegativeInt });

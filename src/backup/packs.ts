@@ -59,7 +59,8 @@ const mergedGapBytesMax = 256 * KiB;
 const concurrentReads = 4;
 const gzipMagic = Buffer.of(0x1f, 0x8b, 0x08);
 
-const [gzipAsync, gunzipAsync] = [promisify(gzip), promisify(gunzip)];
+const gzipAsync = promisify(gzip);
+const gunzipAsync = promisify(gunzip);
 
 interface PackTarget extends Pick<BackupStore, 'write'> {
   readonly saltPrefix?: Buffer;

@@ -21,8 +21,15 @@ import { isPackName, packDirectory } from './packs.js';
 import { stripTemporarySuffix, type BackupStore } from './stores/store.js';
 
 const manifestDirectory = 'backups';
-const [manifestSuffix, markerSuffix] = ['.json', '.begun'];
-const [heartbeatSuffix, damageSuffix, pendingSuffix] = ['.alive', '.damaged', '.pending'];
+const manifestSuffix = '.json';
+/** This marker shows that a backup is in progress. */
+const markerSuffix = '.begun';
+/** A running attempt rewrites this file regularly, so that it does not count as killed. */
+const heartbeatSuffix = '.alive';
+/** This marker shows that a pack or a backup has failed a check. */
+const damageSuffix = '.damaged';
+/** This marker shows that an attempt has neither confirmed a manifest nor deleted its packs. */
+const pendingSuffix = '.pending';
 const idPattern = /^(\d{4})(\d\d)(\d\d)-(\d\d)(\d\d)(\d\d)-(\d{3})-[0-9a-f]{6}$/;
 
 export const manifestPath = (name: string): string =>

@@ -96,8 +96,10 @@ export interface SizeOptions {
 export const requestOverheadBytes = KiB;
 /** By default, a request has room for a key and a value of the maximum size. */
 export const defaultRequestBytesMax = recordValueBytesMax + 64 * KiB;
-/** Below cluster level 6, the default limits are those of the older nodes. */
-export const [oldValueBytesMax, oldRequestBytesMax] = [MiB, 4 * MiB];
+/** Below cluster level 6, a value has the default limit of the older nodes. */
+export const oldValueBytesMax = MiB;
+/** Below cluster level 6, a request has the default limit of the older nodes. */
+export const oldRequestBytesMax = 4 * MiB;
 const defaultRedisStringBytesMax = 32 * MiB;
 
 /** Returns the limits that follow from the options at a cluster level (D431). */

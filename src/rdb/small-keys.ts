@@ -24,7 +24,12 @@ export interface SmallKey {
 }
 
 const compressedTag = 0xc3;
-const [timeBytes, scoreBytes, streamIdBytes] = [8, 8, 16];
+/** A time is a 64-bit count of milliseconds. */
+const timeBytes = 8;
+/** A score is a binary double. */
+const scoreBytes = 8;
+/** A stream id has a time and a sequence number of 64 bits each. */
+const streamIdBytes = 16;
 
 /**
  * Walks over a key and its value without decoding them. Once it passes the end of its bytes or the size

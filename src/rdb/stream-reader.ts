@@ -165,8 +165,12 @@ async function skipProducers(reader: ScalarReader): Promise<void> {
   await reader.skipIntegers(2);
 }
 
+/** In a record of a PendingTable, the delivery time follows the id. */
+const timeOffset = 16;
+/** The delivery count follows the delivery time. */
+const countOffset = 24;
 /** A record of a PendingTable has the id, the delivery time and the delivery count. */
-const [timeOffset, countOffset, recordBytes] = [16, 24, 32];
+const recordBytes = 32;
 
 /**
  * Holds a group's pending entries until their owners are known, because the file lists the consumers

@@ -54,8 +54,10 @@ interface Group {
  */
 export const shortBackLengthVersion = 14;
 
-/** These are Redis' default limits for one listpack of a stream. */
-const [listpackEntriesMax, listpackBytesMax] = [100, 4 * KiB];
+/** This limit for one listpack is Redis' default of `stream-node-max-entries`. */
+const listpackEntriesMax = 100;
+/** This limit for one listpack is Redis' default of `stream-node-max-bytes`. */
+const listpackBytesMax = 4 * KiB;
 
 /**
  * Writes a stream's entries as they arrive. Consumer groups are buffered, because the file stores them

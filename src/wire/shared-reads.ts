@@ -14,10 +14,11 @@ import { KiB } from '../runtime/bytes.js';
 const sharedReadMemory = new ArrayBuffer(64 * KiB);
 const buffer = new Uint8Array(sharedReadMemory);
 
-/** The keys under which a socket stores the buffer and the callback of its `onread` option. */
-const [bufferKey, callbackKey] = ['kBuffer', 'kBufferCb'].map((name) =>
-  Object.getOwnPropertySymbols(new Socket()).find(({ description }) => description === name),
-);
+const socketKeys = Object.getOwnPropertySymbols(new Socket());
+/** A socket stores the buffer of its `onread` option under this key. */
+const bufferKey = socketKeys.find(({ description }) => description === 'kBuffer');
+/** A socket stores the callback of its `onread` option under this key. */
+const callbackKey = socketKeys.find(({ description }) => description === 'kBufferCb');
 
 interface SocketInternals {
   readonly _handle?: { useUserBuffer?(buffer: Uint8Array): void } | null;

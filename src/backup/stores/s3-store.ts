@@ -22,7 +22,10 @@ const retryMsMax = 5 * 60_000;
  * another request has run out of retries.
  */
 const shortRetryMsMax = 10_000;
-const [firstBackoffMs, backoffMsMax] = [100, 15_000];
+/** The pause before a retry starts at this length, and doubles with each failure. */
+const firstBackoffMs = 100;
+/** A service that has recovered gets the next attempt within this time. */
+const backoffMsMax = 15_000;
 
 /** The clock, timer and warning output that the retry loop uses. Tests replace them. */
 export interface RetryEnvironment {

@@ -49,7 +49,9 @@ export interface BackupStore {
 }
 
 /** Backups hold every key and value, so only their owner may read them. */
-const [fileMode, directoryMode] = [0o600, 0o700];
+const fileMode = 0o600;
+/** Only the owner may list, add or delete the files of a repository. */
+const directoryMode = 0o700;
 
 /**
  * Returns the name that a temporary file gets when it is complete. Other names are returned

@@ -27,8 +27,10 @@ import { paint } from '../terminal.js';
  * all its data.
  */
 const concurrentGroupsMax = 4;
+/** The first polls are frequent, because the hash of a small group is ready soon. */
+const pollIntervalMsMin = 50;
 /** Each poll costs the node a millisecond, so the interval grows with the time that a hash has taken. */
-const [pollIntervalMsMin, pollIntervalMsMax] = [50, 500];
+const pollIntervalMsMax = 500;
 const progressEveryMs = 500;
 const noProgressMessage =
   'did not reach the index in time, or stopped hashing: raise --within, or check its lag';

@@ -13,8 +13,10 @@ import { isGroupRunning, signalGroup } from './process-group.js';
 
 export const forwardedSignals = ['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGQUIT', 'SIGUSR2'] as const;
 
-/** The exit codes with which a shell reports that it could not start a command. */
-const [notExecutableCode, notFoundCode] = [126, 127];
+/** A shell exits with this code if a command exists but cannot be started. */
+const notExecutableCode = 126;
+/** A shell exits with this code if a command does not exist. */
+const notFoundCode = 127;
 const groupPollMs = 100;
 /** The user is told about the command's remaining processes once they have outlived it by this many polls. */
 const pollsBeforeNotice = 10;

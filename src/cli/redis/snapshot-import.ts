@@ -41,8 +41,12 @@ interface CheckedSnapshot {
 
 const neededProperties: ReadonlySet<string> = new Set(['repl-stream-db', 'aof-base', 'ctime']);
 
-/** The second pass copies values concurrently, in groups of up to this many keys, elements and bytes. */
-const [groupKeysMax, groupElementsMax, groupBytesMax] = [4096, 50_000, 8 * appendBytesMax];
+/** The second pass copies values concurrently, in groups of up to this many keys. */
+const groupKeysMax = 4096;
+/** A group of the second pass ends once its values have this many elements. */
+const groupElementsMax = 50_000;
+/** A group of the second pass ends once its values have this size. */
+const groupBytesMax = 8 * appendBytesMax;
 /** This many keys of a refused batch are written concurrently. */
 const singleKeysMax = 16;
 /**

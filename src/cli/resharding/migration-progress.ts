@@ -11,8 +11,10 @@ import type { ClientFlags } from '../options.js';
 import { formatDuration, formatBytes, formatCount, Unhealthy } from '../output.js';
 import { startProgressBar, escapeControls } from '../terminal.js';
 
+/** The first polls are frequent, so that the end of a short migration shows soon. */
+const pollIntervalMsMin = 500;
 /** Each poll makes the source add up all its slots, so a long migration is polled less often. */
-const [pollIntervalMsMin, pollIntervalMsMax] = [500, 2000];
+const pollIntervalMsMax = 2000;
 /**
  * How long to wait for a new migration to appear in the topology, because the queried node may lag
  * behind.

@@ -25,8 +25,10 @@ interface ChangedKey extends SourceKey {
   update: KeyUpdate | undefined;
 }
 
-/** A round ends at these limits, which bound its memory. */
-const [roundKeysMax, roundBytesMax] = [50_000, 16 * MiB];
+/** A round ends at this many changed keys, which bounds its memory. */
+const roundKeysMax = 50_000;
+/** A round ends after this many bytes of changes, which bounds its memory if they are large. */
+const roundBytesMax = 16 * MiB;
 /** Redis also sends these commands when a key or field expires, so they do not prove that a client writes. */
 const expiryCommands = /^(del|unlink|hdel)$/;
 
