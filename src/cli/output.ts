@@ -7,7 +7,7 @@ import { UnsupportedPlatform } from '../config/host-platform.js';
 import { KvError, messageOf } from '../runtime/errors.js';
 import { paint, escapeControls, escapeExceptColours, escapeJsonControls } from './terminal.js';
 
-export { formatBytes, formatCount, formatDuration } from '../overview/format.js';
+export { countNoun, formatBytes, formatCount, formatDuration } from '../overview/format.js';
 
 /** The exit codes that all commands share. */
 export const ExitCode = { ok: 0, error: 1, usage: 2, unhealthy: 3, unknownOutcome: 4 } as const;

@@ -19,7 +19,7 @@ import type { GroupOverview, NodeStatus, ClusterOverview } from '../../overview/
 import { listLockProblems, unservedSlotsRemedy } from '../../overview/problems.js';
 import { runWorkers } from '../../runtime/parallel.js';
 import type { ClientFlags } from '../options.js';
-import { ExitCode, formatBytes, formatCount, printJson } from '../output.js';
+import { countNoun, ExitCode, formatBytes, formatCount, printJson } from '../output.js';
 import { paint } from '../terminal.js';
 
 /**
@@ -142,7 +142,7 @@ function formatDeepSummary({ collections, findings, error }: DeepCheckResult): s
   const repaired = findings.filter(({ state }) => state === 'repaired').length;
   const damaged = findings.length - repaired;
   const counts =
-    `${formatCountWithNoun(collections, 'large collection')} checked, ${formatCount(damaged)} damaged` +
+    `${countNoun(collections, 'large collection')} checked, ${formatCount(damaged)} damaged` +
     (repaired > 0 ? `, ${formatCount(repaired)} repaired` : '');
   if (damaged > 0) return paint.red(`DAMAGED: ${counts}`);
   return error === '' ? `${paint.green('ok')}: ${counts}` : paint.red(`incomplete: ${counts}`);
@@ -186,7 +186,7 @@ async function findUnservedSlots(
     groups.reduce((sum, { unservedSlots }) => sum + unservedSlots, 0);
   const slots = count(before) === 0 ? 0 : count(await fetchClusterOverview(client));
   if (slots === 0) return [];
-  return [`no shard serves ${formatCountWithNoun(slots, 'slot')}. ${unservedSlotsRemedy}`];
+  return [`no shard serves ${countNoun(slots, 'slot')}. ${unservedSlotsRemedy}`];
 }
 
 /** The options that all plain ports should share, each with the consequence of a difference. */
@@ -243,7 +243,7 @@ export class ReplicaCheck {
   }
 
   get progressText(): string {
-    const groups = `${this.results.length} of ${formatCountWithNoun(this.overview.groups.length, 'group')}`;
+    const groups = `${this.results.length} of ${countNoun(this.overview.groups.length, 'group')}`;
     return `${groups} checked, ${formatBytes(this.hashedBytes)} hashed`;
   }
 
@@ -347,13 +347,13 @@ function formatSummary(
   const at = `at map version ${topology.version}`;
   if (differing.length > 0)
     return paint.red(
-      `DIFFERENT: ${differing.join(', ')}, of ${formatCountWithNoun(shards.length, 'shard')} ${at}`,
+      `DIFFERENT: ${differing.join(', ')}, of ${countNoun(shards.length, 'shard')} ${at}`,
     );
-  const counts = `${formatCountWithNoun(shards.length, 'shard')}, ${compared} of ${all} replicas`;
+  const counts = `${countNoun(shards.length, 'shard')}, ${compared} of ${all} replicas`;
   if (!isComplete) return paint.red(`incomplete: ${counts} compared and equal ${at}`);
   return (
-    `${paint.green('ok')}: ${formatCountWithNoun(shards.length, 'shard')}, ${formatCountWithNoun(replicas.length, 'replica')}, ` +
-    `${formatCountWithNoun(keys, 'key')}, hash ${shortenHash(combineHashes(results))} ${at}`
+    `${paint.green('ok')}: ${countNoun(shards.length, 'shard')}, ${countNoun(replicas.length, 'replica')}, ` +
+    `${countNoun(keys, 'key')}, hash ${shortenHash(combineHashes(results))} ${at}`
   );
 }
 
@@ -366,11 +366,6 @@ function combineHashes(results: readonly GroupResult[]): string {
   const hash = createHash('sha256');
   for (const { id, replicas } of results) hash.update(`${id} ${replicas[0]?.hash ?? ''}\n`);
   return hash.digest('hex');
-}
-
-/** Formats a count with its noun, such as '1 key' or '1,234 keys'. */
-function formatCountWithNoun(count: number, what: string): string {
-  return `${formatCount(count)} ${what}${count === 1 ? '' : 's'}`;
 }
 
 function shortenHash(hash: string): string {

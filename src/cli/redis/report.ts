@@ -1,5 +1,6 @@
 /** Counts what an import has done, prints its report, and decides whether it has succeeded. */
 import {
+  countNoun,
   encodeBytesField,
   formatCount,
   formatTextOrBase64,
@@ -7,7 +8,7 @@ import {
   Unhealthy,
 } from '../output.js';
 import type { KeyRejected } from './connection.js';
-import { describeSkippedData, formatCountWithNoun, type SkippedData } from './skipped-keys.js';
+import { describeSkippedData, type SkippedData } from './skipped-keys.js';
 
 /** Counts the keys of one category in the report, and keeps the first few as examples. */
 class KeyCountWithExamples {
@@ -104,8 +105,7 @@ export function formatReport(
     lines.push(`${formatKeyCount(last.equal + last.copied)} equal`);
   }
   add(last.expired, 'already expired');
-  if (updates !== undefined)
-    lines.push(`${formatCountWithNoun(updates, 'update')} since the snapshot`);
+  if (updates !== undefined) lines.push(`${countNoun(updates, 'update')} since the snapshot`);
   const { different, extra } = last;
   const changed = different.count - (first ?? last).different.count;
   const since = changed > 0 ? ` (${formatCount(changed)} of them since the copy)` : '';
@@ -154,5 +154,5 @@ function formatExamples({ count, examples }: KeyCountWithExamples): string {
 }
 
 export function formatKeyCount(count: number): string {
-  return formatCountWithNoun(count, 'key');
+  return countNoun(count, 'key');
 }

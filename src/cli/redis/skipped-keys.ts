@@ -1,5 +1,5 @@
 /** Finds source data that an import does not copy, and that comparing keys cannot reveal. */
-import { formatCount } from '../output.js';
+import { countNoun } from '../output.js';
 
 export interface SkippedData {
   /** The non-empty databases other than the imported ones. */
@@ -49,15 +49,8 @@ export function describeSkippedData({
   others = [],
 }: SkippedData): readonly string[] {
   return [
-    ...databases.map(
-      ({ database, keys }) => `${formatCountWithNoun(keys, 'key')} in database ${database}`,
-    ),
-    ...(functions > 0 ? [formatCountWithNoun(functions, 'function')] : []),
+    ...databases.map(({ database, keys }) => `${countNoun(keys, 'key')} in database ${database}`),
+    ...(functions > 0 ? [countNoun(functions, 'function')] : []),
     ...others,
   ];
-}
-
-/** Formats a count with its noun, such as '1 key' or '1,234 keys'. */
-export function formatCountWithNoun(count: number, noun: string): string {
-  return `${formatCount(count)} ${noun}${count === 1 ? '' : 's'}`;
 }

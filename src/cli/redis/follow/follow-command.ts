@@ -4,12 +4,12 @@
  */
 import { setTimeout } from 'node:timers/promises';
 import { formatAddress } from '../../../config/address.js';
-import { formatBytes, formatTextOrBase64, UsageError } from '../../output.js';
+import { countNoun, formatBytes, formatTextOrBase64, UsageError } from '../../output.js';
 import { isCluster, type RedisConnection, type ServerOptions } from '../connection.js';
 import { withImportSession, type ImportRequest } from '../import-session.js';
 import { KeySelection } from '../key-selection.js';
 import { formatKeyCount, formatReport, reportImport } from '../report.js';
-import { findSkippedData, formatCountWithNoun } from '../skipped-keys.js';
+import { findSkippedData } from '../skipped-keys.js';
 import { SnapshotImport } from '../snapshot-import.js';
 import { RedisStore } from '../store.js';
 import type { FollowContext } from './follow-context.js';
@@ -191,7 +191,7 @@ function describeLag({ servers, formatBacklog }: FollowedSource): string {
   const updates = sum(servers, ({ updateCount }) => updateCount);
   const rejectedCount = sum(servers, ({ rejected }) => rejected.size);
   const problem = rejectedCount === 0 ? '' : `, ${formatKeyCount(rejectedCount)} not copied`;
-  return `lag ${seconds.toFixed(1)} s (${waiting}), ${formatCountWithNoun(updates, 'update')}${problem}`;
+  return `lag ${seconds.toFixed(1)} s (${waiting}), ${countNoun(updates, 'update')}${problem}`;
 }
 
 function sum(
