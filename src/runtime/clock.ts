@@ -1,6 +1,6 @@
 /**
- * This is the only server module that reads the time or sets timers. All other code receives a
- * `Clock`, so that the simulator and tests can substitute their own.
+ * The server and the client read the time and set timers only through a `Clock`, so that the simulator
+ * and tests can substitute their own.
  */
 
 import { uptime } from 'node:os';
@@ -11,10 +11,7 @@ import { SuspendAwareClock } from './steady-time.js';
 export type Cancel = () => void;
 
 export interface Clock {
-  /**
-   * Returns monotonic time in milliseconds, including time during which the machine was suspended.
-   * Only differences are meaningful.
-   */
+  /** Returns monotonic time in milliseconds. Only differences are meaningful. */
   monotonicMs(): number;
   /**
    * Returns wall-clock time in milliseconds since the Unix epoch. It may jump in either direction.
@@ -22,7 +19,8 @@ export interface Clock {
   wallMs(): number;
   /** Calls `tick` about every `intervalMs`. Missed calls are skipped. */
   every(intervalMs: number, tick: () => void): Cancel;
-  after(delayMs: number, fire: () => void): Cancel;
+  /** Calls `fire` after the delay. By default, the timer keeps the process alive until then. */
+  after(delayMs: number, fire: () => void, options?: { keepsProcessAlive: boolean }): Cancel;
   /**
    * Calls `run` at the end of the current event-loop tick, after pending I/O has been read, like
    * `setImmediate`.
@@ -30,21 +28,9 @@ export interface Clock {
   atEndOfTick(run: () => void): void;
 }
 
-/**
- * Suspend detection works only on Linux. On other systems the uptime follows the wall clock, which
- * can be changed.
- */
-const steadyTime =
-  process.platform === 'linux'
-    ? new SuspendAwareClock({
-        runningMs: () => performance.now(),
-        wallMs: () => Date.now(),
-        uptimeMs: () => uptime() * 1000,
-      })
-    : undefined;
-
-export const systemClock: Clock = {
-  monotonicMs: () => steadyTime?.nowMs() ?? performance.now(),
+/** The real clock of clients and tools. Its monotonic time stands still while the machine is suspended. */
+export const processClock: Clock = {
+  monotonicMs: () => performance.now(),
   wallMs: () => Date.now(),
   every(intervalMs, tick) {
     const timer = setInterval(tick, intervalMs);
@@ -52,8 +38,9 @@ export const systemClock: Clock = {
       clearInterval(timer);
     };
   },
-  after(delayMs, fire) {
+  after(delayMs, fire, options) {
     const timer = setTimeout(fire, delayMs);
+    if (options?.keepsProcessAlive === false) timer.unref();
     return () => {
       clearTimeout(timer);
     };
@@ -64,11 +51,29 @@ export const systemClock: Clock = {
 };
 
 /**
+ * The real clock of a node. Its monotonic time includes suspends, which read leases depend on. The
+ * annotation keeps it out of the client's bundles.
+ */
+export const systemClock: Clock = /* @__PURE__ */ createSystemClock();
+
+function createSystemClock(): Clock {
+  // Suspend detection works only on Linux. On other systems the uptime follows the wall clock, which
+  // can be changed.
+  if (process.platform !== 'linux') return processClock;
+  const steadyTime = new SuspendAwareClock({
+    runningMs: () => performance.now(),
+    wallMs: () => Date.now(),
+    uptimeMs: () => uptime() * 1000,
+  });
+  return { ...processClock, monotonicMs: () => steadyTime.nowMs() };
+}
+
+/**
  * Returns a cheaper clock for measuring durations in metrics. It skips suspend detection, which
  * saves one read of the wall clock.
  */
 export function createStopwatch(clock: Clock): Pick<Clock, 'monotonicMs'> {
-  return clock === systemClock ? { monotonicMs: () => performance.now() } : clock;
+  return clock === systemClock ? processClock : clock;
 }
 
 /**
