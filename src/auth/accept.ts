@@ -7,7 +7,8 @@ import { constants } from 'node:crypto';
 import { Server, type ServerOpts, type Socket } from 'node:net';
 import { createServer, type TLSSocket, type Server as TlsServer } from 'node:tls';
 import type { Cancel, Clock } from '../runtime/clock.js';
-import type { Log } from '../observe/log.js';
+import { oncePerTick } from '../runtime/tasks.js';
+import { limitLogRate, type Log } from '../observe/log.js';
 import type { Credentials } from './credentials.js';
 import type { TlsMode } from './dial.js';
 import { identifyPeer } from './identity.js';
@@ -49,7 +50,7 @@ const handshakesPerTick = 8;
  */
 const handshakeTimeoutMs = 10_000;
 /** Rate-limits rejection log lines, so that connections to the peer port cannot fill the disk. */
-const rejectionLinesPerSecond = 10;
+const rejectionLogRate = { perSecond: 10, burst: 10 };
 const expiryCheckEveryMs = 1000;
 /** Disables TLS session resumption, which would skip verifying the client's certificate indefinitely (D78). */
 const noSessionResumptionOptions = { secureOptions: constants.SSL_OP_NO_TICKET } as const;
@@ -60,25 +61,20 @@ export class TlsPorts {
   /** The number of open plaintext connections. */
   plainConnections = 0;
   readonly options: TlsPortsOptions;
+  /** Logs why a connection to the peer port was rejected, subject to a rate limit. */
+  readonly logRejection: Log;
   private readonly queuedHandshakes = new Map<Socket, () => void>();
-  private isHandshakeBatchScheduled = false;
-  private rejectionLogWindow = { second: 0, count: 0 };
+  private readonly scheduleHandshakes: () => void;
 
   constructor(options: TlsPortsOptions) {
     this.options = options;
+    this.logRejection = limitLogRate(options.log, options.clock, rejectionLogRate);
+    this.scheduleHandshakes = oncePerTick(options.clock, () => this.startQueuedHandshakes());
   }
 
   /** Returns a listener that terminates TLS and hands its connections to `server`. */
   createListener(server: Server, portOptions: PortOptions): Server {
     return new TlsListener(this, server, portOptions);
-  }
-
-  /** Logs why a connection to the peer port was rejected, subject to a rate limit. */
-  logRejection(fields: Parameters<Log>[1], message: string): void {
-    const second = Math.floor(this.options.clock.monotonicMs() / 1000);
-    if (second !== this.rejectionLogWindow.second) this.rejectionLogWindow = { second, count: 0 };
-    if (++this.rejectionLogWindow.count <= rejectionLinesPerSecond)
-      this.options.log('warn', fields, message);
   }
 
   get handshakesWaiting(): number {
@@ -91,22 +87,17 @@ export class TlsPorts {
     // A connection that is closed or evicted leaves the queue, so the node's connection limit also
     // bounds the queue's length.
     socket.once('close', () => this.queuedHandshakes.delete(socket));
-    this.startQueuedHandshakes();
+    this.scheduleHandshakes();
   }
 
   private startQueuedHandshakes(): void {
-    if (this.isHandshakeBatchScheduled || this.queuedHandshakes.size === 0) return;
-    this.isHandshakeBatchScheduled = true;
-    this.options.clock.atEndOfTick(() => {
-      this.isHandshakeBatchScheduled = false;
-      let left = handshakesPerTick;
-      for (const [socket, begin] of this.queuedHandshakes) {
-        if (left-- === 0) break;
-        this.queuedHandshakes.delete(socket);
-        begin();
-      }
-      this.startQueuedHandshakes();
-    });
+    let left = handshakesPerTick;
+    for (const [socket, begin] of this.queuedHandshakes) {
+      if (left-- === 0) break;
+      this.queuedHandshakes.delete(socket);
+      begin();
+    }
+    if (this.queuedHandshakes.size > 0) this.scheduleHandshakes();
   }
 }
 
@@ -206,6 +197,7 @@ class TlsListener extends Server {
       const { remoteAddress: address, authorizationError } = socket;
       const reason = authorizationError ?? `its certificate is not for ${nodeName}`;
       this.ports.logRejection(
+        'warn',
         { address, reason },
         'refused a peer without the certificate of a node',
       );
@@ -233,8 +225,9 @@ class TlsListener extends Server {
   private onPlaintextConnection(socket: Socket): void {
     const { mode } = this.ports.options;
     if (mode === 'require') {
+      const address = socket.remoteAddress;
       if (this.portOptions.callers === 'nodes')
-        this.ports.logRejection({ address: socket.remoteAddress }, 'refused a peer without TLS');
+        this.ports.logRejection('warn', { address }, 'refused a peer without TLS');
       socket.resume().end(this.portOptions.refusal ?? '');
       socket.setTimeout(handshakeTimeoutMs, () => socket.destroy());
       return;

@@ -1,5 +1,7 @@
 /** Structured logging: one JSON object per line on standard error, with the node id as a field. */
 import { destination, pino } from 'pino';
+import type { Clock } from '../runtime/clock.js';
+import { TokenBucket, type Rate } from '../runtime/token-bucket.js';
 
 export type LogLevel = 'debug' | 'info' | 'warn' | 'error' | 'silent';
 
@@ -25,6 +27,14 @@ export function openLog(options: {
   );
   return (level, fields, message) => {
     logger[level](fields, message);
+  };
+}
+
+/** Returns a logger that drops the lines beyond `rate`, so that a repeated event cannot fill the disk. */
+export function limitLogRate(log: Log, clock: Pick<Clock, 'monotonicMs'>, rate: Rate): Log {
+  const lines = new TokenBucket(clock, rate);
+  return (level, fields, message) => {
+    if (lines.tryTake()) log(level, fields, message);
   };
 }
 

@@ -4,10 +4,10 @@
  * its writes are idempotent.
  */
 import type { Clock } from '../runtime/clock.js';
-import type { Log } from './log.js';
+import { limitLogRate, type Log } from './log.js';
 import type { Meters } from './meters.js';
 
-const warningIntervalMs = 60_000;
+const warningRate = { perSecond: 1 / 60, burst: 1 };
 
 /** Reports one such write. `user` is undefined if access control is off. */
 export type UnsafeRetryReporter = (user: string | undefined) => void;
@@ -18,12 +18,10 @@ export function createUnsafeRetryReporter(
   log: Log,
   clock: Clock,
 ): UnsafeRetryReporter {
-  let nextWarningMs = -Infinity;
+  const limitedLog = limitLogRate(log, clock, warningRate);
   return (user) => {
     meters.retriedWritesWithoutSession.inc();
-    if (clock.monotonicMs() < nextWarningMs) return;
-    nextWarningMs = clock.monotonicMs() + warningIntervalMs;
-    log(
+    limitedLog(
       'warn',
       { user },
       'a gRPC client has retried a write that has no session, so it may be applied twice: give every write a session',
