@@ -14,6 +14,7 @@ import { heavyRoundWaitMsMax } from '../config/job-budget.js';
 import { KvError, messageOf } from '../runtime/errors.js';
 import { rpc } from '../wire/rpc.js';
 import { Unhealthy } from '../runtime/command-errors.js';
+import { Backoff } from '../runtime/retry.js';
 import {
   chooseSnapshotPerSlot,
   countMissingSlots,
@@ -116,13 +117,14 @@ export async function retryClusterSnapshot(
   { perShard, retryForMs, pause }: RetryOptions,
 ): Promise<Cut> {
   const deadlineMs = cluster.wallMs() + retryForMs;
-  for (let pauseMs = roundPauseMsMin; ; pauseMs = Math.min(2 * pauseMs, roundPauseMsMax))
+  const backoff = new Backoff(roundPauseMsMin, roundPauseMsMax);
+  for (;;)
     try {
       return await takeClusterSnapshot(cluster, perShard);
     } catch (error) {
       const leftMs = deadlineMs - cluster.wallMs();
       if (!(error instanceof TransientCutFailure) || leftMs <= 0) throw error;
-      await pause(Math.min(pauseMs, leftMs), error);
+      await pause(Math.min(backoff.nextMs(), leftMs), error);
     }
 }
 

@@ -14,6 +14,7 @@ import { toMeasuredSlots, type MeasuredSlots } from '../cluster/autopilot/slot-s
 import { messageOf } from '../runtime/errors.js';
 import { findShard } from '../meta/topology/topology.js';
 import type { Clock } from '../runtime/clock.js';
+import { pollUntil } from '../runtime/retry.js';
 import { formatSlotRanges } from '../overview/slot-list.js';
 import { sumSlotFigures } from '../overview/slot-moves.js';
 import { countSlots } from '../slots/slot-spans.js';
@@ -193,12 +194,9 @@ export class Actions {
   }
 
   private async waitForVersionAbove(version: number): Promise<boolean> {
-    const untilMs = this.clock.monotonicMs() + propagationMsMax;
-    while (this.source.topology().version <= version) {
-      if (this.clock.monotonicMs() > untilMs) return false;
-      await new Promise<void>((resolve) => this.clock.after(pollIntervalMs, resolve));
-    }
-    return true;
+    const polling = { intervalMs: pollIntervalMs, timeoutMs: propagationMsMax };
+    const isAbove = (): boolean => this.source.topology().version > version;
+    return (await pollUntil(this.clock, polling, isAbove)) ?? false;
   }
 
   /** Called once the preferred leader is recorded, so a failure here only delays the transfer. */

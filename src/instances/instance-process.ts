@@ -7,6 +7,8 @@ import type { Config } from '../config/config.js';
 import { allocatorVariables } from '../config/runtime.js';
 import type { Topology } from '../meta/topology/topology.js';
 import type { Cancel, Clock } from '../runtime/clock.js';
+import { Backoff } from '../runtime/retry.js';
+import { withTimeout } from '../runtime/waits.js';
 import type { Log } from '../observe/log.js';
 import {
   optionsVariable,
@@ -48,7 +50,7 @@ export class InstanceProcess {
   private onStarted: ((serves: boolean) => void) | undefined;
   private onStopped: ((isClean: boolean) => void) | undefined;
   private cancelRestart: Cancel | undefined;
-  private restartDelayMs = restartDelayMsMin;
+  private readonly restartBackoff = new Backoff(restartDelayMsMin, restartDelayMsMax);
   private lastRequestId = 0;
   private hasServed = false;
   private hasFailed = false;
@@ -68,21 +70,17 @@ export class InstanceProcess {
   request(knownVersion: number, command?: object): Promise<Topology | undefined> {
     const { clock, instance } = this.options;
     const message: SupervisorRequest = { id: ++this.lastRequestId, knownVersion, command };
-    return new Promise((resolve, reject) => {
-      const finish = (outcome: Topology | Error | undefined): void => {
-        cancel();
-        this.pendingRequests.delete(message.id);
-        if (outcome instanceof Error) reject(outcome);
-        else resolve(outcome);
-      };
-      const cancel = clock.after(requestTimeoutMs, () => {
-        finish(new Error(`instance ${instance} has not answered within ${requestTimeoutMs} ms`));
-      });
-      this.pendingRequests.set(message.id, finish);
+    const answer = new Promise<Topology | undefined>((resolve, reject) => {
+      this.pendingRequests.set(message.id, (outcome) =>
+        outcome instanceof Error ? reject(outcome) : resolve(outcome),
+      );
       this.child?.send(message, (error) => {
-        if (error !== null) finish(error);
+        if (error !== null) reject(error);
       });
     });
+    return withTimeout(clock, requestTimeoutMs, answer, () => {
+      throw new Error(`instance ${instance} has not answered within ${requestTimeoutMs} ms`);
+    }).finally(() => this.pendingRequests.delete(message.id));
   }
 
   /**
@@ -124,7 +122,7 @@ export class InstanceProcess {
       log('error', { instance, error: error.message }, 'cannot start or signal an instance');
     });
     child.once('close', (code, signal) => {
-      if (clock.monotonicMs() - startedMs >= stableRunMs) this.restartDelayMs = restartDelayMsMin;
+      if (clock.monotonicMs() - startedMs >= stableRunMs) this.restartBackoff.reset();
       this.handleExit(code, signal);
     });
   }
@@ -161,10 +159,8 @@ export class InstanceProcess {
       return;
     }
     const level = this.hasFailed ? 'error' : 'info';
-    log(level, { instance }, `${description}: it starts again in ${this.restartDelayMs / 1000} s`);
-    this.cancelRestart = clock.after(this.restartDelayMs, () => {
-      this.start();
-    });
-    this.restartDelayMs = Math.min(restartDelayMsMax, 2 * this.restartDelayMs);
+    const delayMs = this.restartBackoff.nextMs();
+    log(level, { instance }, `${description}: it starts again in ${delayMs / 1000} s`);
+    this.cancelRestart = clock.after(delayMs, () => this.start());
   }
 }

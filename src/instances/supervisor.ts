@@ -7,6 +7,7 @@ import type { Config } from '../config/config.js';
 import { messageOf } from '../runtime/errors.js';
 import { emptyTopology, type NodeRecord } from '../meta/topology/topology.js';
 import type { Clock } from '../runtime/clock.js';
+import { sleep, withTimeout } from '../runtime/waits.js';
 import type { Log } from '../observe/log.js';
 import * as folders from './directories.js';
 import { InstanceProcess } from './instance-process.js';
@@ -65,7 +66,7 @@ export class Supervisor {
       });
     while (!this.isStopping) {
       await this.runLoggingErrors('this host', () => this.reconcile());
-      await this.sleep(reconcileIntervalMs);
+      await sleep(this.options.clock, reconcileIntervalMs);
     }
   }
 
@@ -73,7 +74,7 @@ export class Supervisor {
   async stop(): Promise<boolean> {
     this.isStopping = true;
     const moves = this.runLoggingErrors('moving replicas', () => this.finishReplicaMoves());
-    await Promise.race([moves, this.sleep(replicaMoveWaitMsMax)]);
+    await withTimeout(this.options.clock, replicaMoveWaitMsMax, moves, () => undefined);
     const stopped = await Promise.all([...this.processes.values()].map((each) => each.stop()));
     return stopped.every(Boolean);
   }
@@ -94,7 +95,7 @@ export class Supervisor {
     while (this.servingInstances.length > 0) {
       await this.syncWithCluster();
       if (!this.servingInstances.some((each) => this.isReceivingReplica(each, nodes))) return;
-      await this.sleep(movePollIntervalMs);
+      await sleep(this.options.clock, movePollIntervalMs);
     }
   }
 
@@ -267,11 +268,5 @@ export class Supervisor {
     if (this.lastWarningBySubject.get(subject) !== text)
       this.options.log('warn', {}, `${subject}: ${text}`);
     this.lastWarningBySubject.set(subject, text);
-  }
-
-  private sleep(ms: number): Promise<void> {
-    return new Promise((resolve) => {
-      this.options.clock.after(ms, resolve);
-    });
   }
 }

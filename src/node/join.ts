@@ -9,6 +9,7 @@ import type { ClusterMember, Config } from '../config/config.js';
 import { KvError, unavailableError } from '../runtime/errors.js';
 import { parseTopology, type Topology } from '../meta/topology/topology.js';
 import type { Clock } from '../runtime/clock.js';
+import { retry } from '../runtime/retry.js';
 import type { Log } from '../observe/log.js';
 import type { NodeLink } from '../router/forwarding/node-link.js';
 import { toKvError } from '../wire/status.js';
@@ -120,35 +121,33 @@ async function obtainNodeId(
   return { ...found, seedRecord: discovery.record };
 }
 
-async function retryAcrossAddresses<T>(
+function retryAcrossAddresses<T>(
   { config: { join: addresses }, clock, log, onWaiting }: JoinOptions,
   request: (address: string) => Promise<T>,
 ): Promise<T> {
   const waiting = `the node is waiting to join the cluster at ${addresses.join(', ')}`;
   let deadline = clock.monotonicMs() + joinTimeoutMs;
   onWaiting?.(waiting);
-  for (let attempt = 0; ; attempt++) {
-    const address = addresses[attempt % addresses.length] ?? '';
-    try {
-      return await request(address);
-    } catch (error) {
-      const problem = toKvError(error);
-      if (problem.code === 'KV_INVALID') throw problem;
-      // The time limit exists to detect wrong addresses. A retry delay proves that a member has
-      // answered, so the limit starts again.
-      if ((problem.fields.retryAfterMs ?? 0) > 0) deadline = clock.monotonicMs() + joinTimeoutMs;
-      if (clock.monotonicMs() > deadline) {
-        throw unavailableError(
-          `cannot join: none of ${addresses.join(', ')} could answer within ${joinTimeoutMs / 1000} s, the last ` +
-            `said: ${problem.message}; check --join, or use --seeds to wait without a limit`,
-          { cause: error },
-        );
-      }
-      log('warn', { address, error: problem.message }, 'joining: no answer yet');
-      onWaiting?.(`${waiting}: ${problem.message}`);
-      await new Promise<void>((resolve) => {
-        clock.after(retryDelayMs, resolve);
-      });
+  let address = '';
+  const askNextAddress = (failures: number): Promise<T> => {
+    address = addresses[failures % addresses.length] ?? '';
+    return request(address);
+  };
+  return retry(clock, askNextAddress, (error) => {
+    const problem = toKvError(error);
+    if (problem.code === 'KV_INVALID') throw problem;
+    // The time limit exists to detect wrong addresses. A retry delay proves that a member has
+    // answered, so the limit starts again.
+    if ((problem.fields.retryAfterMs ?? 0) > 0) deadline = clock.monotonicMs() + joinTimeoutMs;
+    if (clock.monotonicMs() > deadline) {
+      throw unavailableError(
+        `cannot join: none of ${addresses.join(', ')} could answer within ${joinTimeoutMs / 1000} s, the last ` +
+          `said: ${problem.message}; check --join, or use --seeds to wait without a limit`,
+        { cause: error },
+      );
     }
-  }
+    log('warn', { address, error: problem.message }, 'joining: no answer yet');
+    onWaiting?.(`${waiting}: ${problem.message}`);
+    return retryDelayMs;
+  });
 }

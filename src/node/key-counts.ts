@@ -1,5 +1,6 @@
 /** Counts the keys of each Redis database, for DBSIZE and INFO. */
 import { KvError, notAppliedError } from '../runtime/errors.js';
+import { pollUntil } from '../runtime/retry.js';
 import { leaderWaitMs } from '../resp/execution/store.js';
 import type { LeaderCalls } from '../router/admin/leader-calls.js';
 import { commandTimeoutMs } from '../router/calls/command-deadline.js';
@@ -43,14 +44,13 @@ export class KeyCounts {
   async countDatabase(database: number): Promise<number> {
     if (database === 0) return (await this.countInCluster())[0]?.keys ?? 0;
     const { view, clock } = this.components;
-    const deadlineMs = clock.monotonicMs() + leaderWaitMs;
-    do {
+    const polling = { intervalMs: ownerPollIntervalMs, timeoutMs: leaderWaitMs };
+    const found = await pollUntil(clock, polling, async () => {
       const owner = view.findOwningShard(view.findKeySlot(getDatabasePrefix(database)));
       const { databases = [] } = owner === undefined ? {} : await this.askLeader(owner.id);
-      const found = databases.find((each) => each.database === database);
-      if (found !== undefined) return found.keys;
-      await new Promise<void>((resolve) => clock.after(ownerPollIntervalMs, resolve));
-    } while (clock.monotonicMs() < deadlineMs);
+      return databases.find((each) => each.database === database);
+    });
+    if (found !== undefined) return found.keys;
     throw notAppliedError(
       'KV_MOVING',
       `database ${database} is moving to another shard: try again`,

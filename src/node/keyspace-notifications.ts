@@ -4,6 +4,7 @@ import { getSetting } from '../meta/topology/settings.js';
 import type { PubSubBroker } from '../resp/pubsub/broker.js';
 import { KeyspaceNotifier } from '../resp/pubsub/keyspace-notifier.js';
 import type { MetadataCalls } from '../router/admin/metadata-calls.js';
+import { pollUntil } from '../runtime/retry.js';
 import type { NodeComponents } from './components.js';
 
 const settingName = 'notifyKeyspaceEvents';
@@ -70,14 +71,11 @@ export class KeyspaceNotifications {
   /** Gives up on a node that is slow or unreachable, which learns the setting later. */
   private async waitForVersion(address: string, version: number): Promise<void> {
     const { clock, infrastructure } = this.components;
-    const deadlineMs = clock.monotonicMs() + propagationTimeoutMs;
-    while (clock.monotonicMs() < deadlineMs) {
-      const isBehind = await infrastructure.link.getTopology(address, version).then(
-        (reply) => reply.version < version,
-        () => false,
-      );
-      if (!isBehind) return;
-      await new Promise<void>((resolve) => clock.after(pollIntervalMs, resolve));
-    }
+    await pollUntil(clock, { intervalMs: pollIntervalMs, timeoutMs: propagationTimeoutMs }, () =>
+      infrastructure.link.getTopology(address, version).then(
+        (reply) => reply.version >= version,
+        () => true,
+      ),
+    );
   }
 }

@@ -4,6 +4,7 @@ import type { GroupStatusMessage, TransferLeaderReply } from '../../proto/messag
 import { invalid, unavailableError } from '../runtime/errors.js';
 import type { Group } from '../group/group.js';
 import type { Clock } from '../runtime/clock.js';
+import { pollUntil } from '../runtime/retry.js';
 import { describeGroup } from '../router/admin/leader-calls.js';
 
 /** A leadership transfer fails if no new leader is known within this time. */
@@ -31,16 +32,11 @@ export async function transferAndAwaitNewLeader(
       retryAfterMs: 1000,
     });
   }
-  const deadline = clock.monotonicMs() + transferTimeoutMs;
-  while (group.isLeader || group.leaderNode === undefined) {
-    if (clock.monotonicMs() > deadline)
-      throw unavailableError(
-        `${name}: the new leader did not take over in time: it may lag; try again`,
-        { retryAfterMs: 1000 },
-      );
-    await new Promise<void>((resolve) => {
-      clock.after(pollIntervalMs, resolve);
-    });
-  }
-  return { leaderNode: group.leaderNode };
+  const polling = { intervalMs: pollIntervalMs, timeoutMs: transferTimeoutMs };
+  const leaderNode = await pollUntil(clock, polling, () => !group.isLeader && group.leaderNode);
+  if (leaderNode !== undefined) return { leaderNode };
+  throw unavailableError(
+    `${name}: the new leader did not take over in time: it may lag; try again`,
+    { retryAfterMs: 1000 },
+  );
 }

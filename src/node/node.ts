@@ -42,6 +42,7 @@ import { RecoveryReporter } from '../cluster/recovery-reporter.js';
 import { formatAddress, resolveHttpListenAddress } from '../config/address.js';
 import { ActivityHistory } from '../observe/activity.js';
 import type { Topology } from '../meta/topology/topology.js';
+import { sleep } from '../runtime/waits.js';
 import { openPortSecurity, type InfrastructureOptions } from './infrastructure.js';
 import { openComponents, type NodeComponents } from './components.js';
 import { createClusterSource, mountDashboard, previewJsonCommand } from './dashboard-port.js';
@@ -212,8 +213,7 @@ export class QuorateNode {
     const { host, raftLog, engine, forwarder, tls } = infrastructure;
     this.clientPort.markNotServing();
     // Keep serving until load balancers have seen the health checks fail.
-    if (config.stopDelayMs > 0)
-      await new Promise<void>((resolve) => clock.after(config.stopDelayMs, resolve));
+    if (config.stopDelayMs > 0) await sleep(clock, config.stopDelayMs);
     this.topologyFeed.close();
     this.topologyService.close();
     this.recoveryReporter.close();

@@ -5,6 +5,7 @@
  * migration or the removal of a replica.
  */
 import type { Cancel, Clock } from '../runtime/clock.js';
+import { sleep } from '../runtime/waits.js';
 
 /**
  * The polling interval. A fast disk writes about 50 MB in this time, so the reserve must be larger
@@ -169,12 +170,8 @@ export class DiskSpace {
       this.hasToleratedGarbage = !this.full;
     }
     const getValueBytesMax = followsLargeDelete ? this.createValueLimit() : undefined;
-    await reclaim(
-      { freeBytes: this.freeBytes, isFull: this.full, getValueBytesMax },
-      () =>
-        new Promise((resolve) => {
-          clock.after(reclaimPauseMs, resolve);
-        }),
+    await reclaim({ freeBytes: this.freeBytes, isFull: this.full, getValueBytesMax }, () =>
+      sleep(clock, reclaimPauseMs),
     );
     this.isReclaiming = false;
     this.nextReclaimAtMs = clock.monotonicMs() + reclaimIntervalMs;

@@ -1,6 +1,7 @@
 /** Stores backups in a bucket of Amazon S3 or of an S3-compatible service. */
 import { createHash } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { Backoff } from '../../runtime/retry.js';
 import { CredentialSource } from './s3-credentials.js';
 import { HttpClient } from './s3-http.js';
 import {
@@ -155,7 +156,8 @@ export class S3Store implements BackupStore {
     const { retryEnvironment } = this;
     const action = request.query === undefined ? request.method : 'LIST';
     let firstFailureMs: number | undefined;
-    for (let backoffMs = firstBackoffMs; ; backoffMs = Math.min(2 * backoffMs, backoffMsMax))
+    const backoff = new Backoff(firstBackoffMs, backoffMsMax);
+    for (;;)
       try {
         return accept(await this.send(request));
       } catch (error) {
@@ -173,6 +175,7 @@ export class S3Store implements BackupStore {
             cause: error,
           });
         }
+        const backoffMs = backoff.nextMs();
         retryEnvironment.warn(`warning: ${text} (next attempt in ${backoffMs / 1000} s)`);
         await retryEnvironment.pause(backoffMs);
       }

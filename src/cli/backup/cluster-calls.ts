@@ -7,18 +7,14 @@ import type { QuorateClient } from '../../client/index.js';
 import { decodeClusterLevel } from '../../config/level.js';
 import { fetchClusterOverview } from '../cluster/cluster-overview.js';
 import { TransientCutFailure, type ClusterAccess } from '../../backup/cut.js';
+import { processClock } from '../../runtime/clock.js';
 
 export function createClusterAccess(client: QuorateClient): ClusterAccess {
   return {
     findLeaders: () => findShardLeaders(client),
     callNode: (address, method, request, options) => client.at(address, method, request, options),
     sleep: (ms) => sleep(ms),
-    startInterval: (ms, run) => {
-      const timer = setInterval(run, ms);
-      return () => {
-        clearInterval(timer);
-      };
-    },
+    startInterval: (ms, run) => processClock.every(ms, run),
     wallMs: () => Date.now(),
     random: () => Math.random(),
   };

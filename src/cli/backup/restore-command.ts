@@ -2,7 +2,6 @@
  * Implements `quorate backup restore`. Before the first slot serves requests, the command enables
  * permissions on nodes with TLS, as `cluster init` does, and applies the backup's settings and users.
  */
-import { setTimeout as sleep } from 'node:timers/promises';
 import { restoreSettings, restoreTokens, restoreUsers } from '../../backup/configuration.js';
 import type { Manifest } from '../../backup/manifest.js';
 import { KvError, type QuorateClient } from '../../client/index.js';
@@ -25,6 +24,8 @@ import { startProgressBar } from '../terminal.js';
 import { chooseBackup } from './choose-backup.js';
 import { progressBarOptions, openRepository, summarizeBackup } from './repository-commands.js';
 import { createCluster, restoreBackup } from '../../backup/restore.js';
+import { processClock } from '../../runtime/clock.js';
+import { pollUntil } from '../../runtime/retry.js';
 
 /**
  * How long to wait until all nodes enforce permissions. Normally each node learns of the change
@@ -132,23 +133,23 @@ function formatAdminTokenNotice({ user, token }: CreatedToken): string {
  * restored keys to anyone.
  */
 async function waitUntilPermissionsEnforced(client: QuorateClient): Promise<void> {
-  const deadlineMs = performance.now() + enforcementTimeoutMs;
+  const polling = { intervalMs: pollIntervalMs, timeoutMs: enforcementTimeoutMs };
   const enforcing = new Set<number>();
-  for (;;) {
+  let lateNode: number | undefined;
+  await pollUntil(processClock, polling, async () => {
     const { nodes } = await client.topology();
     const waiting = nodes.filter(({ state }) => state !== 'removed' && state !== 'down');
     for (const { nodeId, clientAddress } of waiting)
       if (!enforcing.has(nodeId) && (await enforcesPermissions(client, clientAddress)))
         enforcing.add(nodeId);
-    const late = waiting.find(({ nodeId }) => !enforcing.has(nodeId));
-    if (late === undefined) return;
-    if (performance.now() > deadlineMs)
-      throw new Unhealthy(
-        `node ${late.nodeId} does not confirm that it enforces permissions: see quorate cluster status, then repeat ` +
-          'the same command',
-      );
-    await sleep(pollIntervalMs);
-  }
+    lateNode = waiting.find(({ nodeId }) => !enforcing.has(nodeId))?.nodeId;
+    return lateNode === undefined;
+  });
+  if (lateNode !== undefined)
+    throw new Unhealthy(
+      `node ${lateNode} does not confirm that it enforces permissions: see quorate cluster status, then repeat ` +
+        'the same command',
+    );
 }
 
 async function enforcesPermissions(client: QuorateClient, address: string): Promise<boolean> {

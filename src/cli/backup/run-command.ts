@@ -1,6 +1,5 @@
 /** Implements `quorate backup run`, which takes backups on a schedule, and `quorate backup unschedule`. */
 import { stat } from 'node:fs/promises';
-import { setTimeout as sleep } from 'node:timers/promises';
 import type { BackupRepository } from '../../backup/repository.js';
 import { BackupScheduler, type ScheduledCluster } from '../../backup/scheduler.js';
 import { DirectoryStore } from '../../backup/stores/store.js';
@@ -10,6 +9,8 @@ import { fetchTopology } from '../cluster/cluster-overview.js';
 import { parseDurationMs } from '../duration.js';
 import { withClient, type ClientFlags } from '../options.js';
 import { formatDuration, printJson } from '../output.js';
+import { processClock } from '../../runtime/clock.js';
+import { sleep } from '../../runtime/waits.js';
 import { parseRate, takeBackup, withAbortOnSignal, type TakeOptions } from './create-command.js';
 import {
   openRepository,
@@ -54,10 +55,7 @@ export async function runSchedule(path: string, flags: RunFlags): Promise<void> 
       },
       warn: console.error,
     });
-    while (!signal.aborted)
-      await sleep(await scheduler.runRound(), undefined, { signal }).catch((error: unknown) => {
-        if (!signal.aborted) throw error;
-      });
+    while (!signal.aborted) await sleep(processClock, await scheduler.runRound(), signal);
   });
   log('stopped; if no more backups are wanted, run quorate backup unschedule');
 }

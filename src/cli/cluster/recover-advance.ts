@@ -1,10 +1,11 @@
 /** Implements `quorate recover advance`, which makes revisions rise across a forced recovery. */
-import { setTimeout as sleep } from 'node:timers/promises';
 import type { QuorateClient } from '../../client/index.js';
 import { slotCount, type Slot } from '../../slots/slot.js';
 import { formatSpans, iterateSlots, slotsToSpans } from '../../slots/slot-spans.js';
 import type { ClientFlags } from '../options.js';
 import { formatCount, printJson, Unhealthy } from '../output.js';
+import { processClock } from '../../runtime/clock.js';
+import { pollUntil } from '../../runtime/retry.js';
 
 const pollIntervalMs = 200;
 
@@ -18,8 +19,8 @@ export async function runAdvance(
   waitMs: number,
 ): Promise<void> {
   const advanced = new Set<Slot>();
-  const untilMs = Date.now() + waitMs;
-  for (;;) {
+  let left: Slot[] = [];
+  await pollUntil(processClock, { intervalMs: pollIntervalMs, timeoutMs: waitMs }, async () => {
     const { shards, pins } = await client.topology();
     for (const { shardId } of shards) {
       const skippedSlots = [...toSpans(advanced)];
@@ -30,15 +31,14 @@ export async function runAdvance(
       { first: 0, last: slotCount - 1 },
       ...pins.map(({ slot }) => ({ first: slot, last: slot })),
     ];
-    const left = [...iterateSlots(all)].filter((slot) => !advanced.has(slot));
-    if (left.length === 0) break;
-    if (Date.now() >= untilMs)
-      throw new Unhealthy(
-        `slots ${formatSpans(toSpans(left))} are moving or locked, and were not advanced: wait for their migration or ` +
-          'cancel it (quorate migration list), or for their locks (quorate cluster check), then repeat this command',
-      );
-    await sleep(pollIntervalMs);
-  }
+    left = [...iterateSlots(all)].filter((slot) => !advanced.has(slot));
+    return left.length === 0;
+  });
+  if (left.length > 0)
+    throw new Unhealthy(
+      `slots ${formatSpans(toSpans(left))} are moving or locked, and were not advanced: wait for their migration or ` +
+        'cancel it (quorate migration list), or for their locks (quorate cluster check), then repeat this command',
+    );
   if (flags.output === 'json') printJson({ advancedSlots: advanced.size });
   else process.stdout.write(`advanced the revisions of ${formatCount(advanced.size)} slots\n`);
 }

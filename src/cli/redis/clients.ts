@@ -2,6 +2,8 @@
 import type { ConnectionOptions } from 'node:tls';
 import { Cluster, Redis, type RedisOptions } from 'ioredis';
 import { formatAddress, type Address } from '../../config/address.js';
+import { processClock } from '../../runtime/clock.js';
+import { withTimeout } from '../../runtime/waits.js';
 
 export type Client = Redis | Cluster;
 
@@ -92,14 +94,12 @@ export function listPrimaryAddresses(client: Client): readonly Address[] | undef
 
 async function connect(client: Client, server: Address, limitMs?: number): Promise<void> {
   let reason: Error | undefined;
-  let timer: NodeJS.Timeout | undefined;
   // The error event carries the real cause; the rejection only says that the connection is closed.
   client.on('error', (error: Error) => (reason = error));
   try {
-    await new Promise<void>((resolve, reject) => {
-      if (limitMs !== undefined)
-        timer = setTimeout(() => reject(new Error('connecting timed out (--timeout)')), limitMs);
-      client.connect().then(resolve, reject);
+    if (limitMs === undefined) return await client.connect();
+    await withTimeout(processClock, limitMs, client.connect(), () => {
+      throw new Error('connecting timed out (--timeout)');
     });
   } catch (error) {
     client.disconnect();
@@ -107,7 +107,5 @@ async function connect(client: Client, server: Address, limitMs?: number): Promi
     const failure: Error & { readonly reason?: string } = reason ?? (error as Error);
     const message = `${formatAddress(server)}: ${failure.reason ?? failure.message}`;
     throw new Error(message, { cause: error });
-  } finally {
-    clearTimeout(timer);
   }
 }

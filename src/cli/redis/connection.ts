@@ -6,6 +6,8 @@ import { setTimeout } from 'node:timers/promises';
 import { Cluster, type Redis } from 'ioredis';
 import { formatAddress, type Address } from '../../config/address.js';
 import { messageOf } from '../../runtime/errors.js';
+import { processClock } from '../../runtime/clock.js';
+import { withTimeout } from '../../runtime/waits.js';
 import { KeyRejected } from '../../rdb/format.js';
 import { UsageError } from '../output.js';
 import { AdaptiveWindow } from './adaptive-window.js';
@@ -205,13 +207,9 @@ export class RedisConnection {
         this.retryInPool(link, isBulk(commands), run),
       );
     const limitMs = timeoutsPerCommandMax * this.timeoutMs;
-    return new Promise((resolve, reject) => {
-      const giveUp = (): void =>
-        reject(this.recordOutage(`retries timed out after ${limitMs / 1000} s`));
-      const timer = globalThis.setTimeout(giveUp, limitMs);
-      this.retry(() => run(link))
-        .finally(() => clearTimeout(timer))
-        .then(resolve, reject);
+    const reply = this.retry(() => run(link));
+    return withTimeout(processClock, limitMs, reply, () => {
+      throw this.recordOutage(`retries timed out after ${limitMs / 1000} s`);
     });
   }
 

@@ -6,6 +6,7 @@ import type { Config } from '../../config/config.js';
 import { KvError, messageOf } from '../../runtime/errors.js';
 import { parseTopology, type Topology } from '../../meta/topology/topology.js';
 import type { Clock } from '../../runtime/clock.js';
+import { sleep } from '../../runtime/waits.js';
 import type { Log } from '../../observe/log.js';
 import { formatClusterIdentity } from '../../router/admission/cluster-guard.js';
 import type { NodeLink } from '../../router/forwarding/node-link.js';
@@ -68,7 +69,7 @@ export class Discovery {
       const result = await this.execute(step);
       if (result !== undefined) return result;
       if (step.kind === 'accept') delayMs = roundDelayMsMin;
-      await new Promise<void>((resolve) => clock.after(delayMs, resolve));
+      await sleep(clock, delayMs);
     }
   }
 
