@@ -5,7 +5,7 @@ export const fastPathMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'put-resent-without-session',
     breaks: 'A forwarded SET with a TTL overwrites a later value after its reply was lost (D270)',
-    file: 'src/resp/execution/put-sessions.ts',
+    file: 'src/resp/store/put-sessions.ts',
     find: '...write }, onResult);',
     replace: 'operation, session: undefined }, onResult);',
     checks: [tests('resp/execution/forwarded-commands', 'D270')],

@@ -267,7 +267,7 @@ export const largeShardMutants: readonly Mutant[] = [
     name: 'bulk-command-before-upgrade',
     section: 'storage',
     breaks: 'An older leader gets a command that stalls it (D282)',
-    file: 'src/resp/protocol/argument-count.ts',
+    file: 'src/resp/definition/argument-count.ts',
     find: "'largeCommits'",
     replace: "'transactions'",
     checks: [tests('resp/protocol/large-input', 'D282')],

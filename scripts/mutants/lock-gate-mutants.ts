@@ -56,7 +56,7 @@ export const lockGateMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'flush-ignores-lost-fence',
     breaks: 'Data survives a flush during which a leader changed (D291)',
-    file: 'src/resp/execution/flush-fences.ts',
+    file: 'src/resp/store/flush-fences.ts',
     find: ' && (await released)',
     replace: '',
     checks: [tests('shard/transactions/fences')],

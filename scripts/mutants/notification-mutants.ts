@@ -26,7 +26,7 @@ export const notificationMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'read-overtakes-tracking',
     breaks: 'A read that is pipelined after CLIENT TRACKING ON starts before the watch',
-    file: 'src/resp/tracking/tracking-commands.ts',
+    file: 'src/resp/commands/client-tracking.ts',
     find: 'runsAlone: true,',
     replace: '',
     checks: [tests(tracking, 'D168')],
@@ -58,7 +58,7 @@ export const notificationMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'client-id-lacks-node',
     breaks: 'Two nodes issue the same connection id',
-    file: 'src/resp/connection/client-ids.ts',
+    file: 'src/resp/clients/client-ids.ts',
     find: 'tick * nodeSuffixes + (node % nodeSuffixes)',
     replace: 'tick * nodeSuffixes + Math.sign(node)',
     checks: [tests(remoteClients, 'D603')],

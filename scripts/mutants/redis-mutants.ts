@@ -2,7 +2,7 @@
 import { tests, type Mutant } from './mutant.js';
 
 const watchTests = tests('resp/connection/watch');
-const keyScanTests = tests('resp/commands/key-scan');
+const keyScanTests = tests('resp/store/key-scan');
 const commandOrderTests = tests('resp/connection/connection', 'D69');
 
 const undeclaredKeyTests = tests('shard/executor/undeclared-keys');
@@ -15,7 +15,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/resp/connection/connection.ts',
     find: 'if (this.mayMonitor) this.pushMessage',
     replace: 'if (this.isMonitor) this.pushMessage',
-    checks: [tests('resp/connection/monitors', 'D450')],
+    checks: [tests('resp/clients/monitors', 'D450')],
   },
   {
     name: 'set-condition-before-upgrade',
@@ -116,7 +116,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'user-sees-all-clients',
     breaks: "An ordinary user lists and closes other users' connections (D120)",
-    file: 'src/resp/connection/login.ts',
+    file: 'src/resp/clients/login.ts',
     find: "access.has('operate') ? undefined : access.user",
     replace: "access.user !== '' ? undefined : access.user",
     checks: [tests('resp/commands/client', 'D120')],
@@ -140,10 +140,10 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'wait-counts-lagging-follower',
     breaks: 'WAIT counts a follower that lacks the write (D121)',
-    file: 'src/resp/execution/replica-waits.ts',
+    file: 'src/resp/store/replica-waits.ts',
     find: 'index >= target',
     replace: 'index >= target - 1',
-    checks: [tests('resp/execution/replica-waits', 'D121')],
+    checks: [tests('resp/store/replica-waits', 'D121')],
   },
   {
     name: 'stream-backup-in-old-format',
@@ -164,7 +164,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'database-below-its-level',
     breaks: 'A numbered database is used while older nodes may ignore it (D107)',
-    file: 'src/resp/execution/database-level.ts',
+    file: 'src/resp/definition/database-level.ts',
     find: "if (hasFeature(has, 'databases')) return undefined;",
     replace: 'if (has >= 4) return undefined;',
     checks: [tests('resp/connection/databases', 'D107')],

@@ -48,7 +48,7 @@ import {
   preAuthCommandBytesMax,
   preAuthCommandsMax,
 } from '../../src/resp/connection/admission.js';
-import { monitorsMax } from '../../src/resp/connection/monitors.js';
+import { monitorsMax } from '../../src/resp/clients/monitors.js';
 import { outboxMessagesMax } from '../../src/resp/pubsub/outbox.js';
 import {
   resultDepthMax,
@@ -57,7 +57,7 @@ import {
   stepsPerCall,
 } from '../../src/resp/scripts/lua-interpreter.js';
 import { memoryBytesMax } from '../../src/resp/scripts/lua-values.js';
-import { prefixesMax } from '../../src/resp/tracking/tracking-commands.js';
+import { prefixesMax } from '../../src/resp/commands/client-tracking.js';
 import {
   leasesPerTransactionMax,
   leaseTtlMsMax,

@@ -1,7 +1,7 @@
 /** Counts the keys of each Redis database, for DBSIZE and INFO. */
 import { KvError, notAppliedError } from '../runtime/errors.js';
 import { pollUntil } from '../runtime/retry.js';
-import { leaderWaitMs } from '../resp/execution/store.js';
+import { leaderWaitMs } from '../resp/store/store.js';
 import type { LeaderCalls } from '../router/admin/leader-calls.js';
 import { commandTimeoutMs } from '../router/calls/command-deadline.js';
 import { isSlotInUse } from '../shard/base/shard-errors.js';

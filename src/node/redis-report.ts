@@ -6,7 +6,7 @@ import { packageVersion } from '../config/package-version.js';
 import type { Clock } from '../runtime/clock.js';
 import type { CommandCounts } from '../observe/command-counts.js';
 import { keyspaceCounts } from '../observe/keyspace-counts.js';
-import type { InfoSection } from '../resp/command.js';
+import type { InfoSection } from '../resp/definition/command.js';
 import { buildCommandStatsSection } from '../resp/commands/server/server-report.js';
 
 export class RedisReport {

@@ -1,6 +1,6 @@
 /*
  * FLUSHALL behind fences (rules D291 and D292), while clients move one old element between keys.
- * See src/resp/execution/flush-fences.ts. Key 0 is on shard 0. Keys 1 and 2 share a slot of shard 1, which
+ * See src/resp/store/flush-fences.ts. Key 0 is on shard 0. Keys 1 and 2 share a slot of shard 1, which
  * is emptied key by key. A fence can be lost at any moment, to an election or a timeout.
  *
  * Each of these switches removes one safeguard, and must give a violation:

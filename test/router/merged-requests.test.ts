@@ -6,7 +6,7 @@ import { ClusterFeatures, supportedClusterLevel } from '../../src/config/level.j
 import { defaultLimits as limits } from '../../src/config/limits.js';
 import { KvError } from '../../src/runtime/errors.js';
 import { JobRouter } from '../../src/resp/execution/job-router.js';
-import { Store } from '../../src/resp/execution/store.js';
+import { Store } from '../../src/resp/store/store.js';
 import { Deadlines } from '../../src/router/calls/deadlines.js';
 import { Router, type RouterOptions } from '../../src/router/router.js';
 import type { CallContext } from '../../src/router/calls/unary.js';

@@ -3,7 +3,7 @@ import { computeSizes, fixtures } from '../../scripts/bench/isolation/fixtures.j
 import { requestsByRpc } from '../../scripts/bench/isolation/grpc-requests.js';
 import { isInReservedSlot, listReservedTags } from '../../scripts/bench/isolation/keys.js';
 import { constantCommands, redisRequests } from '../../scripts/bench/isolation/redis-requests.js';
-import { commands } from '../../src/resp/command-table.js';
+import { commands } from '../../src/resp/commands/command-table.js';
 import { rpc } from '../../src/wire/rpc.js';
 
 describe('the heavy requests of the neighbours benchmark', () => {

@@ -9,8 +9,8 @@
 import { createHash } from 'node:crypto';
 import { jobBudget } from '../../../src/config/job-budget.js';
 import { defaultLimits } from '../../../src/config/limits.js';
-import { commands } from '../../../src/resp/command-table.js';
-import { extractKeys } from '../../../src/resp/command.js';
+import { commands } from '../../../src/resp/commands/command-table.js';
+import { extractKeys } from '../../../src/resp/definition/command.js';
 import { encodeCommands, type Words } from '../load/resp-connection.js';
 import {
   computeSizes,

@@ -82,7 +82,7 @@ const preRedis7Dialect: Dialect = {
  * On Quorate's cluster port, the cursor 0 covers only the slots that the node leads at that moment. A scan
  * of each primary in turn would therefore miss a shard whose leader changes meanwhile. From a cursor that
  * a node has not issued, it instead restarts the cursor's slot and covers all later slots of the cluster
- * (`resp/commands/generic/scan-cursors.ts`). This cursor lies in slot 0.
+ * (`resp/store/scan-cursors.ts`). This cursor lies in slot 0.
  */
 const wholeClusterCursor = '1';
 

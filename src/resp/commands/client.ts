@@ -14,19 +14,19 @@ import {
   type ClientState,
   type CommandContext,
   type NodeHandler,
-} from '../command.js';
-import { describeClient } from '../connection/client-description.js';
-import { toClientId } from '../connection/client-ids.js';
+} from '../definition/command.js';
+import { describeClient } from '../clients/client-description.js';
+import { toClientId } from '../clients/client-ids.js';
 import {
   createVisibilityFilter,
   killClient,
   selectClients,
   unblockClient,
-} from '../connection/client-selection.js';
-import { defaultUserName } from '../connection/login.js';
+} from '../clients/client-selection.js';
+import { defaultUserName } from '../clients/login.js';
 import { parseCountArg, parseIntegerArg, syntaxError, toUpperCase } from '../protocol/arguments.js';
 import { bulk, error, integer, nil, ok } from '../protocol/reply.js';
-import { trackingSubcommands } from '../tracking/tracking-commands.js';
+import { trackingSubcommands } from './client-tracking.js';
 import { createCommandBuilder } from './support/command-builder.js';
 import { defineContainer } from './support/subcommands.js';
 

@@ -8,7 +8,7 @@ import {
   CommandError,
   type CommandContext,
   type NodeCommand,
-} from '../command.js';
+} from '../definition/command.js';
 import { array, bulk, error, fieldsReply, integer, ok, type Reply } from '../protocol/reply.js';
 import { createCommandBuilder } from './support/command-builder.js';
 

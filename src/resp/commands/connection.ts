@@ -7,7 +7,7 @@ import {
   type CommandContext,
   type NodeCommand,
   type NodeHandler,
-} from '../command.js';
+} from '../definition/command.js';
 import { clientCommand, parseClientName } from './client.js';
 import { findRedisMode, findRedisVersion } from './server/server-report.js';
 import { array, bulk, error, fieldsReply, integer, ok, type Reply } from '../protocol/reply.js';

@@ -6,8 +6,8 @@ import {
   type Command,
   type CommandContext,
   type NodeHandler,
-} from '../command.js';
-import { findDatabaseLevelError } from '../execution/database-level.js';
+} from '../definition/command.js';
+import { findDatabaseLevelError } from '../definition/database-level.js';
 import { parseIntegerArg } from '../protocol/arguments.js';
 import { error, ok } from '../protocol/reply.js';
 import { createCommandBuilder } from './support/command-builder.js';

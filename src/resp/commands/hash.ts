@@ -4,7 +4,7 @@ import { newCollection } from '../../shard/values/collections.js';
 import type { Field, HashValue } from '../../shard/values/hash-value.js';
 import type { TransactionKeyspace } from '../../shard/values/keyspace.js';
 import { cheapStepUnits } from '../../shard/values/work-meter.js';
-import { CommandError, type SlotCommand, type SlotHandler } from '../command.js';
+import { CommandError, type SlotCommand, type SlotHandler } from '../definition/command.js';
 import {
   parseIntegerArg,
   fitsInLong,

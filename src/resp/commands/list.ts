@@ -10,7 +10,7 @@ import {
   noKeys,
   type SlotCommand,
   type SlotHandler,
-} from '../command.js';
+} from '../definition/command.js';
 import {
   parseCountArg,
   parseIntegerArg,

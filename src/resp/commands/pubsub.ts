@@ -7,13 +7,13 @@ import {
   type NodeCommand,
   type NodeHandler,
   type SlotHandler,
-} from '../command.js';
+} from '../definition/command.js';
 import { toUpperCase, arityError } from '../protocol/arguments.js';
 import { findLiteralPrefix } from '../protocol/glob.js';
 import { array, bulk, integer, type Reply } from '../protocol/reply.js';
 import { isNotificationPrefix } from '../pubsub/notification-channels.js';
 import type { SubscriptionKind } from '../pubsub/subscription-kinds.js';
-import { isSentinelTopic } from '../sentinel/topics.js';
+import { isSentinelTopic } from '../pubsub/sentinel-topics.js';
 import { bulksReply } from './support/array-replies.js';
 import { createCommandBuilder, type CommandOptions } from './support/command-builder.js';
 import { checkPatternLength, compileGlob } from './support/scan-options.js';

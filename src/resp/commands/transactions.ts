@@ -7,7 +7,7 @@ import {
   type Command,
   type NodeHandler,
   type SlotHandler,
-} from '../command.js';
+} from '../definition/command.js';
 import { arrayReply } from './support/array-replies.js';
 import { createCommandBuilder } from './support/command-builder.js';
 

@@ -4,7 +4,7 @@
  */
 import { KiB } from '../../runtime/bytes.js';
 import type { CommandSize, ParsedCommand } from '../protocol/command-reader.js';
-import type { Login } from './login.js';
+import type { Login } from '../clients/login.js';
 
 /**
  * The limits that Redis 7.0 applies before AUTH. Redis applies the byte limit to each argument, and

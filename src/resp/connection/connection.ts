@@ -16,7 +16,7 @@ import type { BufferBudget } from './buffers/buffer-budget.js';
 import { FlowControl } from './buffers/flow-control.js';
 import { countReplyValues } from './buffers/reply-estimate.js';
 import { formatLimitError, measureArgv, type ParsedCommand } from '../protocol/command-reader.js';
-import { findPermissionDenial } from '../execution/permissions.js';
+import { findPermissionDenial } from '../definition/permissions.js';
 import {
   extractKeys,
   findBlocking,
@@ -28,35 +28,35 @@ import {
   type Command,
   type CommandContext,
   type ConnectedClient,
-} from '../command.js';
+} from '../definition/command.js';
 import {
   commands,
   findCommand,
   parseCommandName,
   formatUnknownCommandError,
-} from '../command-table.js';
+} from '../commands/command-table.js';
 import { dispatchCommand } from '../execution/dispatch.js';
-import { findDatabaseLevelError } from '../execution/database-level.js';
-import { keepsConnectionOrder } from '../execution/plain-port.js';
+import { findDatabaseLevelError } from '../definition/database-level.js';
+import { keepsConnectionOrder } from '../definition/plain-port.js';
 import {
   createClientDetails,
   formatEndpoint,
   type ClientBuffers,
   type ClientDetails,
-} from './client-registry.js';
+} from '../clients/client-registry.js';
 import { WaitingCommands } from './waiting-commands.js';
 import { queuedRepliesPerKey, subscriberBufferBytesMin, type ConnectionLimits } from './limits.js';
-import { Login } from './login.js';
-import { ReplyMode } from './reply-mode.js';
+import { Login } from '../clients/login.js';
+import { ReplyMode } from '../clients/reply-mode.js';
 import type { PendingReply } from './reply-queue.js';
-import { invalidateBlockedRead, trackCommand } from '../tracking/cacheable-keys.js';
+import { invalidateBlockedRead, trackCommand } from './cacheable-keys.js';
 import { ClientTracking } from '../tracking/client-tracking.js';
 import { Subscriptions } from '../pubsub/subscriptions.js';
 import { encodeReply, error, getErrorCode, noReply, type Reply } from '../protocol/reply.js';
 import { listOrderedSlots, PerSlotCommandOrder } from './slot-order.js';
 import { Transaction } from './transaction.js';
-import { findArgumentCountError } from '../protocol/argument-count.js';
-import { findArgumentSizeError } from '../protocol/argument-size.js';
+import { findArgumentCountError } from '../definition/argument-count.js';
+import { findArgumentSizeError } from '../definition/argument-size.js';
 import { monitorCommand } from '../commands/server/monitor.js';
 
 /**

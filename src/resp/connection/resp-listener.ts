@@ -6,10 +6,10 @@ import { createServer, type AddressInfo, type Server, type Socket } from 'node:n
 import { tlsRequiredMessage, type TlsPorts } from '../../auth/accept.js';
 import type { ConnectionBudget } from '../../auth/connection-budget.js';
 import { formatAddress, type Address } from '../../config/address.js';
-import type { CommandContext } from '../command.js';
+import type { CommandContext } from '../definition/command.js';
 import { BufferBudget } from './buffers/buffer-budget.js';
-import { SlowLog } from './slow-log.js';
-import { ClientRegistry } from './client-registry.js';
+import { SlowLog } from '../clients/slow-log.js';
+import { ClientRegistry } from '../clients/client-registry.js';
 import { RespConnection } from './connection.js';
 import type { ConnectionLimits } from './limits.js';
 import { systemClock } from '../../runtime/clock.js';

@@ -13,7 +13,7 @@ import { toMapKey } from '../../runtime/bytes.js';
 import { getDatabasePrefix, toStoredKey } from '../../slots/databases.js';
 import type { Slot } from '../../slots/slot.js';
 import { selectsAnotherDatabase } from '../commands/databases.js';
-import { findPermissionDenial } from '../execution/permissions.js';
+import { findPermissionDenial } from '../definition/permissions.js';
 import {
   extractKeys,
   findSubcommand,
@@ -21,11 +21,11 @@ import {
   type Command,
   type CommandContext,
   type TransactionState,
-} from '../command.js';
+} from '../definition/command.js';
 import { createCommandBuilder } from '../commands/support/command-builder.js';
 import { dispatchCommandAsync } from '../execution/dispatch.js';
-import { allowsAnyKeys } from '../execution/plain-port.js';
-import { findRedirect } from '../cluster/redirects.js';
+import { allowsAnyKeys } from '../definition/plain-port.js';
+import { findRedirect } from '../execution/redirects.js';
 import { measureArgv, type ReaderLimits } from '../protocol/command-reader.js';
 import { decodeReply } from '../protocol/reply-reader.js';
 import {
@@ -41,12 +41,12 @@ import {
   type Reply,
 } from '../protocol/reply.js';
 import { executeSlotJob } from '../execution/slot-job.js';
-import { findCacheableKeys } from '../tracking/cacheable-keys.js';
+import { findCacheableKeys } from './cacheable-keys.js';
 import { jobBudget, oneEntryLimits, upgradeRemedy } from '../../config/job-budget.js';
 import { findJobHandler } from '../execution/job-commands.js';
 import { cheapStepUnits, type WorkMeter } from '../../shard/values/work-meter.js';
 import { connectionClosedReply } from '../protocol/errors.js';
-import { createWorkMeter } from '../execution/store.js';
+import { createWorkMeter } from '../store/store.js';
 
 const define = createCommandBuilder('transactions');
 

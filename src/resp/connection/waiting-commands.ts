@@ -7,7 +7,7 @@ import {
   type Command,
   type CommandContext,
   type SlotCommand,
-} from '../command.js';
+} from '../definition/command.js';
 import { dispatchCommand } from '../execution/dispatch.js';
 import { connectionClosedReply } from '../protocol/errors.js';
 import type { Reply } from '../protocol/reply.js';

@@ -49,9 +49,9 @@ import {
   type NodeCommand,
   type ReplyMerger,
   type SlotCommand,
-} from '../command.js';
-import { keepsConnectionOrder } from './plain-port.js';
-import type { JobReach } from './store.js';
+} from '../definition/command.js';
+import { keepsConnectionOrder } from '../definition/plain-port.js';
+import type { JobReach } from '../store/store.js';
 import { coalesceWrites, keepWrites, type CoalescedWrites } from './write-coalescing.js';
 
 /** A command with the arguments that a client has sent. */

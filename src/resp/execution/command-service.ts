@@ -18,10 +18,10 @@ import type { CallContext, UnaryDone, UnaryMethod } from '../../router/calls/una
 import { databaseCount } from '../../slots/databases.js';
 import { rpc } from '../../wire/rpc.js';
 import { toKvError } from '../../wire/status.js';
-import { checkPermission } from './permissions.js';
-import { matchesArity, type Argv, type JobHost } from '../command.js';
-import { findCommand } from '../command-table.js';
-import { findDatabaseLevelError } from './database-level.js';
+import { checkPermission } from '../definition/permissions.js';
+import { matchesArity, type Argv, type JobHost } from '../definition/command.js';
+import { findCommand } from '../commands/command-table.js';
+import { findDatabaseLevelError } from '../definition/database-level.js';
 import { resolveScript } from './forwarded-scripts.js';
 import { ForwardedBlockingCommands } from './forwarded-waits.js';
 import type { Message } from '../pubsub/broker.js';
@@ -33,8 +33,8 @@ import { decodeSlotJob, waitIdBytes, buildJobRequest, type SlotJob } from './slo
 import { KiB } from '../../runtime/bytes.js';
 import { cheapStepUnits } from '../../shard/values/work-meter.js';
 import { JobCommands } from './job-commands.js';
-import { decodeLargeRequest, encodeReplies } from './large-requests.js';
-import { findArgumentSizeError } from '../protocol/argument-size.js';
+import { decodeLargeRequest, encodeReplies } from '../protocol/large-requests.js';
+import { findArgumentSizeError } from '../definition/argument-size.js';
 
 export interface CommandMethodOptions extends JobHost {
   /** The request router, which executes a request on the local replica or forwards it. */

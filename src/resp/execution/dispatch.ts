@@ -8,14 +8,14 @@ import { noBytes } from '../../runtime/bytes.js';
 import { isCrossSlotError } from '../../shard/base/shard-errors.js';
 import type { Slot } from '../../slots/slot.js';
 import { toKvError } from '../../wire/status.js';
-import { findRedirect } from '../cluster/redirects.js';
+import { findRedirect } from './redirects.js';
 import {
   CommandError,
   extractKeys,
   type Argv,
   type Command,
   type CommandContext,
-} from '../command.js';
+} from '../definition/command.js';
 import { kvErrorToReply } from '../protocol/errors.js';
 import { decodeReply } from '../protocol/reply-reader.js';
 import { error, type Reply } from '../protocol/reply.js';
@@ -28,7 +28,7 @@ import {
   runSnapshotRead,
   type Attempt,
 } from './fast-paths.js';
-import { awaitAllParts, callbackToPromise } from './partial-failure.js';
+import { awaitAllParts, callbackToPromise } from '../store/partial-failure.js';
 import { executeSlotJob } from './slot-job.js';
 
 export interface DispatchContext extends CommandContext {

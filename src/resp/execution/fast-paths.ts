@@ -8,7 +8,7 @@ import { KvError } from '../../runtime/errors.js';
 import { countLookup } from '../../observe/keyspace-counts.js';
 import type { WriteOutcome } from '../../router/messages/outcomes.js';
 import type { KeyOperation } from '../../shard/apply/command.js';
-import type { CommandContext } from '../command.js';
+import type { CommandContext } from '../definition/command.js';
 import { bulk, integer, nil, ok, type Reply } from '../protocol/reply.js';
 import type { OwnChange } from '../tracking/own-writes.js';
 import type { Invocation, OnePhasePath, SnapshotReadPath } from './choose-path.js';

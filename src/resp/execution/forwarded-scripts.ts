@@ -6,8 +6,8 @@
  * Invariant: the leader asks before it runs any command of the job (rule D271). For example, if a
  * transaction of INCR and EVALSHA has to be sent twice, the counter still grows by one.
  */
-import { findCommand } from '../command-table.js';
-import type { Argv, SlotCommand } from '../command.js';
+import { findCommand } from '../commands/command-table.js';
+import type { Argv, SlotCommand } from '../definition/command.js';
 import type { Reply } from '../protocol/reply.js';
 
 /** Stands for the replies of a job whose leader has asked for the sources. It is compared by identity. */

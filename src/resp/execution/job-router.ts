@@ -27,7 +27,7 @@ import { noKey, type Slot } from '../../slots/slot.js';
 import type { Reply } from '../protocol/reply.js';
 import { chooseJobPath, needsRound } from './choose-path.js';
 import { createKeyLister, ListingStalled } from './round-listing.js';
-import type { RoutedJob } from './store.js';
+import type { RoutedJob } from '../store/store.js';
 import { HeavyJobError } from '../../shard/executor/job-size.js';
 import { RunQueue } from '../../runtime/run-queue.js';
 import { abandonedError } from '../../shard/base/shard-errors.js';

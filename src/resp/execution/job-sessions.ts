@@ -17,7 +17,7 @@ import { receiptLifetimeMs } from '../../shard/apply/sessions/receipts.js';
 import { receiptBytesMax } from '../../shard/executor/job-receipts.js';
 import type { JobSession } from '../../shard/executor/job.js';
 import { encodeReply, type Reply, type RespVersion } from '../protocol/reply.js';
-import type { RedisJobRequest, Store } from './store.js';
+import type { RedisJobRequest, Store } from '../store/store.js';
 
 const sessionIdBytes = 16;
 /** The number of lost leaders after which a job or its inquiry fails with an unknown outcome. */

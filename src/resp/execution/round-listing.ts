@@ -17,7 +17,7 @@ import {
   buildKeyScan,
   readKeyPage,
   type KeyPageRequest,
-} from '../commands/support/key-scan.js';
+} from '../store/key-scan.js';
 
 /** How long to wait for a page, and for how much of that time to retry after an error. */
 interface Patience {

@@ -43,7 +43,7 @@ import {
   type JobContext,
   type JobHost,
   type PlainPort,
-} from '../command.js';
+} from '../definition/command.js';
 import {
   bulk,
   encodeLargeReply,
@@ -61,15 +61,15 @@ import { stopwatch } from '../scripts/lua-interpreter.js';
 import { beginChangeReport, decodeChangeReport } from '../tracking/change-report.js';
 import { findReach } from './choose-path.js';
 import { scriptsNeeded, SentCommands } from './forwarded-scripts.js';
-import { allowsAnyKeys } from './plain-port.js';
-import { countKeyLookups } from './key-lookups.js';
+import { allowsAnyKeys } from '../definition/plain-port.js';
+import { countKeyLookups } from '../definition/key-lookups.js';
 import { attachSession, executeExactlyOnce, type SessionTicket } from './job-sessions.js';
-import { createWorkMeter, type RedisJobRequest } from './store.js';
+import { createWorkMeter, type RedisJobRequest } from '../store/store.js';
 import { requireWithinBudget, upgradeRemedy } from '../../config/job-budget.js';
 import { lightJob } from '../../shard/executor/job-size.js';
 import { cheapStepUnits } from '../../shard/values/work-meter.js';
 import { JobCommands, type JobCommand } from './job-commands.js';
-import { encodeCommands } from './large-requests.js';
+import { encodeCommands } from '../protocol/large-requests.js';
 import { measureArgv } from '../protocol/command-reader.js';
 
 /** What the handlers of one run of a job work on. */

@@ -15,7 +15,7 @@ import {
   selectClients,
   unblockClient,
   type Clients,
-} from '../connection/client-selection.js';
+} from '../clients/client-selection.js';
 import type { PubSubBroker } from '../pubsub/broker.js';
 import { clearScriptCache, scriptCache } from '../scripts/script-cache.js';
 import type { SentinelGroup } from '../sentinel/sentinel-group.js';

@@ -9,7 +9,7 @@
 import type { RedisInvalidation, SendInvalidationsReply } from '../../../proto/messages.js';
 import { KiB, MiB, toMapKey } from '../../runtime/bytes.js';
 import { rpc } from '../../wire/rpc.js';
-import type { Clients } from '../connection/client-selection.js';
+import type { Clients } from '../clients/client-selection.js';
 import {
   pushRedirected,
   type Invalidation,

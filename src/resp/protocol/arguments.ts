@@ -1,7 +1,7 @@
 /**
  * Parses the arguments of Redis commands, and throws Redis' own error messages for invalid ones.
  */
-import { CommandError } from '../command.js';
+import { CommandError } from '../definition/command.js';
 
 export const syntaxError = 'ERR syntax error';
 export const notIntegerError = 'ERR value is not an integer or out of range';

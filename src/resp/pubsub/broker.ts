@@ -6,7 +6,7 @@
 import { toMapKey } from '../../runtime/bytes.js';
 import { Glob } from '../protocol/glob.js';
 import { bulk, encodeReply, type Reply, type RespVersion } from '../protocol/reply.js';
-import { isSentinelTopic } from '../sentinel/topics.js';
+import { isSentinelTopic } from './sentinel-topics.js';
 import { parseNotification, toDatabaseZero } from './notification-channels.js';
 import { RemoteSubscriptions } from './remote-subscriptions.js';
 import { subscriptionKinds, type SubscriptionKind } from './subscription-kinds.js';

@@ -15,7 +15,7 @@ import type { RpcForwarder } from '../../router/forwarding/forwarder.js';
 import { Semaphore } from '../../runtime/semaphore.js';
 import { WorkMeter } from '../../shard/values/work-meter.js';
 import { rpc } from '../../wire/rpc.js';
-import { encodeCommands } from '../execution/large-requests.js';
+import { encodeCommands } from '../protocol/large-requests.js';
 import type { Message } from './broker.js';
 
 /**

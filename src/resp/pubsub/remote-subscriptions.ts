@@ -13,7 +13,7 @@ import type {
 } from '../../../proto/messages.js';
 import { copyBytes, KiB, toMapKey } from '../../runtime/bytes.js';
 import { Glob } from '../protocol/glob.js';
-import { isSentinelTopic } from '../sentinel/topics.js';
+import { isSentinelTopic } from './sentinel-topics.js';
 import { subscriptionKinds, type SubscriptionKind } from './subscription-kinds.js';
 
 interface RemoteTopic {

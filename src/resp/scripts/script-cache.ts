@@ -4,10 +4,10 @@
  */
 import { LRUCache } from 'lru-cache';
 import { MiB, noBytes } from '../../runtime/bytes.js';
-import { CommandError } from '../command.js';
+import { CommandError } from '../definition/command.js';
 import { sha1hex } from './lua-library.js';
 import { compileLua } from './lua.js';
-import type { ScriptExecution } from './script-run.js';
+import type { ScriptExecution } from '../commands/scripting/script-run.js';
 
 export interface Script extends Pick<ScriptExecution, 'code' | 'hash' | 'isReadOnly'> {
   /** The script exactly as the client sent it, including any shebang line. */

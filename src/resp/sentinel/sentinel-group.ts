@@ -13,7 +13,7 @@ import { rpc } from '../../wire/rpc.js';
 import type { PeerCalls } from '../peers/peer-calls.js';
 import type { PubSubBroker } from '../pubsub/broker.js';
 import type { Sentinel, SentinelInstance, SentinelView } from './sentinel.js';
-import { switchMasterChannel } from './topics.js';
+import { switchMasterChannel } from '../pubsub/sentinel-topics.js';
 
 export const pollIntervalMs = 500;
 

@@ -11,7 +11,7 @@ import type { Address } from '../../config/address.js';
 import type { Cancel, Clock } from '../../runtime/clock.js';
 import type { PeerState } from '../../transport/transport.js';
 import type { PubSubBroker } from '../pubsub/broker.js';
-import { switchMasterChannel } from './topics.js';
+import { switchMasterChannel } from '../pubsub/sentinel-topics.js';
 
 /** The fields of a shard that determine whether this node can reach it. */
 export interface ShardPlacement {

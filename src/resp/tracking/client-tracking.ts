@@ -2,7 +2,7 @@
 import type { UserPermissions } from '../../auth/access.js';
 import { noBytes } from '../../runtime/bytes.js';
 import { trackingCounts } from '../../observe/keyspace-counts.js';
-import type { Login } from '../connection/login.js';
+import type { Login } from '../clients/login.js';
 import {
   array,
   bulk,

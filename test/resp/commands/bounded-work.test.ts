@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { commands } from '../../../src/resp/command-table.js';
+import { commands } from '../../../src/resp/commands/command-table.js';
 import { WorkMeter } from '../../../src/shard/values/work-meter.js';
 import { buildKeyspace, execute, expandInput, largeInputs } from './large-inputs.js';
 import { cases } from '../../support/cases.js';

@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { Random } from '../../../raft/random.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { KvError } from '../../../src/runtime/errors.js';
-import { commands } from '../../../src/resp/command-table.js';
+import { commands } from '../../../src/resp/commands/command-table.js';
 import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { Call, ServedShard } from '../../shard/support/served-shard.js';
 import { cases } from '../../support/cases.js';

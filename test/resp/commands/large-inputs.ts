@@ -3,8 +3,8 @@
  * `set2` and so on have `size` elements, and other keys are absent. Words in braces are repeated
  * `size` times, with a counter in place of `#`.
  */
-import { commands } from '../../../src/resp/command-table.js';
-import { extractKeys, type Argv } from '../../../src/resp/command.js';
+import { commands } from '../../../src/resp/commands/command-table.js';
+import { extractKeys, type Argv } from '../../../src/resp/definition/command.js';
 import type { Reply } from '../../../src/resp/protocol/reply.js';
 import { TransactionKeyspace } from '../../../src/shard/values/keyspace.js';
 import type { Value } from '../../../src/shard/values/value.js';

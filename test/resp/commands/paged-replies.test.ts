@@ -1,7 +1,7 @@
 import { Readable } from 'node:stream';
 import { expect } from 'chai';
 import { defaultLimits } from '../../../src/config/limits.js';
-import { findCommand } from '../../../src/resp/command-table.js';
+import { findCommand } from '../../../src/resp/commands/command-table.js';
 import { buildPagedReply } from '../../../src/resp/commands/support/paged-reply.js';
 import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import {

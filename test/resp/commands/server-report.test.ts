@@ -1,8 +1,8 @@
 import { expect } from 'chai';
-import type { CommandContext } from '../../../src/resp/command.js';
+import type { CommandContext } from '../../../src/resp/definition/command.js';
 import { CommandCounts } from '../../../src/observe/command-counts.js';
 import { buildCommandStatsSection, info } from '../../../src/resp/commands/server/server-report.js';
-import { ClientRegistry } from '../../../src/resp/connection/client-registry.js';
+import { ClientRegistry } from '../../../src/resp/clients/client-registry.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 
 describe('the Redis INFO command', () => {

@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
 import { KiB, MiB } from '../../../src/runtime/bytes.js';
-import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js';
-import { ConfigParameters } from '../../../src/resp/commands/server/config-parameters.js';
+import { ScanCursors } from '../../../src/resp/store/scan-cursors.js';
+import { ConfigParameters } from '../../../src/resp/config/config-parameters.js';
 import {
   BufferBudget,
   stalledMsMax,

@@ -3,9 +3,9 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from 'chai';
 import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
 import { KvError, type ErrorCode, type Outcome } from '../../../src/runtime/errors.js';
-import { ConfigParameters } from '../../../src/resp/commands/server/config-parameters.js';
+import { ConfigParameters } from '../../../src/resp/config/config-parameters.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
-import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js';
+import { ScanCursors } from '../../../src/resp/store/scan-cursors.js';
 import {
   RespListener,
   type RespListenerOptions,

@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import { ClusterFeatures } from '../../../src/config/level.js';
 import { KvError } from '../../../src/runtime/errors.js';
-import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js';
-import { ConfigParameters } from '../../../src/resp/commands/server/config-parameters.js';
+import { ScanCursors } from '../../../src/resp/store/scan-cursors.js';
+import { ConfigParameters } from '../../../src/resp/config/config-parameters.js';
 import { RespListener } from '../../../src/resp/connection/resp-listener.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import { waitUntil } from '../../api/client-port.js';

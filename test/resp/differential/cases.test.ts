@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { commands } from '../../../src/resp/command-table.js';
+import { commands } from '../../../src/resp/commands/command-table.js';
 import { generateCases, paths } from './cases.js';
 import { findExclusion, pathCommands } from './templates.js';
 

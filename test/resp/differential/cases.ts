@@ -6,7 +6,7 @@
  * deck has been used up, so each seed sends every template along every path.
  */
 import { Random } from '../../../raft/random.js';
-import { commands } from '../../../src/resp/command-table.js';
+import { commands } from '../../../src/resp/commands/command-table.js';
 import type { RespVersion } from '../../../src/resp/protocol/reply.js';
 import { expandTemplate, pick } from '../support/random-commands.js';
 import { drawShapes, drawSmallShape, type Kind, type Shape } from './shapes.js';

@@ -1,6 +1,6 @@
 /** Sends commands along one of the paths, and returns the reply to each of them. */
-import { extractKeys } from '../../../src/resp/command.js';
-import { commands as commandTable } from '../../../src/resp/command-table.js';
+import { extractKeys } from '../../../src/resp/definition/command.js';
+import { commands as commandTable } from '../../../src/resp/commands/command-table.js';
 import { isWrite, type Argv, type Path, type Step } from './cases.js';
 import type { ConnectionRing } from './connection-ring.js';
 import type { Reply } from './connection.js';

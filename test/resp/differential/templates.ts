@@ -2,7 +2,7 @@
  * The command templates of the differential test. Words in lower case are the placeholders of
  * `words.ts`, and commands that are joined by `&` stay together.
  */
-import type { Command } from '../../../src/resp/command.js';
+import type { Command } from '../../../src/resp/definition/command.js';
 import type { Kind } from './shapes.js';
 
 const split = (text: string): string[] => text.trim().split(/\s*[;\n]\s*/);

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
-import { findCommand } from '../../../src/resp/command-table.js';
-import { hasPermission } from '../../../src/resp/execution/permissions.js';
+import { findCommand } from '../../../src/resp/commands/command-table.js';
+import { hasPermission } from '../../../src/resp/definition/permissions.js';
 import { getDatabasePrefix } from '../../../src/slots/databases.js';
 import { UserPermissions } from '../../../src/auth/access.js';
 import { parseNotificationFlags } from '../../../src/resp/pubsub/notification-flags.js';

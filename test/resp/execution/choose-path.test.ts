@@ -3,7 +3,7 @@ import { MiB } from '../../../src/runtime/bytes.js';
 import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import type { ClusterTopology } from '../../../src/resp/cluster/cluster-topology.js';
-import { findCommand } from '../../../src/resp/command-table.js';
+import { findCommand } from '../../../src/resp/commands/command-table.js';
 import {
   choosePath,
   type Path,

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { KeyKind } from '../../../storage/index.js';
 import { bufferedResultsMax } from '../../../src/shard/apply/sessions/session-buffer.js';
-import { PutSessions, type KeyWrite } from '../../../src/resp/execution/put-sessions.js';
+import { PutSessions, type KeyWrite } from '../../../src/resp/store/put-sessions.js';
 import { toRejectionError } from '../../../src/router/messages/rejections.js';
 import { diskFullError, sessionDeadlineMsMax } from '../../../src/shard/base/shard-errors.js';
 import { rpc } from '../../../src/wire/rpc.js';

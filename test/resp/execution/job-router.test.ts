@@ -4,7 +4,7 @@ import { KvError } from '../../../src/runtime/errors.js';
 import { JobRouter } from '../../../src/resp/execution/job-router.js';
 import { attachSession } from '../../../src/resp/execution/job-sessions.js';
 import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
-import type { RedisJobRequest } from '../../../src/resp/execution/store.js';
+import type { RedisJobRequest } from '../../../src/resp/store/store.js';
 import type { Router, Done } from '../../../src/router/router.js';
 import { crossSlotError } from '../../../src/shard/base/shard-errors.js';
 import { noLink } from '../../../src/shard/transactions/shard-transactions.js';

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { createClientIdSource, mayHaveIssued } from '../../../src/resp/connection/client-ids.js';
+import { createClientIdSource, mayHaveIssued } from '../../../src/resp/clients/client-ids.js';
 import { peerTimeoutMs } from '../../../src/resp/peers/peer-calls.js';
 import { pageLinesMax } from '../../../src/resp/peers/remote-clients.js';
 import { queuedBytesMax } from '../../../src/resp/peers/remote-redirects.js';

@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import { ClusterFeatures } from '../../../src/config/level.js';
 import { defaultLimits } from '../../../src/config/limits.js';
-import { commands } from '../../../src/resp/command-table.js';
-import { findArgumentCountError } from '../../../src/resp/protocol/argument-count.js';
+import { commands } from '../../../src/resp/commands/command-table.js';
+import { findArgumentCountError } from '../../../src/resp/definition/argument-count.js';
 import { parseFloatArg } from '../../../src/resp/protocol/arguments.js';
 import { Glob } from '../../../src/resp/protocol/glob.js';
 import {

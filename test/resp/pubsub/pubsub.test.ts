@@ -1,9 +1,9 @@
 import { expect } from 'chai';
 import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
 import { defaultLimits } from '../../../src/config/limits.js';
-import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js';
+import { ScanCursors } from '../../../src/resp/store/scan-cursors.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
-import { ConfigParameters } from '../../../src/resp/commands/server/config-parameters.js';
+import { ConfigParameters } from '../../../src/resp/config/config-parameters.js';
 import { RespListener } from '../../../src/resp/connection/resp-listener.js';
 import { RedisClient } from '../../support/redis-client.js';
 

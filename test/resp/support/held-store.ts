@@ -1,7 +1,7 @@
 /** A fake store for tests of a Redis connection. */
 import { defaultLimits } from '../../../src/config/limits.js';
 import type { KvError } from '../../../src/runtime/errors.js';
-import type { Store, RedisJobRequest } from '../../../src/resp/execution/store.js';
+import type { Store, RedisJobRequest } from '../../../src/resp/store/store.js';
 import type { WriteOperation } from '../../../src/shard/apply/command.js';
 import { TransactionKeyspace } from '../../../src/shard/values/keyspace.js';
 import { slotOf } from '../../../src/slots/slot.js';

@@ -2,10 +2,10 @@
 import { MiB } from '../../../src/runtime/bytes.js';
 import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
 import { silentLog } from '../../../src/observe/log.js';
-import type { CommandContext } from '../../../src/resp/command.js';
-import { createClientIdSource } from '../../../src/resp/connection/client-ids.js';
-import { ClientRegistry } from '../../../src/resp/connection/client-registry.js';
-import type { Clients } from '../../../src/resp/connection/client-selection.js';
+import type { CommandContext } from '../../../src/resp/definition/command.js';
+import { createClientIdSource } from '../../../src/resp/clients/client-ids.js';
+import { ClientRegistry } from '../../../src/resp/clients/client-registry.js';
+import type { Clients } from '../../../src/resp/clients/client-selection.js';
 import { RedisPeers } from '../../../src/resp/peers/redis-peers.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import { RemoteSubscriptions } from '../../../src/resp/pubsub/remote-subscriptions.js';

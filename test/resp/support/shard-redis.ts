@@ -1,14 +1,14 @@
 /** A Redis port on a single shard, whose Raft group and clock the test controls. */
 import { ClusterFeatures } from '../../../src/config/level.js';
 import { defaultLimits } from '../../../src/config/limits.js';
-import { ConfigParameters } from '../../../src/resp/commands/server/config-parameters.js';
+import { ConfigParameters } from '../../../src/resp/config/config-parameters.js';
 import type { BufferBudget } from '../../../src/resp/connection/buffers/buffer-budget.js';
 import { RespListener } from '../../../src/resp/connection/resp-listener.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
-import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js';
+import { ScanCursors } from '../../../src/resp/store/scan-cursors.js';
 import type { DispatchContext } from '../../../src/resp/execution/dispatch.js';
 import { JobRouter } from '../../../src/resp/execution/job-router.js';
-import { Store } from '../../../src/resp/execution/store.js';
+import { Store } from '../../../src/resp/store/store.js';
 import { Deadlines } from '../../../src/router/calls/deadlines.js';
 import { Router, type RouterOptions } from '../../../src/router/router.js';
 import { findScanStart } from '../../../src/shard/reads/scan-cursor.js';

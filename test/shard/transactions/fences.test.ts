@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { FenceStep, type FenceShardRequest } from '../../../proto/messages.js';
-import { allSlots } from '../../../src/resp/commands/support/key-scan.js';
-import { FlushFences } from '../../../src/resp/execution/flush-fences.js';
+import { allSlots } from '../../../src/resp/store/key-scan.js';
+import { FlushFences } from '../../../src/resp/store/flush-fences.js';
 import {
   fenceClosedMsMax,
   fenceIdleMsMax,

@@ -5,7 +5,7 @@
 import { noBytes } from '../../../runtime/bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { tightLoopUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
-import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
+import { CommandError, type SlotCommand, type SlotHandler } from '../../definition/command.js';
 import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { integer, type Reply } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';

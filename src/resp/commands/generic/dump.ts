@@ -10,7 +10,7 @@ import { noBytes } from '../../../runtime/bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { getValueType, type Value, isString } from '../../../shard/values/value.js';
 import { bytesPerUnit, type WorkMeter } from '../../../shard/values/work-meter.js';
-import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
+import { CommandError, type SlotCommand, type SlotHandler } from '../../definition/command.js';
 import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { bulk, nil, ok, type Reply } from '../../protocol/reply.js';
 import { isValidStream } from '../stream/support.js';

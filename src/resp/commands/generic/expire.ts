@@ -1,7 +1,7 @@
 /** The commands that set and read the expiry of keys, such as EXPIRE, PERSIST and TTL. */
 import { noBytes } from '../../../runtime/bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
-import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
+import { CommandError, type SlotCommand, type SlotHandler } from '../../definition/command.js';
 import { toUpperCase } from '../../protocol/arguments.js';
 import { integer, type Reply } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';

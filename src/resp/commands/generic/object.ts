@@ -3,7 +3,7 @@ import { KiB, noBytes } from '../../../runtime/bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { Value } from '../../../shard/values/value.js';
 import { parseLong, toUpperCase, arityError } from '../../protocol/arguments.js';
-import { CommandError, type SlotCommand } from '../../command.js';
+import { CommandError, type SlotCommand } from '../../definition/command.js';
 import { array, bulk, integer, nil, type Reply } from '../../protocol/reply.js';
 import { listSubcommands } from '../support/subcommands.js';
 import { createCommandBuilder } from '../support/command-builder.js';

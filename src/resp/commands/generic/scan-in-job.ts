@@ -9,7 +9,7 @@ import { crossSlotError } from '../../../shard/base/shard-errors.js';
 import { SlotNeededError, type ScannedKey } from '../../../shard/values/key-source.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { entryOverheadBytes } from '../../../shard/values/stored-elements.js';
-import { CommandError, type JobContext, type SlotHandler } from '../../command.js';
+import { CommandError, type JobContext, type SlotHandler } from '../../definition/command.js';
 import { array, bulk, integer, nil } from '../../protocol/reply.js';
 import { bulksReply, arrayReply } from '../support/array-replies.js';
 import { compileGlob, parseScanOptions } from '../support/scan-options.js';

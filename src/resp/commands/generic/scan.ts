@@ -8,7 +8,7 @@ import { WorkMeter } from '../../../shard/values/work-meter.js';
 import { toStoredKey } from '../../../slots/databases.js';
 import { keySuccessor } from '../../../slots/pins.js';
 import { slot as toSlot, slotCount, slotOf } from '../../../slots/slot.js';
-import { CommandError, type CommandContext, type NodeCommand } from '../../command.js';
+import { CommandError, type CommandContext, type NodeCommand } from '../../definition/command.js';
 import { findLiteralPrefix } from '../../protocol/glob.js';
 import { array, bulk, encodeReply, nil, type Reply } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
@@ -18,9 +18,9 @@ import {
   scanKeyPages,
   listSlotsToScan,
   type KeyScan,
-} from '../support/key-scan.js';
+} from '../../store/key-scan.js';
 import { compileGlob, parseScanOptions } from '../support/scan-options.js';
-import { createCursorEncoder, decodeCursorSlot, type ScanState } from './scan-cursors.js';
+import { createCursorEncoder, decodeCursorSlot, type ScanState } from '../../store/scan-cursors.js';
 import { checkKeysReplySize, keysInJob, randomkeyInJob, scanInJob } from './scan-in-job.js';
 
 const define = createCommandBuilder('generic');

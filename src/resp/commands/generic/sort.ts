@@ -15,7 +15,7 @@ import {
   type JobContext,
   type SlotCommand,
   type SlotHandler,
-} from '../../command.js';
+} from '../../definition/command.js';
 import {
   parseFloatArg,
   parseIntegerArg,

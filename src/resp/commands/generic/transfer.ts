@@ -15,7 +15,7 @@ import {
   type JobContext,
   type SlotCommand,
   type SlotHandler,
-} from '../../command.js';
+} from '../../definition/command.js';
 import { syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { integer, ok } from '../../protocol/reply.js';
 import { parseDatabaseArg } from '../databases.js';

@@ -12,7 +12,7 @@ import {
   type Argv,
   type SlotCommand,
   type SlotHandler,
-} from '../../command.js';
+} from '../../definition/command.js';
 import { syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { array, bulk, integer, nil, nilArray, type Reply } from '../../protocol/reply.js';
 import { arrayReply } from '../support/array-replies.js';

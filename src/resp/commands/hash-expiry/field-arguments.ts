@@ -3,7 +3,7 @@
  * grammars for them, each with its own error messages.
  */
 import { fieldExpiryMsMax } from '../../../shard/values/hash-value.js';
-import { CommandError } from '../../command.js';
+import { CommandError } from '../../definition/command.js';
 import {
   arityError,
   parseCountArg,

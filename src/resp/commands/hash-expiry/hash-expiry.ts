@@ -3,7 +3,7 @@ import { noBytes } from '../../../runtime/bytes.js';
 import type { HashValue } from '../../../shard/values/hash-value.js';
 import type { KeyspaceEvent } from '../../../shard/values/keyspace-events.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
-import type { SlotCommand, SlotHandler } from '../../command.js';
+import type { SlotCommand, SlotHandler } from '../../definition/command.js';
 import { array, bulkOrNil, integer, type Reply } from '../../protocol/reply.js';
 import { findHashOrEmpty } from '../hash.js';
 import { createCommandBuilder } from '../support/command-builder.js';

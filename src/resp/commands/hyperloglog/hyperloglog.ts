@@ -4,7 +4,7 @@
  */
 import { noBytes } from '../../../runtime/bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
-import { allKeys, CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
+import { allKeys, CommandError, type SlotCommand, type SlotHandler } from '../../definition/command.js';
 import { integer, ok, type Reply } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { setKeepingExpiry, findShortString } from '../support/strings.js';

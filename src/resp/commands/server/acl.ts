@@ -9,10 +9,10 @@ import {
   CommandError,
   type CommandContext,
   type NodeHandler,
-} from '../../command.js';
-import { escapeByte } from '../../connection/command-text.js';
-import { defaultUserName } from '../../connection/login.js';
-import { createWorkMeter } from '../../execution/store.js';
+} from '../../definition/command.js';
+import { escapeByte } from '../../clients/command-text.js';
+import { defaultUserName } from '../../clients/login.js';
+import { createWorkMeter } from '../../store/store.js';
 import { array, bulk, fieldsReply, nil } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { defineContainer, type NodeSubcommand } from '../support/subcommands.js';

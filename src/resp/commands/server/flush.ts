@@ -7,15 +7,15 @@ import { getDatabaseSlot, numberedDatabases, toStoredKey } from '../../../slots/
 import { slotOf } from '../../../slots/slot.js';
 import { iterateSlots, slotsToSpans, type SlotSpan } from '../../../slots/slot-spans.js';
 import { toKvError } from '../../../wire/status.js';
-import { CommandError, type CommandContext } from '../../command.js';
+import { CommandError, type CommandContext } from '../../definition/command.js';
 import {
   awaitAllParts,
   callbackToPromise,
   partlyAppliedError,
-} from '../../execution/partial-failure.js';
+} from '../../store/partial-failure.js';
 import { areValidFlushArgs, syntaxError } from '../../protocol/arguments.js';
 import { ok, type Reply } from '../../protocol/reply.js';
-import { listSlotsToScan, scanKeyPages } from '../support/key-scan.js';
+import { listSlotsToScan, scanKeyPages } from '../../store/key-scan.js';
 
 /** A flush deletes this many keys concurrently in the slots that it must scan. */
 const flushBatchLength = 1000;

@@ -8,7 +8,7 @@ import {
   type Command,
   type CommandGroup,
   type NodeCommand,
-} from '../../command.js';
+} from '../../definition/command.js';
 import { array, bulk, error, integer, nil, type Reply } from '../../protocol/reply.js';
 import { compileGlob } from '../support/scan-options.js';
 import { listSubcommands } from '../support/subcommands.js';

@@ -1,6 +1,6 @@
 /** MEMORY, which reports how many bytes a key takes in storage, and the memory of the process. */
 import { toUpperCase, arityError } from '../../protocol/arguments.js';
-import { nodeScope, CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
+import { nodeScope, CommandError, type SlotCommand, type SlotHandler } from '../../definition/command.js';
 import { double, fieldsReply, integer, nil } from '../../protocol/reply.js';
 import { listSubcommands } from '../support/subcommands.js';
 import { createCommandBuilder } from '../support/command-builder.js';

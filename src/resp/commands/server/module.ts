@@ -1,5 +1,5 @@
 /** MODULE, whose list is always empty, because Quorate does not support Redis modules. */
-import type { NodeCommand } from '../../command.js';
+import type { NodeCommand } from '../../definition/command.js';
 import { array } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { defineContainer } from '../support/subcommands.js';

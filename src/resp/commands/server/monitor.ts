@@ -1,6 +1,6 @@
 /** MONITOR, which streams the commands of this node's other clients to the connection. */
-import { nodeScope, type NodeCommand, type NodeHandler } from '../../command.js';
-import { monitorsMax } from '../../connection/monitors.js';
+import { nodeScope, type NodeCommand, type NodeHandler } from '../../definition/command.js';
+import { monitorsMax } from '../../clients/monitors.js';
 import { error, ok } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 

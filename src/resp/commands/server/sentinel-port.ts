@@ -1,5 +1,5 @@
 /** The command table of `--redis-sentinel-address`. Like a Redis Sentinel, that port serves no data. */
-import type { Command, NodeHandler } from '../../command.js';
+import type { Command, NodeHandler } from '../../definition/command.js';
 import { array, bulk } from '../../protocol/reply.js';
 import { connectionCommands } from '../connection.js';
 import { pubSubCommands } from '../pubsub.js';

@@ -1,5 +1,5 @@
 /** The commands by which clients that are configured for Redis Sentinel find a node: SENTINEL and ROLE. */
-import { CommandError, nodeScope, type NodeCommand, type NodeHandler } from '../../command.js';
+import { CommandError, nodeScope, type NodeCommand, type NodeHandler } from '../../definition/command.js';
 import { arityError, toUpperCase, unknownSubcommandError } from '../../protocol/arguments.js';
 import { array, bulk, integer, nilArray, type Reply } from '../../protocol/reply.js';
 import { downAfterMs, type SentinelView, type SentinelInstance } from '../../sentinel/sentinel.js';

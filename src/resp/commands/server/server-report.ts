@@ -1,6 +1,6 @@
 /** INFO, which reports the state of this node in sections. */
 import type { CommandStats } from '../../../observe/command-counts.js';
-import type { CommandContext, InfoSection, SlotHandler } from '../../command.js';
+import type { CommandContext, InfoSection, SlotHandler } from '../../definition/command.js';
 import { bulk, type Reply } from '../../protocol/reply.js';
 import type { DatabaseSize } from '../../../slots/databases.js';
 import type { ClusterFeatures } from '../../../config/level.js';

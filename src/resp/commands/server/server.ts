@@ -12,7 +12,7 @@ import {
   type CommandContext,
   type NodeHandler,
   type SlotHandler,
-} from '../../command.js';
+} from '../../definition/command.js';
 import { info, infoInScript } from './server-report.js';
 import { array, bulk, error, integer, ok, type Reply } from '../../protocol/reply.js';
 import { Glob } from '../../protocol/glob.js';
@@ -22,7 +22,7 @@ import {
   formatNotificationFlags,
   parseNotificationFlags,
 } from '../../pubsub/notification-flags.js';
-import { notificationsParameter, type ParameterPairs } from './config-parameters.js';
+import { notificationsParameter, type ParameterPairs } from '../../config/config-parameters.js';
 import { flush } from './flush.js';
 import { memoryCommand } from './memory.js';
 import { latencyCommand, slowLogCommand } from './slow-log.js';

@@ -5,8 +5,8 @@ import {
   type Argv,
   type CommandContext,
   type NodeHandler,
-} from '../../command.js';
-import type { SlowLogEntry } from '../../connection/slow-log.js';
+} from '../../definition/command.js';
+import type { SlowLogEntry } from '../../clients/slow-log.js';
 import { parseCountArg } from '../../protocol/arguments.js';
 import { array, bulk, integer, ok, type Reply } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';

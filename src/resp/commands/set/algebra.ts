@@ -15,7 +15,7 @@ import {
   noKeys,
   type SlotCommand,
   type SlotHandler,
-} from '../../command.js';
+} from '../../definition/command.js';
 import {
   parseCountArg,
   findKeysAfterCount,

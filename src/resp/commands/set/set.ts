@@ -3,7 +3,7 @@ import { noBytes } from '../../../runtime/bytes.js';
 import { requireWithinBudget } from '../../../config/job-budget.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { SetValue } from '../../../shard/values/set-value.js';
-import { CommandError, firstTwoKeys, type SlotCommand, type SlotHandler } from '../../command.js';
+import { CommandError, firstTwoKeys, type SlotCommand, type SlotHandler } from '../../definition/command.js';
 import { parseCountArg, parseIntegerArg, syntaxError } from '../../protocol/arguments.js';
 import { array, bulk, bulkOrNil, integer, nil, type Reply } from '../../protocol/reply.js';
 import { bulksReply } from '../support/array-replies.js';

@@ -7,7 +7,7 @@ import {
   type StreamId,
 } from '../../../shard/values/stream/stream-id.js';
 import type { StreamValue } from '../../../shard/values/stream/stream-value.js';
-import { CommandError, type SlotHandler } from '../../command.js';
+import { CommandError, type SlotHandler } from '../../definition/command.js';
 import {
   arityError,
   parseIntegerArg,

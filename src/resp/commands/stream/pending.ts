@@ -5,7 +5,7 @@ import type { PendingEntry } from '../../../shard/values/stream/stream-codec.js'
 import type { StreamId } from '../../../shard/values/stream/stream-id.js';
 import { measureEntry, type StreamValue } from '../../../shard/values/stream/stream-value.js';
 import type { WorkMeter } from '../../../shard/values/work-meter.js';
-import { CommandError, type SlotHandler } from '../../command.js';
+import { CommandError, type SlotHandler } from '../../definition/command.js';
 import {
   parseCountArg,
   parseIntegerArg,

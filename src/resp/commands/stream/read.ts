@@ -16,7 +16,7 @@ import {
   type Argv,
   type SlotHandler,
   type StreamBlockingSpec,
-} from '../../command.js';
+} from '../../definition/command.js';
 import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { decodeReply } from '../../protocol/reply-reader.js';
 import { array, bulk, nilArray, type Reply } from '../../protocol/reply.js';

@@ -1,5 +1,5 @@
 /** The definitions of the stream commands. */
-import { noKeys, type SlotCommand } from '../../command.js';
+import { noKeys, type SlotCommand } from '../../definition/command.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { createRangeHandler, xadd, xdel, xlen, xsetid, xtrim } from './entries.js';
 import { xgroup } from './groups.js';

@@ -6,7 +6,7 @@
  */
 import { noBytes } from '../../../runtime/bytes.js';
 import { unknownCount } from '../../../shard/values/stream/consumer-group.js';
-import { CommandError, type SlotHandler } from '../../command.js';
+import { CommandError, type SlotHandler } from '../../definition/command.js';
 import { parseCountArg, parseLongArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { ok } from '../../protocol/reply.js';
 import { checkConsumer, checkLimit, parseId, requireStreamAndGroup } from './support.js';

@@ -8,7 +8,7 @@ import type { ClusterFeatures } from '../../../config/level.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { StringValue } from '../../../shard/values/value.js';
 import type { WorkMeter } from '../../../shard/values/work-meter.js';
-import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
+import { CommandError, type SlotCommand, type SlotHandler } from '../../definition/command.js';
 import { arityError, toUpperCase } from '../../protocol/arguments.js';
 import { bulk, integer, nil } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';

@@ -2,7 +2,7 @@
 import { noBytes } from '../../../runtime/bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { tightLoopUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
-import { CommandError, firstTwoKeys, type SlotCommand } from '../../command.js';
+import { CommandError, firstTwoKeys, type SlotCommand } from '../../definition/command.js';
 import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { array, bulk, integer, type Reply } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';

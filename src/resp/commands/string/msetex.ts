@@ -6,7 +6,7 @@ import {
   type Argv,
   type SlotCommand,
   type SlotHandler,
-} from '../../command.js';
+} from '../../definition/command.js';
 import { parseCountArg, parseLong, syntaxError } from '../../protocol/arguments.js';
 import { integer } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';

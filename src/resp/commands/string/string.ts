@@ -9,7 +9,7 @@ import {
   type ReplyMerger,
   type SlotCommand,
   type SlotHandler,
-} from '../../command.js';
+} from '../../definition/command.js';
 import { parseIntegerArg, syntaxError, toUpperCase, arityError } from '../../protocol/arguments.js';
 import { array, bulk, integer, nil, ok, type Reply } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';

@@ -7,7 +7,7 @@ import {
   type CommandGroup,
   type NodeCommand,
   type SlotCommand,
-} from '../../command.js';
+} from '../../definition/command.js';
 
 export type CommandOptions<C extends Command> = Partial<
   Omit<C, 'kind' | 'name' | 'group' | 'arity' | 'execute'>

@@ -4,7 +4,7 @@
  */
 import { noBytes } from '../../../runtime/bytes.js';
 import type { NamedElement } from '../../../shard/values/named-elements.js';
-import { CommandError, type SlotHandler } from '../../command.js';
+import { CommandError, type SlotHandler } from '../../definition/command.js';
 import { array, bulk, type Reply } from '../../protocol/reply.js';
 import { parseScanOptions } from './scan-options.js';
 

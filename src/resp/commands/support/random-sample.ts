@@ -3,7 +3,7 @@ import { MiB, toMapKey } from '../../../runtime/bytes.js';
 import type { Awaitable } from '../../../runtime/awaitable.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { cheapStepUnits } from '../../../shard/values/work-meter.js';
-import { CommandError } from '../../command.js';
+import { CommandError } from '../../definition/command.js';
 import { ElementBudget, entryOverheadBytes } from '../../../shard/values/stored-elements.js';
 
 const sampleBytesMax = 16 * MiB;

@@ -1,5 +1,5 @@
 /** Parses the MATCH, COUNT, TYPE and NOVALUES options of SCAN, HSCAN, SSCAN and ZSCAN. */
-import { CommandError } from '../../command.js';
+import { CommandError } from '../../definition/command.js';
 import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { Glob } from '../../protocol/glob.js';
 

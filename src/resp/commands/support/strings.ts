@@ -1,7 +1,7 @@
 /** Helpers that the string, bitmap and HyperLogLog commands share. */
 import type { KeyspaceEvent } from '../../../shard/values/keyspace-events.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
-import { CommandError } from '../../command.js';
+import { CommandError } from '../../definition/command.js';
 import { noBytes } from '../../../runtime/bytes.js';
 import type { Awaitable } from '../../../runtime/awaitable.js';
 import { ExpandedString } from '../../../shard/values/string/expanded-string.js';

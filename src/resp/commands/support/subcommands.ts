@@ -6,7 +6,7 @@ import {
   type CommandContext,
   type NodeCommand,
   type Subcommand,
-} from '../../command.js';
+} from '../../definition/command.js';
 import type { CommandBuilder, CommandOptions } from './command-builder.js';
 
 type Handler<Context> = (args: readonly Buffer[], context: Context) => Reply | Promise<Reply>;

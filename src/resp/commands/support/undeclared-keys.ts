@@ -3,7 +3,7 @@ import { KvError } from '../../../runtime/errors.js';
 import { crossSlotError } from '../../../shard/base/shard-errors.js';
 import { OutsideSlotError } from '../../../shard/values/key-source.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
-import { CommandError, type JobContext } from '../../command.js';
+import { CommandError, type JobContext } from '../../definition/command.js';
 import { expireDueFields } from '../../../shard/values/field-expiry/expire-fields.js';
 
 /**

@@ -11,7 +11,7 @@ import { compareScoredMembers, type ScoredMember } from '../../../shard/values/s
 import type { SetValue } from '../../../shard/values/set-value.js';
 import type { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
 import { bytesPerUnit, cheapStepUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
-import { CommandError, noKeys, type SlotCommand, type SlotHandler } from '../../command.js';
+import { CommandError, noKeys, type SlotCommand, type SlotHandler } from '../../definition/command.js';
 import {
   parseCountArg,
   parseFloatArg,

@@ -14,7 +14,7 @@ import {
 } from '../../../shard/values/score-order.js';
 import type { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
 import { cheapStepUnits } from '../../../shard/values/work-meter.js';
-import { CommandError, firstTwoKeys, type SlotCommand, type SlotHandler } from '../../command.js';
+import { CommandError, firstTwoKeys, type SlotCommand, type SlotHandler } from '../../definition/command.js';
 import {
   parseFloatArg,
   parseIntegerArg,

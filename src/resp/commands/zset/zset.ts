@@ -1,5 +1,5 @@
 /** Collects the sorted-set commands of this directory. */
-import type { SlotCommand } from '../../command.js';
+import type { SlotCommand } from '../../definition/command.js';
 import { sortedSetAlgebraCommands } from './algebra.js';
 import { memberCommands } from './members.js';
 import { rangeCommands } from './ranges.js';

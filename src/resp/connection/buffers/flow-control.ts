@@ -14,7 +14,7 @@ import {
   estimateCost,
   type AdmissionWaiter,
 } from '../../../router/admission/admission-queue.js';
-import { formatEndpoint } from '../client-registry.js';
+import { formatEndpoint } from '../../clients/client-registry.js';
 import { stallTimeoutMs, type ConnectionLimits } from '../limits.js';
 import { ReplyQueue } from '../reply-queue.js';
 import {

@@ -1,0 +1,17 @@
+/** Decides which guarantees of a single Redis server a connection gets, by its port and the cluster level. */
+import type { CommandContext } from './command.js';
+
+type Port = Pick<CommandContext, 'cluster' | 'features' | 'plainOrder'>;
+
+/** Returns whether a job of this port may use keys of several slots. */
+export function allowsAnyKeys({ cluster, features }: Port): boolean {
+  return cluster === undefined && features.has('transactions');
+}
+
+/**
+ * Returns whether a connection's commands take effect in order across slots, and commands such as
+ * MSET are atomic (rule D178). Otherwise both hold only within each slot.
+ */
+export function keepsConnectionOrder(port: Port): boolean {
+  return port.plainOrder === 'connection' && allowsAnyKeys(port);
+}

@@ -1,0 +1,131 @@
+/**
+ * Iterates over keys page by page, for SCAN, KEYS, RANDOMKEY and FLUSHALL.
+ *
+ * For a client that does not use cluster mode, a scan covers all shards. In cluster mode it covers
+ * only this node's slots, because cluster clients scan every master. A scan finishes the slots that
+ * it started with, even if another node leads them by then (rule D68).
+ */
+import { MiB, noBytes } from '../../runtime/bytes.js';
+import { decodeCursor, encodeCursor, type ScanPosition } from '../../shard/reads/scan-cursor.js';
+import type { ScanPageRequest } from '../../shard/reads/shard-scans.js';
+import type { ScanPage } from '../../shard/shard.js';
+import {
+  findDatabase,
+  getDatabasePrefix,
+  getDatabaseSlot,
+  toStoredKey,
+} from '../../slots/databases.js';
+import { prefixSuccessor } from '../../slots/pins.js';
+import { slot as slotNumber, slotCount, type Slot } from '../../slots/slot.js';
+import type { SlotSpan } from '../../slots/slot-spans.js';
+
+export interface KeyScan {
+  readonly slots: readonly SlotSpan[];
+  /**
+   * The only database to scan. The prefix and the returned keys are then the names that its clients
+   * use. Without a database, the scan returns the stored keys of all databases.
+   */
+  readonly database?: number | undefined;
+  /** Only keys that start with these bytes are returned. */
+  readonly prefix?: Uint8Array;
+  /** The position at which the scan resumes. Without a cursor, the scan starts at the first key. */
+  readonly cursor?: Uint8Array | undefined;
+  /** The most keys in one page. */
+  readonly lengthMax: number;
+}
+
+export interface KeyPageRequest {
+  /** Only keys that start with these bytes are returned. */
+  readonly prefix: Uint8Array;
+  /** The only slot to scan, or undefined to scan all slots. */
+  readonly slot: Slot | undefined;
+  /** The cursor that the previous page returned, or undefined to start at the beginning. */
+  readonly cursor: Uint8Array | undefined;
+  /** The most keys in the page. */
+  readonly lengthMax: number;
+}
+
+interface ScanContext {
+  readonly store: { scan(request: KeyPageRequest): Promise<ScanPage> };
+  /** Undefined unless the client uses cluster mode. */
+  readonly cluster?: { listOwnSlots(): readonly SlotSpan[] } | undefined;
+}
+
+export const allSlots: readonly SlotSpan[] = [{ first: 0, last: slotCount - 1 }];
+
+/** Builds the request for a page of keys of all types, without their values. */
+export function buildKeyScan({ prefix, slot, cursor, lengthMax }: KeyPageRequest): ScanPageRequest {
+  return {
+    prefix,
+    slot,
+    cursor,
+    lengthMax,
+    bytesMax: MiB,
+    afterKey: undefined,
+    keysOnly: true,
+    collections: true,
+    level: { kind: 'linearizable' },
+  };
+}
+
+/** Returns the slots that a scan covers if it starts now. */
+export function listSlotsToScan({ cluster }: ScanContext): readonly SlotSpan[] {
+  return cluster?.listOwnSlots() ?? allSlots;
+}
+
+type KeyPage = Pick<ScanPage, 'kvs' | 'cursor' | 'done'>;
+
+export async function readKeyPage(context: ScanContext, scan: KeyScan): Promise<KeyPage> {
+  const { database, cursor, lengthMax, prefix = noBytes } = scan;
+  const position = cursor === undefined ? scanStartPosition : decodeCursor(cursor);
+  // A client of the cluster port has no SELECT, but can ask for the prefix of a numbered database.
+  if (database === undefined || (database === 0 && findDatabase(prefix) !== 0))
+    return readStoredKeys(context, scan, position);
+  if (database === 0) {
+    const page = await readStoredKeys(context, scan, skipNumberedDatabase(position));
+    return { ...page, kvs: page.kvs.filter(({ key }) => findDatabase(key) === 0) };
+  }
+  const slot = getDatabaseSlot(database);
+  const page = await context.store.scan({
+    prefix: toStoredKey(database, prefix),
+    slot,
+    lengthMax,
+    cursor: position.slot === slot ? cursor : undefined,
+  });
+  const { length } = getDatabasePrefix(database);
+  return { ...page, kvs: page.kvs.map((kv) => ({ ...kv, key: kv.key.subarray(length) })) };
+}
+
+/** Moves a position within a numbered database to its end, so that database 0 need not read it. */
+function skipNumberedDatabase(position: ScanPosition): ScanPosition {
+  const database = findDatabase(position.from);
+  if (database === 0 || position.slot !== getDatabaseSlot(database)) return position;
+  return { slot: position.slot, from: prefixSuccessor(getDatabasePrefix(database)) };
+}
+
+async function readStoredKeys(
+  { store }: ScanContext,
+  { slots, prefix = noBytes, lengthMax }: KeyScan,
+  position: ScanPosition,
+): Promise<KeyPage> {
+  const span = slots.find(({ last }) => last >= position.slot);
+  if (span === undefined) return { kvs: [], cursor: noBytes, done: true };
+  const start =
+    span.first <= position.slot ? position : { slot: slotNumber(span.first), from: noBytes };
+  return store.scan({ prefix, slot: undefined, lengthMax, cursor: encodeCursor(start) });
+}
+
+const scanStartPosition = { slot: slotNumber(0), from: noBytes };
+
+export async function* scanKeyPages(
+  context: ScanContext,
+  scan: Omit<KeyScan, 'slots'>,
+  slots = listSlotsToScan(context),
+): AsyncGenerator<KeyPage['kvs']> {
+  for (let { cursor } = scan; ;) {
+    const page = await readKeyPage(context, { ...scan, slots, cursor });
+    yield page.kvs;
+    if (page.done) return;
+    ({ cursor } = page);
+  }
+}
