@@ -1,6 +1,10 @@
 /** Generates docs/reference/redis-commands.md from the command table. */
 import { commands } from '../../src/resp/commands/command-table.js';
-import type { Command, CommandGroup, CommandPermission } from '../../src/resp/definition/command.js';
+import type {
+  Command,
+  CommandGroup,
+  CommandPermission,
+} from '../../src/resp/definition/command.js';
 import { renderPage, renderTable } from './markdown.js';
 
 /** The heading of each group, in the order of the page. */

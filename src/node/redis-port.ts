@@ -3,13 +3,13 @@
  * Redis commands. The plain port, which forwards commands instead of redirecting clients, opens
  * only if the operator configures it.
  */
+import type { ConnectedClient } from '../resp/clients/client-state.js';
 import { KiB, MiB } from '../runtime/bytes.js';
 import { formatAddress, parseAddress, redisPortOffset, type Address } from '../config/address.js';
 import { divideMemory } from '../config/memory-budget.js';
 import type { LocalShard } from '../cluster/local-shards.js';
 import type { ShardRecord } from '../meta/topology/topology.js';
 import { ClusterTopology } from '../resp/cluster/cluster-topology.js';
-import type { ConnectedClient } from '../resp/definition/command.js';
 import { LatestValue } from '../runtime/latest-value.js';
 import { BufferBudget } from '../resp/connection/buffers/buffer-budget.js';
 import { SlowLog } from '../resp/clients/slow-log.js';

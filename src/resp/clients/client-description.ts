@@ -1,7 +1,7 @@
 /** The line that CLIENT LIST and CLIENT INFO show for a connection. */
 import type { RedisClientLine } from '../../../proto/messages.js';
-import type { ConnectedClient } from '../definition/command.js';
 import { formatEndpoint } from './client-registry.js';
+import type { ConnectedClient } from './client-state.js';
 import { defaultUserName } from './login.js';
 
 function formatFlags(client: ConnectedClient): string {

@@ -3,9 +3,9 @@
  * another has received. The filter is a message, so that every node applies the same one.
  */
 import type { RedisClientFilter, UnblockRedisClientRequest } from '../../../proto/messages.js';
-import type { ConnectedClient } from '../definition/command.js';
 import { error, nilArray } from '../protocol/reply.js';
 import { formatEndpoint, type ClientRegistry } from './client-registry.js';
+import type { ConnectedClient } from './client-state.js';
 import { defaultUserName, type Login } from './login.js';
 
 export type Clients = ClientRegistry<ConnectedClient>;

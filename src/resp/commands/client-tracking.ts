@@ -1,5 +1,6 @@
 /** The subcommands of CLIENT for client-side caching: TRACKING, CACHING, TRACKINGINFO and GETREDIR. */
-import { clusterScope, CommandError, type CommandContext, type NodeHandler } from '../definition/command.js';
+import { clusterScope, type CommandContext, type NodeHandler } from '../definition/command.js';
+import { CommandError } from '../protocol/errors.js';
 import type { NodeSubcommand } from './support/subcommands.js';
 import { toClientId } from '../clients/client-ids.js';
 import { createVisibilityFilter, selectClients } from '../clients/client-selection.js';

@@ -7,11 +7,10 @@
  */
 import type { RedisClientFilter, RedisClientLine } from '../../../proto/messages.js';
 import { KiB, noBytes } from '../../runtime/bytes.js';
+import type { ClientState } from '../clients/client-state.js';
 import {
   clusterScope,
   connectionScope,
-  CommandError,
-  type ClientState,
   type CommandContext,
   type NodeHandler,
 } from '../definition/command.js';
@@ -25,6 +24,7 @@ import {
 } from '../clients/client-selection.js';
 import { defaultUserName } from '../clients/login.js';
 import { parseCountArg, parseIntegerArg, syntaxError, toUpperCase } from '../protocol/arguments.js';
+import { CommandError } from '../protocol/errors.js';
 import { bulk, error, integer, nil, ok } from '../protocol/reply.js';
 import { trackingSubcommands } from './client-tracking.js';
 import { createCommandBuilder } from './support/command-builder.js';

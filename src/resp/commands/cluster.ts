@@ -3,12 +3,8 @@ import { noBytes } from '../../runtime/bytes.js';
 import { countSlots } from '../../slots/slot-spans.js';
 import { slot as slotNumber, slotCount, slotOf, type Slot } from '../../slots/slot.js';
 import type { ClusterTopology, Master } from '../cluster/cluster-topology.js';
-import {
-  connectionScope,
-  CommandError,
-  type CommandContext,
-  type NodeCommand,
-} from '../definition/command.js';
+import { connectionScope, type CommandContext, type NodeCommand } from '../definition/command.js';
+import { CommandError } from '../protocol/errors.js';
 import { array, bulk, error, fieldsReply, integer, ok, type Reply } from '../protocol/reply.js';
 import { createCommandBuilder } from './support/command-builder.js';
 

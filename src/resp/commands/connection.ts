@@ -1,13 +1,13 @@
 /** The connection commands, such as HELLO, AUTH, CLIENT and PING. */
+import type { ClientState } from '../clients/client-state.js';
 import { arityError } from '../protocol/arguments.js';
 import {
   connectionScope,
-  CommandError,
-  type ClientState,
   type CommandContext,
   type NodeCommand,
   type NodeHandler,
 } from '../definition/command.js';
+import { CommandError } from '../protocol/errors.js';
 import { clientCommand, parseClientName } from './client.js';
 import { findRedisMode, findRedisVersion } from './server/server-report.js';
 import { array, bulk, error, fieldsReply, integer, ok, type Reply } from '../protocol/reply.js';

@@ -2,13 +2,13 @@
 import { databaseCount } from '../../slots/databases.js';
 import {
   connectionScope,
-  CommandError,
   type Command,
   type CommandContext,
   type NodeHandler,
 } from '../definition/command.js';
 import { findDatabaseLevelError } from '../definition/database-level.js';
 import { parseIntegerArg } from '../protocol/arguments.js';
+import { CommandError } from '../protocol/errors.js';
 import { error, ok } from '../protocol/reply.js';
 import { createCommandBuilder } from './support/command-builder.js';
 

@@ -4,7 +4,7 @@ import { newCollection } from '../../shard/values/collections.js';
 import type { Field, HashValue } from '../../shard/values/hash-value.js';
 import type { TransactionKeyspace } from '../../shard/values/keyspace.js';
 import { cheapStepUnits } from '../../shard/values/work-meter.js';
-import { CommandError, type SlotCommand, type SlotHandler } from '../definition/command.js';
+import type { SlotCommand, SlotHandler } from '../definition/command.js';
 import {
   parseIntegerArg,
   fitsInLong,
@@ -13,6 +13,7 @@ import {
   syntaxError,
   toUpperCase,
 } from '../protocol/arguments.js';
+import { CommandError } from '../protocol/errors.js';
 import { array, bulk, bulkOrNil, integer, ok, type Reply } from '../protocol/reply.js';
 import { arrayReply } from './support/array-replies.js';
 import { createCommandBuilder } from './support/command-builder.js';

@@ -5,7 +5,6 @@ import { type ListValue, skimLength } from '../../shard/values/list-value.js';
 import { cheapStepUnits } from '../../shard/values/work-meter.js';
 import {
   allKeysButLast,
-  CommandError,
   firstTwoKeys,
   noKeys,
   type SlotCommand,
@@ -19,6 +18,7 @@ import {
   parseTimeoutArg,
   toUpperCase,
 } from '../protocol/arguments.js';
+import { CommandError } from '../protocol/errors.js';
 import {
   array,
   bulk,

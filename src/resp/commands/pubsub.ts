@@ -1,14 +1,14 @@
 /** The pub/sub commands: PUBLISH, SUBSCRIBE, their pattern and sharded variants, and PUBSUB. */
 import { noBytes, toMapKey } from '../../runtime/bytes.js';
 import { WorkMeter } from '../../shard/values/work-meter.js';
-import {
-  CommandError,
-  type CommandContext,
-  type NodeCommand,
-  type NodeHandler,
-  type SlotHandler,
+import type {
+  CommandContext,
+  NodeCommand,
+  NodeHandler,
+  SlotHandler,
 } from '../definition/command.js';
 import { toUpperCase, arityError } from '../protocol/arguments.js';
+import { CommandError } from '../protocol/errors.js';
 import { findLiteralPrefix } from '../protocol/glob.js';
 import { array, bulk, integer, type Reply } from '../protocol/reply.js';
 import { isNotificationPrefix } from '../pubsub/notification-channels.js';

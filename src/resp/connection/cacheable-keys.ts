@@ -1,5 +1,6 @@
 /** Decides what a command means for the cache of a client that has tracking on. */
-import { extractKeys, type Argv, type Command } from '../definition/command.js';
+import { extractKeys, type Command } from '../definition/command.js';
+import type { Argv } from '../protocol/arguments.js';
 import type { ClientTracking } from '../tracking/client-tracking.js';
 
 /** Returns the keys whose values a client may cache after this command. */

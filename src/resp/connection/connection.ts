@@ -11,6 +11,8 @@
 import type { Socket } from 'node:net';
 import { noBytes } from '../../runtime/bytes.js';
 import { estimateCost } from '../../router/admission/admission-queue.js';
+import type { ClientState, ConnectedClient } from '../clients/client-state.js';
+import type { Argv } from '../protocol/arguments.js';
 import { AdmissionControl } from './admission.js';
 import type { BufferBudget } from './buffers/buffer-budget.js';
 import { FlowControl } from './buffers/flow-control.js';
@@ -23,11 +25,8 @@ import {
   findSubcommand,
   formatFullName,
   matchesArity,
-  type Argv,
-  type ClientState,
   type Command,
   type CommandContext,
-  type ConnectedClient,
 } from '../definition/command.js';
 import {
   commands,

@@ -12,20 +12,20 @@ import { checkKey } from '../../router/messages/convert.js';
 import { toMapKey } from '../../runtime/bytes.js';
 import { getDatabasePrefix, toStoredKey } from '../../slots/databases.js';
 import type { Slot } from '../../slots/slot.js';
+import type { TransactionState } from '../clients/client-state.js';
 import { selectsAnotherDatabase } from '../commands/databases.js';
 import { findPermissionDenial } from '../definition/permissions.js';
 import {
   extractKeys,
   findSubcommand,
-  type Argv,
   type Command,
   type CommandContext,
-  type TransactionState,
 } from '../definition/command.js';
 import { createCommandBuilder } from '../commands/support/command-builder.js';
 import { dispatchCommandAsync } from '../execution/dispatch.js';
 import { allowsAnyKeys } from '../definition/plain-port.js';
 import { findRedirect } from '../execution/redirects.js';
+import type { Argv } from '../protocol/arguments.js';
 import { measureArgv, type ReaderLimits } from '../protocol/command-reader.js';
 import { decodeReply } from '../protocol/reply-reader.js';
 import {

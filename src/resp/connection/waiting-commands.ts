@@ -3,12 +3,12 @@ import type { Slot } from '../../slots/slot.js';
 import { TransientMap } from '../../runtime/transient-map.js';
 import {
   findBlocking,
-  type Argv,
   type Command,
   type CommandContext,
   type SlotCommand,
 } from '../definition/command.js';
 import { dispatchCommand } from '../execution/dispatch.js';
+import type { Argv } from '../protocol/arguments.js';
 import { connectionClosedReply } from '../protocol/errors.js';
 import type { Reply } from '../protocol/reply.js';
 import { CommandBatch } from './command-batch.js';

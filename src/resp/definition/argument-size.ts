@@ -3,7 +3,8 @@
  * which is that of a string. A key or an element must fit one record (D432).
  */
 import type { ValueLimits } from '../../config/limits.js';
-import { extractKeys, type Argv, type Command } from './command.js';
+import type { Argv } from '../protocol/arguments.js';
+import { extractKeys, type Command } from './command.js';
 
 /** Returns the error for a command with an argument that is too long. */
 export function findArgumentSizeError(

@@ -4,10 +4,11 @@
  * Every property of a command is a field of its definition, so no other file keeps a list of command names. For example,
  * `define.write('hdel', -3, hdel, { permission: 'write', needsDiskSpace: false })` is all that the server knows about HDEL.
  */
-import type { Socket } from 'node:net';
 import type { AccessControl, UserPermissions } from '../../auth/access.js';
 import type { ClusterFeatures } from '../../config/level.js';
 import type { ApiLimits } from '../../config/limits.js';
+import type { ClientState, ConnectedClient } from '../clients/client-state.js';
+import type { Argv } from '../protocol/arguments.js';
 import type { KeyspaceNotifier } from '../pubsub/keyspace-notifier.js';
 import type { Outbox } from '../pubsub/outbox.js';
 import type { KeyOperation } from '../../shard/apply/command.js';
@@ -17,84 +18,22 @@ import type { ClusterTopology } from '../cluster/cluster-topology.js';
 import type { Reply, RespVersion } from '../protocol/reply.js';
 import type { DatabaseSize } from '../../slots/databases.js';
 import type { LatestValue } from '../../runtime/latest-value.js';
-import type { Subscriptions } from '../pubsub/subscriptions.js';
 import type { PubSubBroker } from '../pubsub/broker.js';
-import type { ClientBuffers, ClientDetails, ClientRegistry } from '../clients/client-registry.js';
-import type { ReplyMode } from '../clients/reply-mode.js';
+import type { ClientRegistry } from '../clients/client-registry.js';
 import type { SlowLog } from '../clients/slow-log.js';
-import type { Login } from '../clients/login.js';
 import type { ConfigParameters } from '../config/config-parameters.js';
 import type { ScanCursors } from '../store/scan-cursors.js';
 import type { SentinelView } from '../sentinel/sentinel.js';
 import type { SlotSpan } from '../../slots/slot-spans.js';
 import type { FlushFences } from '../store/flush-fences.js';
 import type { ReplicaWaits } from '../store/replica-waits.js';
-import type { ClientTracking, TrackedConnection } from '../tracking/client-tracking.js';
 import type { Tracker } from '../tracking/tracker.js';
 import type { ReplyMemory } from '../../router/memory/reply-memory.js';
 import type { Store } from '../store/store.js';
 import type { Peers } from '../peers/peers.js';
-import type { Monitor } from '../clients/monitors.js';
 
 /** One section of the INFO reply, which maps field names to values. */
 export type InfoSection = Readonly<Record<string, string | number>>;
-
-/** The MULTI and WATCH state of a connection. */
-export interface TransactionState {
-  /** The commands that are queued since MULTI, or undefined outside a transaction. */
-  readonly queueSize: { readonly commands: number; readonly bytes: number } | undefined;
-  /** The number of watched keys. */
-  readonly watchedCount: number;
-  /** Handles MULTI, which starts queueing commands. */
-  begin(): Reply;
-  discard(): Reply;
-  unwatch(): void;
-  /** Discards the queued commands, and unwatches all keys. */
-  reset(): void;
-}
-
-/** The state of a client's connection that commands may read and change. */
-export interface ClientState {
-  readonly isDisconnected: boolean;
-  readonly id: number;
-  /** The RESP version (2 or 3) that the client selected with HELLO. */
-  version: RespVersion;
-  /** The name that the client set with CLIENT SETNAME, or ''. */
-  name: string;
-  /** The database of the client's keys. It changes only while no other command is in flight. */
-  database: number;
-  /** True after READONLY, which lets followers serve the client's reads. */
-  readsReplicas: boolean;
-  readonly subscriptions: Subscriptions;
-  readonly tracking: ClientTracking;
-  /** True if the connection closes after the pending replies are sent. */
-  isClosing: boolean;
-  readonly transaction: TransactionState;
-  readonly login: Login;
-  readonly socket: Socket;
-  readonly replyMode: ReplyMode;
-  readonly details: ClientDetails;
-  /**
-   * Aborts when the current blocking command must end, because of CLIENT UNBLOCK or a disconnect.
-   */
-  readonly unblockSignal: AbortSignal | undefined;
-  /**
-   * The reply that an aborted blocking command returns, unless the command has already popped an
-   * element.
-   */
-  readonly unblockReply: Reply;
-}
-
-/** A connection as the commands of other connections see it. */
-export interface ConnectedClient extends ClientState, Monitor {
-  readonly isBlocked: boolean;
-  readonly isMonitor: boolean;
-  readonly buffers: ClientBuffers;
-  /** Ends the blocking command. Resolves to true if the client received `reply`. */
-  unblock(reply: Reply): Promise<boolean>;
-  abortBlockedCommand(): void;
-  readonly pushInvalidation: TrackedConnection['pushInvalidation'];
-}
 
 export interface CommandContext {
   /** Reads and writes keys on whichever shard owns them. */
@@ -178,9 +117,6 @@ export interface CommandContext {
   /** Counts the keys of a database. Rejects with KvError. */
   readonly countKeys: (database: number) => Promise<number>;
 }
-
-/** The command's name, followed by its arguments. A list without the name is called `args`. */
-export type Argv = readonly Buffer[];
 
 /** The groups of Redis' command reference, spelled as in the reply of its COMMAND DOCS. */
 export type CommandGroup =
@@ -458,14 +394,6 @@ export type ReplyMerger = (
 ) => Reply;
 
 export type Command = NodeCommand | SlotCommand;
-
-/**
- * An error caused by the client, such as an invalid argument. The message is sent as the error
- * reply.
- */
-export class CommandError extends Error {
-  override readonly name = 'CommandError';
-}
 
 export const noKeys = [0, 0, 0] as const;
 /**

@@ -1,7 +1,8 @@
 /** Counts the hits and misses of the commands that execute in a job, for INFO and `keymiss`. */
 import { countLookup } from '../../observe/keyspace-counts.js';
 import type { TransactionKeyspace } from '../../shard/values/keyspace.js';
-import { extractKeys, type Argv, type Command } from './command.js';
+import type { Argv } from '../protocol/arguments.js';
+import { extractKeys, type Command } from './command.js';
 import { unitsPerTurn } from '../../shard/values/work-meter.js';
 
 /** Counts each key of a read-only command. Called before it executes. Yields only for many keys. */

@@ -6,16 +6,18 @@ import type { UserPermissions } from '../../auth/access.js';
 import { noBytes } from '../../runtime/bytes.js';
 import { getDatabasePrefix, toStoredKey } from '../../slots/databases.js';
 import { toKvError } from '../../wire/status.js';
+import type { ClientState } from '../clients/client-state.js';
+import type { Argv } from '../protocol/arguments.js';
 import {
   extractKeys,
   parseSubcommandName,
-  type Argv,
-  type ClientState,
   type Command,
   type CommandPermission,
 } from './command.js';
 import { kvErrorToReply } from '../protocol/errors.js';
-import { valueConditions } from '../commands/string/conditions.js';
+
+/** The options that compare a key's value, or its digest, with their argument. */
+export const valueConditions: readonly string[] = ['IFEQ', 'IFNE', 'IFDEQ', 'IFDNE'];
 
 /** Options that make the reply of a write depend on stored data, so that the user also needs read permission. */
 const revealingOptions: ReadonlySet<string> = new Set([

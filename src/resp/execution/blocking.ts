@@ -7,8 +7,8 @@
  */
 import { isTransientError } from '../../router/router.js';
 import { toKvError } from '../../wire/status.js';
-import { parseTimeoutArg } from '../protocol/arguments.js';
-import type { Argv, BlockingSpec, CommandContext, SlotCommand } from '../definition/command.js';
+import { parseTimeoutArg, type Argv } from '../protocol/arguments.js';
+import type { BlockingSpec, CommandContext, SlotCommand } from '../definition/command.js';
 import { isNil, nilArray, type Reply } from '../protocol/reply.js';
 import { executeSlotJob } from './slot-job.js';
 

@@ -42,7 +42,6 @@ import { noKey } from '../../slots/slot.js';
 import {
   extractKeys,
   findBlocking,
-  type Argv,
   type BlockingSpec,
   type Command,
   type CommandContext,
@@ -51,6 +50,7 @@ import {
   type SlotCommand,
 } from '../definition/command.js';
 import { keepsConnectionOrder } from '../definition/plain-port.js';
+import type { Argv } from '../protocol/arguments.js';
 import type { JobReach } from '../store/store.js';
 import { coalesceWrites, keepWrites, type CoalescedWrites } from './write-coalescing.js';
 

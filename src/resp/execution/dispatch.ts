@@ -8,15 +8,10 @@ import { noBytes } from '../../runtime/bytes.js';
 import { isCrossSlotError } from '../../shard/base/shard-errors.js';
 import type { Slot } from '../../slots/slot.js';
 import { toKvError } from '../../wire/status.js';
+import type { Argv } from '../protocol/arguments.js';
 import { findRedirect } from './redirects.js';
-import {
-  CommandError,
-  extractKeys,
-  type Argv,
-  type Command,
-  type CommandContext,
-} from '../definition/command.js';
-import { kvErrorToReply } from '../protocol/errors.js';
+import { extractKeys, type Command, type CommandContext } from '../definition/command.js';
+import { CommandError, kvErrorToReply } from '../protocol/errors.js';
 import { decodeReply } from '../protocol/reply-reader.js';
 import { error, type Reply } from '../protocol/reply.js';
 import { executeBlockingCommand } from './blocking.js';

@@ -7,7 +7,8 @@
  * transaction of INCR and EVALSHA has to be sent twice, the counter still grows by one.
  */
 import { findCommand } from '../commands/command-table.js';
-import type { Argv, SlotCommand } from '../definition/command.js';
+import type { SlotCommand } from '../definition/command.js';
+import type { Argv } from '../protocol/arguments.js';
 import type { Reply } from '../protocol/reply.js';
 
 /** Stands for the replies of a job whose leader has asked for the sources. It is compared by identity. */

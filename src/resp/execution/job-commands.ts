@@ -2,8 +2,9 @@
 import { requireWithinBudget } from '../../config/job-budget.js';
 import { notAppliedError } from '../../runtime/errors.js';
 import { toStoredKey } from '../../slots/databases.js';
-import { extractKeys, type Argv, type Command, type SlotHandler } from '../definition/command.js';
+import { extractKeys, type Command, type SlotHandler } from '../definition/command.js';
 import { findCommand } from '../commands/command-table.js';
+import type { Argv } from '../protocol/arguments.js';
 
 export interface JobCommand {
   readonly command: Command;

@@ -12,12 +12,7 @@ import type { KeyLister } from '../../shard/transactions/redis/round-source.js';
 import type { ScanPage } from '../../shard/shard.js';
 import type { ScannedKey } from '../../shard/values/key-source.js';
 import { findGiveUpMs } from '../../wire/give-up-time.js';
-import {
-  allSlots,
-  buildKeyScan,
-  readKeyPage,
-  type KeyPageRequest,
-} from '../store/key-scan.js';
+import { allSlots, buildKeyScan, readKeyPage, type KeyPageRequest } from '../store/key-scan.js';
 
 /** How long to wait for a page, and for how much of that time to retry after an error. */
 interface Patience {

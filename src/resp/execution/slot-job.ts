@@ -36,14 +36,14 @@ import { getDatabasePrefix } from '../../slots/databases.js';
 import { slotOf } from '../../slots/slot.js';
 import { rpc } from '../../wire/rpc.js';
 import {
-  CommandError,
   extractKeys,
-  type Argv,
   type CommandContext,
   type JobContext,
   type JobHost,
   type PlainPort,
 } from '../definition/command.js';
+import type { Argv } from '../protocol/arguments.js';
+import { CommandError } from '../protocol/errors.js';
 import {
   bulk,
   encodeLargeReply,

@@ -13,10 +13,10 @@ import type {
   UnblockRedisClientRequest,
 } from '../../../proto/messages.js';
 import { rpc } from '../../wire/rpc.js';
-import { CommandError } from '../definition/command.js';
 import { describeClient } from '../clients/client-description.js';
 import { mayHaveIssued } from '../clients/client-ids.js';
 import { selectClients, type Clients } from '../clients/client-selection.js';
+import { CommandError } from '../protocol/errors.js';
 import type { PeerCalls } from './peer-calls.js';
 import type { PeerClients } from './peers.js';
 

@@ -1,7 +1,10 @@
 /**
  * Parses the arguments of Redis commands, and throws Redis' own error messages for invalid ones.
  */
-import { CommandError } from '../definition/command.js';
+import { CommandError } from './errors.js';
+
+/** The command's name, followed by its arguments. A list without the name is called `args`. */
+export type Argv = readonly Buffer[];
 
 export const syntaxError = 'ERR syntax error';
 export const notIntegerError = 'ERR value is not an integer or out of range';

@@ -3,6 +3,14 @@ import type { KvError } from '../../runtime/errors.js';
 import { WrongTypeError } from '../../shard/values/keyspace.js';
 import { error, type Reply } from './reply.js';
 
+/**
+ * An error caused by the client, such as an invalid argument. The message is sent as the error
+ * reply.
+ */
+export class CommandError extends Error {
+  override readonly name = 'CommandError';
+}
+
 /** The placeholder reply for a command that was dropped because its client had disconnected. */
 export const connectionClosedReply = error('ERR the connection is closed');
 

@@ -7,7 +7,7 @@ import type { CommandRequest, ReplyHeader } from '../../../proto/messages.js';
 import { invalid } from '../../runtime/errors.js';
 import { bytesPerUnit, cheapStepUnits, type WorkMeter } from '../../shard/values/work-meter.js';
 import { rpc } from '../../wire/rpc.js';
-import type { Argv } from '../definition/command.js';
+import type { Argv } from './arguments.js';
 import { encodeReply, type Reply, type RespVersion } from './reply.js';
 import { asBuffer, noBytes } from '../../runtime/bytes.js';
 import { recordValueBytesMax } from '../../config/limits.js';

@@ -4,12 +4,17 @@
  */
 import { LRUCache } from 'lru-cache';
 import { MiB, noBytes } from '../../runtime/bytes.js';
-import { CommandError } from '../definition/command.js';
+import { CommandError } from '../protocol/errors.js';
 import { sha1hex } from './lua-library.js';
 import { compileLua } from './lua.js';
-import type { ScriptExecution } from '../commands/scripting/script-run.js';
 
-export interface Script extends Pick<ScriptExecution, 'code' | 'hash' | 'isReadOnly'> {
+export interface Script {
+  /** The script's Lua source, without its shebang line. */
+  readonly code: string;
+  /** The script's SHA-1 hash, which identifies the script in error messages. */
+  readonly hash: string;
+  /** True if the script has a shebang line with the flag `no-writes`. */
+  readonly isReadOnly: boolean;
   /** The script exactly as the client sent it, including any shebang line. */
   readonly source: Buffer;
   /** True if the script has a shebang line without the flag `no-writes`. */

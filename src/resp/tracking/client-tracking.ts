@@ -2,7 +2,6 @@
 import type { UserPermissions } from '../../auth/access.js';
 import { noBytes } from '../../runtime/bytes.js';
 import { trackingCounts } from '../../observe/keyspace-counts.js';
-import type { Login } from '../clients/login.js';
 import {
   array,
   bulk,
@@ -28,7 +27,11 @@ export interface TrackedConnection {
   readonly version: RespVersion;
   readonly database: number;
   readonly isClosing: boolean;
-  readonly login: Login;
+  readonly login: {
+    readonly isAuthenticated: boolean;
+    getPermissions(): UserPermissions | undefined;
+    mayRead(storedKey: Uint8Array): boolean;
+  };
   readonly socket: { readonly destroyed: boolean; destroy(): void };
   readonly subscriptions: { readonly isActive: boolean };
   readonly transaction: { readonly queueSize: object | undefined };

@@ -4,7 +4,8 @@
  * `size` times, with a counter in place of `#`.
  */
 import { commands } from '../../../src/resp/commands/command-table.js';
-import { extractKeys, type Argv } from '../../../src/resp/definition/command.js';
+import { extractKeys } from '../../../src/resp/definition/command.js';
+import type { Argv } from '../../../src/resp/protocol/arguments.js';
 import type { Reply } from '../../../src/resp/protocol/reply.js';
 import { TransactionKeyspace } from '../../../src/shard/values/keyspace.js';
 import type { Value } from '../../../src/shard/values/value.js';

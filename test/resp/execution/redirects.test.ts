@@ -17,10 +17,7 @@ import { ConfigParameters } from '../../../src/resp/config/config-parameters.js'
 import { findRedirect } from '../../../src/resp/execution/redirects.js';
 import { encodeReply, ok } from '../../../src/resp/protocol/reply.js';
 import { SlowLog } from '../../../src/resp/clients/slow-log.js';
-import {
-  ClientRegistry,
-  createClientDetails,
-} from '../../../src/resp/clients/client-registry.js';
+import { ClientRegistry, createClientDetails } from '../../../src/resp/clients/client-registry.js';
 import { ReplyMode } from '../../../src/resp/clients/reply-mode.js';
 import { Login } from '../../../src/resp/clients/login.js';
 import { Subscriptions } from '../../../src/resp/pubsub/subscriptions.js';

@@ -3,8 +3,9 @@
  * as it would be on disk: a collection either as one record or as one record per element.
  */
 import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
-import { CommandError, extractKeys, type SlotCommand } from '../../../src/resp/definition/command.js';
+import { extractKeys, type SlotCommand } from '../../../src/resp/definition/command.js';
 import { commands } from '../../../src/resp/commands/command-table.js';
+import { CommandError } from '../../../src/resp/protocol/errors.js';
 import {
   encodeReply,
   error,

@@ -3,8 +3,9 @@
  * to values in memory: `mocha --require ./dist/test/resp/support/through-follower.js FILES`.
  */
 import type { Context, RootHookObject } from 'mocha';
-import { CommandError, extractKeys } from '../../../src/resp/definition/command.js';
+import { extractKeys } from '../../../src/resp/definition/command.js';
 import { findCommand } from '../../../src/resp/commands/command-table.js';
+import { CommandError } from '../../../src/resp/protocol/errors.js';
 import type { RespVersion } from '../../../src/resp/protocol/reply.js';
 import { followerOf, startCluster, type RunningCluster } from '../../processes/support/fixture.js';
 import { RawConnection } from './raw-connection.js';

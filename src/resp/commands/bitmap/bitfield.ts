@@ -4,8 +4,9 @@
 import { noBytes } from '../../../runtime/bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { WorkMeter } from '../../../shard/values/work-meter.js';
-import { CommandError, type SlotCommand } from '../../definition/command.js';
+import type { SlotCommand } from '../../definition/command.js';
 import { parseLongArg, parseLong, syntaxError, toUpperCase } from '../../protocol/arguments.js';
+import { CommandError } from '../../protocol/errors.js';
 import { array, integer, nil, type Reply } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { makeWritable, overwriteString, setKeepingExpiry, skimString } from '../support/strings.js';

@@ -5,8 +5,9 @@
 import { noBytes } from '../../../runtime/bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { tightLoopUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
-import { CommandError, type SlotCommand, type SlotHandler } from '../../definition/command.js';
+import type { SlotCommand, SlotHandler } from '../../definition/command.js';
 import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
+import { CommandError } from '../../protocol/errors.js';
 import { integer, type Reply } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { storeResult } from '../support/key-changes.js';

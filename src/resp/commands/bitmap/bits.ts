@@ -3,7 +3,7 @@
  * and bits past the end read as 0.
  */
 import { parseLong } from '../../protocol/arguments.js';
-import { CommandError } from '../../definition/command.js';
+import { CommandError } from '../../protocol/errors.js';
 import { stringBytesMax } from '../support/strings.js';
 
 export function readBit(value: Buffer, offset: number): 0 | 1 {

@@ -1,8 +1,9 @@
 /** The commands that set and read the expiry of keys, such as EXPIRE, PERSIST and TTL. */
 import { noBytes } from '../../../runtime/bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
-import { CommandError, type SlotCommand, type SlotHandler } from '../../definition/command.js';
+import type { SlotCommand, SlotHandler } from '../../definition/command.js';
 import { toUpperCase } from '../../protocol/arguments.js';
+import { CommandError } from '../../protocol/errors.js';
 import { integer, type Reply } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { expireConditions, parseExpiryTime, type ExpiryFormat } from '../support/expiry-time.js';

@@ -2,7 +2,12 @@
 import { noBytes } from '../../../runtime/bytes.js';
 import { mapAwaitable, type Awaitable } from '../../../runtime/awaitable.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
-import { allKeys, type Command, type ReplyMerger, type SlotHandler } from '../../definition/command.js';
+import {
+  allKeys,
+  type Command,
+  type ReplyMerger,
+  type SlotHandler,
+} from '../../definition/command.js';
 import { integer, type Reply } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { deleteKey } from '../support/key-changes.js';

@@ -17,7 +17,7 @@ import { formatId } from '../../../shard/values/stream/stream-id.js';
 import type { StreamValue } from '../../../shard/values/stream/stream-value.js';
 import { isString, type Collection, type Value } from '../../../shard/values/value.js';
 import { bytesPerUnit, cheapStepUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
-import { CommandError } from '../../definition/command.js';
+import { CommandError } from '../../protocol/errors.js';
 import { xrestore } from '../stream/xrestore.js';
 import { loadString } from '../support/strings.js';
 

@@ -9,19 +9,15 @@ import { newCollection } from '../../../shard/values/collections.js';
 import { WrongTypeError, type TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { getValueType, type Values, isString } from '../../../shard/values/value.js';
 import { bytesPerUnit, cheapStepUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
-import {
-  CommandError,
-  type Argv,
-  type JobContext,
-  type SlotCommand,
-  type SlotHandler,
-} from '../../definition/command.js';
+import type { JobContext, SlotCommand, SlotHandler } from '../../definition/command.js';
 import {
   parseFloatArg,
   parseIntegerArg,
   syntaxError,
   toUpperCase,
+  type Argv,
 } from '../../protocol/arguments.js';
+import { CommandError } from '../../protocol/errors.js';
 import { integer } from '../../protocol/reply.js';
 import { bulksReply } from '../support/array-replies.js';
 import { createCommandBuilder } from '../support/command-builder.js';

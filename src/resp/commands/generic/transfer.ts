@@ -9,14 +9,13 @@ import type { Value } from '../../../shard/values/value.js';
 import { finalValueBytesMax } from '../../../shard/history/event-batch.js';
 import { toStoredKey } from '../../../slots/databases.js';
 import {
-  CommandError,
   firstTwoKeys,
-  type Argv,
   type JobContext,
   type SlotCommand,
   type SlotHandler,
 } from '../../definition/command.js';
-import { syntaxError, toUpperCase } from '../../protocol/arguments.js';
+import { syntaxError, toUpperCase, type Argv } from '../../protocol/arguments.js';
+import { CommandError } from '../../protocol/errors.js';
 import { integer, ok } from '../../protocol/reply.js';
 import { parseDatabaseArg } from '../databases.js';
 import { createCommandBuilder } from '../support/command-builder.js';

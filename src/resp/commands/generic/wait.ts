@@ -1,6 +1,7 @@
 /** WAIT and WAITAOF, which block until enough followers have the earlier writes of the connection. */
-import { CommandError, type NodeCommand, type NodeHandler } from '../../definition/command.js';
+import type { NodeCommand, NodeHandler } from '../../definition/command.js';
 import { parseCountArg, parseIntegerArg } from '../../protocol/arguments.js';
+import { CommandError } from '../../protocol/errors.js';
 import { array, integer, nilArray } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 

@@ -6,14 +6,9 @@ import { noBytes } from '../../../runtime/bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { RangeBound, ScoredMember } from '../../../shard/values/score-order.js';
 import type { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
-import {
-  CommandError,
-  firstTwoKeys,
-  type Argv,
-  type SlotCommand,
-  type SlotHandler,
-} from '../../definition/command.js';
-import { syntaxError, toUpperCase } from '../../protocol/arguments.js';
+import { firstTwoKeys, type SlotCommand, type SlotHandler } from '../../definition/command.js';
+import { syntaxError, toUpperCase, type Argv } from '../../protocol/arguments.js';
+import { CommandError } from '../../protocol/errors.js';
 import { array, bulk, integer, nil, nilArray, type Reply } from '../../protocol/reply.js';
 import { arrayReply } from '../support/array-replies.js';
 import { createCommandBuilder } from '../support/command-builder.js';

@@ -5,7 +5,7 @@ import {
   syntaxError,
   toUpperCase,
 } from '../../protocol/arguments.js';
-import { CommandError } from '../../definition/command.js';
+import { CommandError } from '../../protocol/errors.js';
 import { haversineDistanceM, latitudeRange, longitudeRange, type GeoPoint } from './geohash.js';
 
 export type SearchShape =

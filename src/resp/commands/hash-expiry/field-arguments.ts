@@ -3,7 +3,6 @@
  * grammars for them, each with its own error messages.
  */
 import { fieldExpiryMsMax } from '../../../shard/values/hash-value.js';
-import { CommandError } from '../../definition/command.js';
 import {
   arityError,
   parseCountArg,
@@ -11,6 +10,7 @@ import {
   syntaxError,
   toUpperCase,
 } from '../../protocol/arguments.js';
+import { CommandError } from '../../protocol/errors.js';
 import { invalidExpiryError, parseExpiryTime, type ExpiryOptions } from '../support/expiry-time.js';
 
 const repeatedFieldsError = 'ERR FIELDS keyword specified multiple times';

@@ -4,7 +4,8 @@
  */
 import { noBytes } from '../../../runtime/bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
-import { allKeys, CommandError, type SlotCommand, type SlotHandler } from '../../definition/command.js';
+import { allKeys, type SlotCommand, type SlotHandler } from '../../definition/command.js';
+import { CommandError } from '../../protocol/errors.js';
 import { integer, ok, type Reply } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { setKeepingExpiry, findShortString } from '../support/strings.js';

@@ -9,13 +9,13 @@ import type { Awaitable } from '../../../runtime/awaitable.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { getDatabasePrefix } from '../../../slots/databases.js';
 import {
-  CommandError,
   extractKeys,
   matchesArity,
-  type Argv,
   type Command,
   type JobContext,
 } from '../../definition/command.js';
+import type { Argv } from '../../protocol/arguments.js';
+import { CommandError } from '../../protocol/errors.js';
 import {
   abbreviate,
   loadKeys,

@@ -1,20 +1,17 @@
 /** Executes one Lua script. The commands that the script calls operate on the job's keyspace. */
 import type { Awaitable } from '../../../runtime/awaitable.js';
 import { WrongTypeError } from '../../../shard/values/keyspace.js';
-import { CommandError } from '../../definition/command.js';
+import { CommandError } from '../../protocol/errors.js';
 import { formatDouble, error, ok, type Reply } from '../../protocol/reply.js';
 import type { LuaValue } from '../../scripts/lua-values.js';
 import { runLua } from '../../scripts/lua.js';
+import type { Script } from '../../scripts/script-cache.js';
 import { callCommand, mayCallCommand, type CallScope } from './script-calls.js';
 import { ReplyConverter } from './script-replies.js';
 import { findRedisVersion } from '../server/server-report.js';
 import { cheapStepUnits, bytesPerUnit } from '../../../shard/values/work-meter.js';
 
-export interface ScriptExecution extends CallScope {
-  /** The script's Lua source, without its shebang line. */
-  readonly code: string;
-  /** The script's SHA-1 hash, which identifies the script in error messages. */
-  readonly hash: string;
+export interface ScriptExecution extends CallScope, Pick<Script, 'code' | 'hash'> {
   readonly args: readonly Buffer[];
 }
 

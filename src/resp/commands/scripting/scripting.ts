@@ -14,12 +14,12 @@ import {
   arityError,
 } from '../../protocol/arguments.js';
 import {
-  CommandError,
   noKeys,
   type Command,
   type JobContext,
   type SlotHandler,
 } from '../../definition/command.js';
+import { CommandError } from '../../protocol/errors.js';
 import { listSubcommands } from '../support/subcommands.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { array, bulk, integer, ok, type Reply } from '../../protocol/reply.js';

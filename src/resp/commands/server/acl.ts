@@ -6,12 +6,12 @@ import { allPermissions, UserPermissions } from '../../../auth/access.js';
 import { asBuffer } from '../../../runtime/bytes.js';
 import {
   connectionScope,
-  CommandError,
   type CommandContext,
   type NodeHandler,
 } from '../../definition/command.js';
 import { escapeByte } from '../../clients/command-text.js';
 import { defaultUserName } from '../../clients/login.js';
+import { CommandError } from '../../protocol/errors.js';
 import { createWorkMeter } from '../../store/store.js';
 import { array, bulk, fieldsReply, nil } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';

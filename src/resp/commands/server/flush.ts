@@ -7,7 +7,8 @@ import { getDatabaseSlot, numberedDatabases, toStoredKey } from '../../../slots/
 import { slotOf } from '../../../slots/slot.js';
 import { iterateSlots, slotsToSpans, type SlotSpan } from '../../../slots/slot-spans.js';
 import { toKvError } from '../../../wire/status.js';
-import { CommandError, type CommandContext } from '../../definition/command.js';
+import type { CommandContext } from '../../definition/command.js';
+import { CommandError } from '../../protocol/errors.js';
 import {
   awaitAllParts,
   callbackToPromise,

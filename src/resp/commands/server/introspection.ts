@@ -1,14 +1,13 @@
 /** COMMAND, which describes the command table. Some clients refuse to send a command that COMMAND does not list. */
-import { syntaxError, toUpperCase, arityError } from '../../protocol/arguments.js';
+import { arityError, syntaxError, toUpperCase, type Argv } from '../../protocol/arguments.js';
 import {
-  CommandError,
   extractKeys,
   matchesArity,
-  type Argv,
   type Command,
   type CommandGroup,
   type NodeCommand,
 } from '../../definition/command.js';
+import { CommandError } from '../../protocol/errors.js';
 import { array, bulk, error, integer, nil, type Reply } from '../../protocol/reply.js';
 import { compileGlob } from '../support/scan-options.js';
 import { listSubcommands } from '../support/subcommands.js';

@@ -1,6 +1,7 @@
 /** MEMORY, which reports how many bytes a key takes in storage, and the memory of the process. */
 import { toUpperCase, arityError } from '../../protocol/arguments.js';
-import { nodeScope, CommandError, type SlotCommand, type SlotHandler } from '../../definition/command.js';
+import { nodeScope, type SlotCommand, type SlotHandler } from '../../definition/command.js';
+import { CommandError } from '../../protocol/errors.js';
 import { double, fieldsReply, integer, nil } from '../../protocol/reply.js';
 import { listSubcommands } from '../support/subcommands.js';
 import { createCommandBuilder } from '../support/command-builder.js';

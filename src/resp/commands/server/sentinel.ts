@@ -1,6 +1,7 @@
 /** The commands by which clients that are configured for Redis Sentinel find a node: SENTINEL and ROLE. */
-import { CommandError, nodeScope, type NodeCommand, type NodeHandler } from '../../definition/command.js';
+import { nodeScope, type NodeCommand, type NodeHandler } from '../../definition/command.js';
 import { arityError, toUpperCase, unknownSubcommandError } from '../../protocol/arguments.js';
+import { CommandError } from '../../protocol/errors.js';
 import { array, bulk, integer, nilArray, type Reply } from '../../protocol/reply.js';
 import { downAfterMs, type SentinelView, type SentinelInstance } from '../../sentinel/sentinel.js';
 import { createCommandBuilder } from '../support/command-builder.js';

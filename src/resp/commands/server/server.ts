@@ -7,12 +7,12 @@ import {
 } from '../../protocol/arguments.js';
 import {
   nodeScope,
-  CommandError,
   type Command,
   type CommandContext,
   type NodeHandler,
   type SlotHandler,
 } from '../../definition/command.js';
+import { CommandError } from '../../protocol/errors.js';
 import { info, infoInScript } from './server-report.js';
 import { array, bulk, error, integer, ok, type Reply } from '../../protocol/reply.js';
 import { Glob } from '../../protocol/glob.js';

@@ -1,13 +1,8 @@
 /** SLOWLOG and LATENCY, with which tools look for slow commands. */
-import {
-  CommandError,
-  nodeScope,
-  type Argv,
-  type CommandContext,
-  type NodeHandler,
-} from '../../definition/command.js';
+import { nodeScope, type CommandContext, type NodeHandler } from '../../definition/command.js';
 import type { SlowLogEntry } from '../../clients/slow-log.js';
-import { parseCountArg } from '../../protocol/arguments.js';
+import { parseCountArg, type Argv } from '../../protocol/arguments.js';
+import { CommandError } from '../../protocol/errors.js';
 import { array, bulk, integer, ok, type Reply } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { defineContainer } from '../support/subcommands.js';

@@ -9,19 +9,14 @@ import { detachFromPage } from '../../../shard/values/pages.js';
 import type { SetValue } from '../../../shard/values/set-value.js';
 import { entryOverheadBytes, type StoredElements } from '../../../shard/values/stored-elements.js';
 import type { WorkMeter } from '../../../shard/values/work-meter.js';
-import {
-  allKeys,
-  CommandError,
-  noKeys,
-  type SlotCommand,
-  type SlotHandler,
-} from '../../definition/command.js';
+import { allKeys, noKeys, type SlotCommand, type SlotHandler } from '../../definition/command.js';
 import {
   parseCountArg,
   findKeysAfterCount,
   syntaxError,
   toUpperCase,
 } from '../../protocol/arguments.js';
+import { CommandError } from '../../protocol/errors.js';
 import { integer, type Reply } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { storeResult } from '../support/key-changes.js';

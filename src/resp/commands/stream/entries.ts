@@ -7,7 +7,7 @@ import {
   type StreamId,
 } from '../../../shard/values/stream/stream-id.js';
 import type { StreamValue } from '../../../shard/values/stream/stream-value.js';
-import { CommandError, type SlotHandler } from '../../definition/command.js';
+import type { SlotHandler } from '../../definition/command.js';
 import {
   arityError,
   parseIntegerArg,
@@ -15,6 +15,7 @@ import {
   syntaxError,
   toUpperCase,
 } from '../../protocol/arguments.js';
+import { CommandError } from '../../protocol/errors.js';
 import { array, integer, nil, nilArray, ok } from '../../protocol/reply.js';
 import { entryReply, idReply, isSymbol, parseBound, parseId } from './support.js';
 import { buildPagedReply } from '../support/paged-reply.js';

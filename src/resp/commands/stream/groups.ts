@@ -3,8 +3,9 @@ import { noBytes } from '../../../runtime/bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { unknownCount } from '../../../shard/values/stream/consumer-group.js';
 import type { StreamValue } from '../../../shard/values/stream/stream-value.js';
-import { CommandError, type SlotHandler } from '../../definition/command.js';
+import type { SlotHandler } from '../../definition/command.js';
 import { parseLongArg, toUpperCase } from '../../protocol/arguments.js';
+import { CommandError } from '../../protocol/errors.js';
 import { integer, ok } from '../../protocol/reply.js';
 import { buildContainer, type Container } from '../support/subcommands.js';
 import {

@@ -5,7 +5,7 @@ import type { PendingEntry } from '../../../shard/values/stream/stream-codec.js'
 import type { StreamId } from '../../../shard/values/stream/stream-id.js';
 import { measureEntry, type StreamValue } from '../../../shard/values/stream/stream-value.js';
 import type { WorkMeter } from '../../../shard/values/work-meter.js';
-import { CommandError, type SlotHandler } from '../../definition/command.js';
+import type { SlotHandler } from '../../definition/command.js';
 import {
   parseCountArg,
   parseIntegerArg,
@@ -13,6 +13,7 @@ import {
   syntaxError,
   toUpperCase,
 } from '../../protocol/arguments.js';
+import { CommandError } from '../../protocol/errors.js';
 import { array, bulk, integer, nil, nilArray, type Reply } from '../../protocol/reply.js';
 import {
   checkConsumer,

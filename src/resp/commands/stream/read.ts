@@ -11,13 +11,9 @@ import {
   type EntryQuery,
 } from '../../../shard/values/stream/stream-value.js';
 import type { WorkMeter } from '../../../shard/values/work-meter.js';
-import {
-  CommandError,
-  type Argv,
-  type SlotHandler,
-  type StreamBlockingSpec,
-} from '../../definition/command.js';
-import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
+import type { SlotHandler, StreamBlockingSpec } from '../../definition/command.js';
+import { parseIntegerArg, syntaxError, toUpperCase, type Argv } from '../../protocol/arguments.js';
+import { CommandError } from '../../protocol/errors.js';
 import { decodeReply } from '../../protocol/reply-reader.js';
 import { array, bulk, nilArray, type Reply } from '../../protocol/reply.js';
 import {

@@ -14,8 +14,9 @@ import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { ConsumerGroup } from '../../../shard/values/stream/consumer-group.js';
 import type { StreamId } from '../../../shard/values/stream/stream-id.js';
 import type { StreamValue } from '../../../shard/values/stream/stream-value.js';
-import { CommandError, type SlotHandler } from '../../definition/command.js';
+import type { SlotHandler } from '../../definition/command.js';
 import { parseCountArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
+import { CommandError } from '../../protocol/errors.js';
 import { array, integer, type Reply } from '../../protocol/reply.js';
 import { parseId } from './support.js';
 

@@ -12,7 +12,7 @@ import {
 } from '../../../shard/values/stream/stream-id.js';
 import type { StreamEntry, StreamValue } from '../../../shard/values/stream/stream-value.js';
 import { cheapStepUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
-import { CommandError } from '../../definition/command.js';
+import { CommandError } from '../../protocol/errors.js';
 import { array, bulk, type Reply } from '../../protocol/reply.js';
 import { neverActive, type Consumer } from '../../../shard/values/stream/stream-codec.js';
 

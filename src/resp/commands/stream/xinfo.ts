@@ -4,8 +4,9 @@ import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { unknownCount, type ConsumerGroup } from '../../../shard/values/stream/consumer-group.js';
 import type { StreamValue } from '../../../shard/values/stream/stream-value.js';
 import type { WorkMeter } from '../../../shard/values/work-meter.js';
-import { CommandError, type SlotHandler } from '../../definition/command.js';
+import type { SlotHandler } from '../../definition/command.js';
 import { parseIntegerArg, toUpperCase } from '../../protocol/arguments.js';
+import { CommandError } from '../../protocol/errors.js';
 import { array, bulk, fieldsReply, integer, nil, type Reply } from '../../protocol/reply.js';
 import { buildContainer, type Container } from '../support/subcommands.js';
 import {

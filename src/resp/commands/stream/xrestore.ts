@@ -6,8 +6,9 @@
  */
 import { noBytes } from '../../../runtime/bytes.js';
 import { unknownCount } from '../../../shard/values/stream/consumer-group.js';
-import { CommandError, type SlotHandler } from '../../definition/command.js';
+import type { SlotHandler } from '../../definition/command.js';
 import { parseCountArg, parseLongArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
+import { CommandError } from '../../protocol/errors.js';
 import { ok } from '../../protocol/reply.js';
 import { checkConsumer, checkLimit, parseId, requireStreamAndGroup } from './support.js';
 import { neverActive } from '../../../shard/values/stream/stream-codec.js';

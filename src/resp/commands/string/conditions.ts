@@ -8,8 +8,10 @@ import type { ClusterFeatures } from '../../../config/level.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { StringValue } from '../../../shard/values/value.js';
 import type { WorkMeter } from '../../../shard/values/work-meter.js';
-import { CommandError, type SlotCommand, type SlotHandler } from '../../definition/command.js';
+import type { SlotCommand, SlotHandler } from '../../definition/command.js';
+import { valueConditions } from '../../definition/permissions.js';
 import { arityError, toUpperCase } from '../../protocol/arguments.js';
+import { CommandError } from '../../protocol/errors.js';
 import { bulk, integer, nil } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { deleteKey } from '../support/key-changes.js';
@@ -17,9 +19,6 @@ import { loadString } from '../support/strings.js';
 import { computeDigest, digestLength } from './digest.js';
 
 const define = createCommandBuilder('string');
-
-/** The options that compare a key's value, or its digest, with their argument. */
-export const valueConditions: readonly string[] = ['IFEQ', 'IFNE', 'IFDEQ', 'IFDNE'];
 
 async function hasBytes(value: StringValue, bytes: Buffer): Promise<boolean> {
   return value.byteLength === bytes.length && (await loadString(value)).equals(bytes);

@@ -2,7 +2,8 @@
 import { noBytes } from '../../../runtime/bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { fitsInLong, parseLongArg, notFloatError, parseLong } from '../../protocol/arguments.js';
-import { CommandError, type SlotCommand, type SlotHandler } from '../../definition/command.js';
+import type { SlotCommand, SlotHandler } from '../../definition/command.js';
+import { CommandError } from '../../protocol/errors.js';
 import { bulk, integer, type Reply } from '../../protocol/reply.js';
 import { LongDouble } from '../support/long-double.js';
 import { createCommandBuilder } from '../support/command-builder.js';

@@ -2,8 +2,9 @@
 import { noBytes } from '../../../runtime/bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { tightLoopUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
-import { CommandError, firstTwoKeys, type SlotCommand } from '../../definition/command.js';
+import { firstTwoKeys, type SlotCommand } from '../../definition/command.js';
 import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
+import { CommandError } from '../../protocol/errors.js';
 import { array, bulk, integer, type Reply } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { loadString } from '../support/strings.js';

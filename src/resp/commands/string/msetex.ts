@@ -1,13 +1,8 @@
 /** MSETEX, which sets several strings with one expiry time, as in `MSETEX 2 a 1 b 2 NX EX 60`. */
 import { noBytes } from '../../../runtime/bytes.js';
-import {
-  CommandError,
-  noKeys,
-  type Argv,
-  type SlotCommand,
-  type SlotHandler,
-} from '../../definition/command.js';
-import { parseCountArg, parseLong, syntaxError } from '../../protocol/arguments.js';
+import { noKeys, type SlotCommand, type SlotHandler } from '../../definition/command.js';
+import { parseCountArg, parseLong, syntaxError, type Argv } from '../../protocol/arguments.js';
+import { CommandError } from '../../protocol/errors.js';
 import { integer } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { setKeepingExpiry } from '../support/strings.js';

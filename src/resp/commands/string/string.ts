@@ -4,13 +4,19 @@ import type { KeyOperation } from '../../../shard/apply/command.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import {
   allKeys,
-  CommandError,
-  type Argv,
   type ReplyMerger,
   type SlotCommand,
   type SlotHandler,
 } from '../../definition/command.js';
-import { parseIntegerArg, syntaxError, toUpperCase, arityError } from '../../protocol/arguments.js';
+import { valueConditions } from '../../definition/permissions.js';
+import {
+  arityError,
+  parseIntegerArg,
+  syntaxError,
+  toUpperCase,
+  type Argv,
+} from '../../protocol/arguments.js';
+import { CommandError } from '../../protocol/errors.js';
 import { array, bulk, integer, nil, ok, type Reply } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { parsePositiveExpiryTime, type ExpiryFormat } from '../support/expiry-time.js';
@@ -19,12 +25,7 @@ import { readString, setKeepingExpiry, writeStringRange } from '../support/strin
 import { counterCommands } from './counters.js';
 import { lcsCommand } from './lcs.js';
 import { mapAwaitable, type Awaitable } from '../../../runtime/awaitable.js';
-import {
-  conditionCommands,
-  meetsCondition,
-  requireConditionLevel,
-  valueConditions,
-} from './conditions.js';
+import { conditionCommands, meetsCondition, requireConditionLevel } from './conditions.js';
 
 const define = createCommandBuilder('string');
 

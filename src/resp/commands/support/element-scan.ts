@@ -4,7 +4,8 @@
  */
 import { noBytes } from '../../../runtime/bytes.js';
 import type { NamedElement } from '../../../shard/values/named-elements.js';
-import { CommandError, type SlotHandler } from '../../definition/command.js';
+import type { SlotHandler } from '../../definition/command.js';
+import { CommandError } from '../../protocol/errors.js';
 import { array, bulk, type Reply } from '../../protocol/reply.js';
 import { parseScanOptions } from './scan-options.js';
 

@@ -1,6 +1,6 @@
 /** Parses the expiry times in the arguments of commands such as SET and EXPIRE. */
 import { fitsInLong, parseLongArg } from '../../protocol/arguments.js';
-import { CommandError } from '../../definition/command.js';
+import { CommandError } from '../../protocol/errors.js';
 
 /**
  * The format of an expiry time: seconds (EX) or milliseconds (PX), relative to now or as Unix time

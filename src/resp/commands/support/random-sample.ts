@@ -3,8 +3,8 @@ import { MiB, toMapKey } from '../../../runtime/bytes.js';
 import type { Awaitable } from '../../../runtime/awaitable.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { cheapStepUnits } from '../../../shard/values/work-meter.js';
-import { CommandError } from '../../definition/command.js';
 import { ElementBudget, entryOverheadBytes } from '../../../shard/values/stored-elements.js';
+import { CommandError } from '../../protocol/errors.js';
 
 const sampleBytesMax = 16 * MiB;
 /** The estimated memory overhead of one sampled element until the reply is sent. */

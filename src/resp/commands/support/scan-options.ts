@@ -1,6 +1,6 @@
 /** Parses the MATCH, COUNT, TYPE and NOVALUES options of SCAN, HSCAN, SSCAN and ZSCAN. */
-import { CommandError } from '../../definition/command.js';
 import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
+import { CommandError } from '../../protocol/errors.js';
 import { Glob } from '../../protocol/glob.js';
 
 const defaultScanCount = 10;

@@ -1,11 +1,11 @@
 /** Helpers that the string, bitmap and HyperLogLog commands share. */
 import type { KeyspaceEvent } from '../../../shard/values/keyspace-events.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
-import { CommandError } from '../../definition/command.js';
 import { noBytes } from '../../../runtime/bytes.js';
 import type { Awaitable } from '../../../runtime/awaitable.js';
 import { ExpandedString } from '../../../shard/values/string/expanded-string.js';
 import type { StringValue } from '../../../shard/values/value.js';
+import { CommandError } from '../../protocol/errors.js';
 
 /**
  * The largest value size limit that a node can be configured with. The node checks its configured

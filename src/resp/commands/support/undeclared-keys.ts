@@ -3,8 +3,9 @@ import { KvError } from '../../../runtime/errors.js';
 import { crossSlotError } from '../../../shard/base/shard-errors.js';
 import { OutsideSlotError } from '../../../shard/values/key-source.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
-import { CommandError, type JobContext } from '../../definition/command.js';
+import type { JobContext } from '../../definition/command.js';
 import { expireDueFields } from '../../../shard/values/field-expiry/expire-fields.js';
+import { CommandError } from '../../protocol/errors.js';
 
 /**
  * Calls `keyspace.load`, and expires the keys' due hash fields. In a single-slot job, a key of another

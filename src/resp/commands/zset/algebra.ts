@@ -11,7 +11,7 @@ import { compareScoredMembers, type ScoredMember } from '../../../shard/values/s
 import type { SetValue } from '../../../shard/values/set-value.js';
 import type { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
 import { bytesPerUnit, cheapStepUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
-import { CommandError, noKeys, type SlotCommand, type SlotHandler } from '../../definition/command.js';
+import { noKeys, type SlotCommand, type SlotHandler } from '../../definition/command.js';
 import {
   parseCountArg,
   parseFloatArg,
@@ -20,6 +20,7 @@ import {
   syntaxError,
   toUpperCase,
 } from '../../protocol/arguments.js';
+import { CommandError } from '../../protocol/errors.js';
 import { integer } from '../../protocol/reply.js';
 import { createCommandBuilder, type CommandOptions } from '../support/command-builder.js';
 import { scoredMembersReply, storeSortedSet } from '../support/scored-members.js';

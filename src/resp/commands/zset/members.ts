@@ -9,7 +9,6 @@ import { toScoredMember } from '../../../shard/values/sorted-set-value.js';
 import { cheapStepUnits } from '../../../shard/values/work-meter.js';
 import {
   allKeysButLast,
-  CommandError,
   noKeys,
   type SlotCommand,
   type SlotHandler,
@@ -24,6 +23,7 @@ import {
   toUpperCase,
   arityError,
 } from '../../protocol/arguments.js';
+import { CommandError } from '../../protocol/errors.js';
 import {
   array,
   bulk,

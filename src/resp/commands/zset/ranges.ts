@@ -14,13 +14,14 @@ import {
 } from '../../../shard/values/score-order.js';
 import type { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
 import { cheapStepUnits } from '../../../shard/values/work-meter.js';
-import { CommandError, firstTwoKeys, type SlotCommand, type SlotHandler } from '../../definition/command.js';
+import { firstTwoKeys, type SlotCommand, type SlotHandler } from '../../definition/command.js';
 import {
   parseFloatArg,
   parseIntegerArg,
   syntaxError,
   toUpperCase,
 } from '../../protocol/arguments.js';
+import { CommandError } from '../../protocol/errors.js';
 import { array, bulk, integer } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { storeSortedSet, toMemberScorePair } from '../support/scored-members.js';

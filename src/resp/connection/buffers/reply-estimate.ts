@@ -5,7 +5,8 @@
  * is expected to read 30 large values.
  */
 import { KiB, MiB } from '../../../runtime/bytes.js';
-import type { Argv, Command } from '../../definition/command.js';
+import type { Command } from '../../definition/command.js';
+import type { Argv } from '../../protocol/arguments.js';
 
 /** The assumed size of a value about which nothing is known. */
 export const unknownValueBytes = 256 * KiB;

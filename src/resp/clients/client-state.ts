@@ -1,0 +1,66 @@
+/** The state of a Redis connection as commands see it. connection/connection.ts implements it. */
+import type { Socket } from 'node:net';
+import type { Reply, RespVersion } from '../protocol/reply.js';
+import type { Subscriptions } from '../pubsub/subscriptions.js';
+import type { ClientTracking, TrackedConnection } from '../tracking/client-tracking.js';
+import type { ClientBuffers, ClientDetails } from './client-registry.js';
+import type { Login } from './login.js';
+import type { Monitor } from './monitors.js';
+import type { ReplyMode } from './reply-mode.js';
+
+/** The MULTI and WATCH state of a connection. */
+export interface TransactionState {
+  /** The commands that are queued since MULTI, or undefined outside a transaction. */
+  readonly queueSize: { readonly commands: number; readonly bytes: number } | undefined;
+  /** The number of watched keys. */
+  readonly watchedCount: number;
+  /** Handles MULTI, which starts queueing commands. */
+  begin(): Reply;
+  discard(): Reply;
+  unwatch(): void;
+  /** Discards the queued commands, and unwatches all keys. */
+  reset(): void;
+}
+
+/** The state of a client's connection that commands may read and change. */
+export interface ClientState {
+  readonly isDisconnected: boolean;
+  readonly id: number;
+  /** The RESP version (2 or 3) that the client selected with HELLO. */
+  version: RespVersion;
+  /** The name that the client set with CLIENT SETNAME, or ''. */
+  name: string;
+  /** The database of the client's keys. It changes only while no other command is in flight. */
+  database: number;
+  /** True after READONLY, which lets followers serve the client's reads. */
+  readsReplicas: boolean;
+  readonly subscriptions: Subscriptions;
+  readonly tracking: ClientTracking;
+  /** True if the connection closes after the pending replies are sent. */
+  isClosing: boolean;
+  readonly transaction: TransactionState;
+  readonly login: Login;
+  readonly socket: Socket;
+  readonly replyMode: ReplyMode;
+  readonly details: ClientDetails;
+  /**
+   * Aborts when the current blocking command must end, because of CLIENT UNBLOCK or a disconnect.
+   */
+  readonly unblockSignal: AbortSignal | undefined;
+  /**
+   * The reply that an aborted blocking command returns, unless the command has already popped an
+   * element.
+   */
+  readonly unblockReply: Reply;
+}
+
+/** A connection as the commands of other connections see it. */
+export interface ConnectedClient extends ClientState, Monitor {
+  readonly isBlocked: boolean;
+  readonly isMonitor: boolean;
+  readonly buffers: ClientBuffers;
+  /** Ends the blocking command. Resolves to true if the client received `reply`. */
+  unblock(reply: Reply): Promise<boolean>;
+  abortBlockedCommand(): void;
+  readonly pushInvalidation: TrackedConnection['pushInvalidation'];
+}
