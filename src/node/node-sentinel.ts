@@ -3,7 +3,7 @@ import { describeRemoval } from '../cluster/node-replacement.js';
 import { formatAddress, resolvePlainAnnounceAddress, type Address } from '../config/address.js';
 import type { RespListener } from '../resp/connection/resp-listener.js';
 import type { PeerCalls } from '../resp/peers/peer-calls.js';
-import { SentinelGroup } from '../resp/sentinel/sentinel-group.js';
+import { SentinelGroup } from '../resp/peers/sentinel-group.js';
 import type { PubSubBroker } from '../resp/pubsub/broker.js';
 import { Sentinel, type ShardPlacement } from '../resp/sentinel/sentinel.js';
 import type { NodeComponents } from './components.js';

@@ -18,7 +18,7 @@ import {
 } from '../clients/client-selection.js';
 import type { PubSubBroker } from '../pubsub/broker.js';
 import { clearScriptCache, scriptCache } from '../scripts/script-cache.js';
-import type { SentinelGroup } from '../sentinel/sentinel-group.js';
+import type { SentinelGroup } from './sentinel-group.js';
 import { PeerCalls, type PeerCallsOptions } from './peer-calls.js';
 import { ScriptReplicator } from './script-replicator.js';
 import type { Peers } from './peers.js';

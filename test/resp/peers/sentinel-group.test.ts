@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { peerTimeoutMs } from '../../../src/resp/peers/peer-calls.js';
-import { pollIntervalMs, SentinelGroup } from '../../../src/resp/sentinel/sentinel-group.js';
+import { pollIntervalMs, SentinelGroup } from '../../../src/resp/peers/sentinel-group.js';
 import { PeerNetwork } from '../support/peer-network.js';
 
 describe('the Sentinel ports of a cluster', () => {

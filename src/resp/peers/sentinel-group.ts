@@ -10,9 +10,9 @@ import type { DescribeSentinelReply } from '../../../proto/messages.js';
 import { formatAddress, parseAddress, type Address } from '../../config/address.js';
 import type { Cancel } from '../../runtime/clock.js';
 import { rpc } from '../../wire/rpc.js';
-import type { PeerCalls } from '../peers/peer-calls.js';
+import type { PeerCalls } from './peer-calls.js';
 import type { PubSubBroker } from '../pubsub/broker.js';
-import type { Sentinel, SentinelInstance, SentinelView } from './sentinel.js';
+import type { Sentinel, SentinelInstance, SentinelView } from '../sentinel/sentinel.js';
 import { switchMasterChannel } from '../pubsub/sentinel-topics.js';
 
 export const pollIntervalMs = 500;
