@@ -37,7 +37,16 @@ const layers: readonly (readonly string[])[] = [
   ['src/watch'],
   ['src/locks'],
   ['src/api/grpc'],
-  ['src/api/services', 'src/resp'],
+  ['src/api/services', 'src/resp/protocol', 'src/resp/cluster'],
+  ['src/resp/pubsub', 'src/resp/scripts', 'src/resp/store', 'src/resp/tracking'],
+  ['src/resp/config', 'src/resp/sentinel'],
+  ['src/resp/clients'],
+  ['src/resp/peers'],
+  ['src/resp/definition'],
+  ['src/resp/commands/support'],
+  ['src/resp/commands'],
+  ['src/resp/execution'],
+  ['src/resp/connection'],
   ['src/dashboard'],
   ['src/node'],
   ['src/instances'],
@@ -191,7 +200,7 @@ const isWithinPath = (file: string, place: string): boolean =>
 
 /** Returns the layer of the longest directory prefix that matches the file, or -1. */
 function findLayer(file: string): number {
-  const holders = layers.map((floor) => floor.filter((place) => isWithinPath(file, place)));
+  const holders = layers.map((layer) => layer.filter((place) => isWithinPath(file, place)));
   const lengths = holders.map((places) => Math.max(0, ...places.map((place) => place.length)));
   const longest = Math.max(...lengths);
   return longest === 0 ? -1 : lengths.indexOf(longest);
@@ -206,7 +215,6 @@ function findImportViolation(file: string, target: string): string | undefined {
     return `${file} imports ${target}: ${rule.from} may import ${may}`;
   }
   const [own, other] = [findLayer(file), findLayer(target)];
-  if (own < 0) return `${file}: no floor is defined for this folder (scripts/check-layers.ts)`;
   const isClosed =
     restrictedImports.from.some((place) => isWithinPath(file, place)) &&
     restrictedImports.to.some((place) => isWithinPath(target, place));
@@ -215,14 +223,18 @@ function findImportViolation(file: string, target: string): string | undefined {
   return `${file} imports ${target}, which is not below it (scripts/check-layers.ts)`;
 }
 
-function findLayerDirectory(file: string, floor: number): string | undefined {
-  return layers[floor]?.find((place) => isWithinPath(file, place));
+function findLayerDirectory(file: string, layer: number): string | undefined {
+  return layers[layer]?.find((place) => isWithinPath(file, place));
 }
 
 /** Tests and scripts may import anything, so they are not checked. */
 function checkLayers(): string[] {
   const problems: string[] = [];
   for (const file of ['raft', 'storage', 'proto', 'src', 'jepsen'].flatMap(listSourceFiles)) {
+    if (findLayer(file) < 0 && !importRules.some(({ from }) => isWithinPath(file, from))) {
+      problems.push(`${file}: no layer is defined for its directory (scripts/check-layers.ts)`);
+      continue;
+    }
     const text = stripComments(readFileSync(join(projectRoot, file), 'utf8'));
     for (const target of listImports(file, text)) {
       const problem = findImportViolation(file, target);
