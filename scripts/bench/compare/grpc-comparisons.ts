@@ -3,7 +3,7 @@ import type { CommitBuild } from '../../../jepsen/build-commit.js';
 import { requirePrograms } from '../required-programs.js';
 import type { ComparedStore } from '../stores/compared-store.js';
 import { startEtcd } from '../stores/etcd-cluster.js';
-import { startQuorate, startWithTls, type QuorateOptions } from '../stores/quorate-cluster.js';
+import { startQuorate, type QuorateOptions } from '../stores/quorate-cluster.js';
 import { buildManyKeyTables } from './many-key-tables.js';
 import { scaleKeyCount, type ComparisonOptions } from './rounds.js';
 import { buildSingleKeyTable } from './single-key-table.js';
@@ -11,19 +11,12 @@ import { requireParity, runComparison, type ComparisonTable, type Competitor } f
 
 const h2loadPackage = { h2load: 'nghttp2-client' };
 
-function defineVariant(
-  name: string,
-  options: QuorateOptions = {},
-  start: typeof startQuorate = startQuorate,
-): Competitor<ComparedStore> {
-  return { name, start: (directory, shards) => start(directory, { ...options, shards }) };
+function defineVariant(name: string, options: QuorateOptions = {}): Competitor<ComparedStore> {
+  return { name, start: (directory, shards) => startQuorate(directory, { ...options, shards }) };
 }
 
 function buildAllTables(options: ComparisonOptions): readonly ComparisonTable<ComparedStore>[] {
-  return [
-    ...buildManyKeyTables(scaleKeyCount(options)),
-    buildSingleKeyTable({ withBatches: true }),
-  ];
+  return [...buildManyKeyTables(scaleKeyCount(options)), buildSingleKeyTable()];
 }
 
 export function compareWithEtcd(options: ComparisonOptions): Promise<void> {
@@ -44,32 +37,3 @@ export function compareWithCommit(
   const tables = buildAllTables(options).map(requireParity);
   return runComparison({ base, measured: defineVariant('this build'), tables }, options);
 }
-
-function compareVariants(
-  base: Competitor<ComparedStore>,
-  measured: Competitor<ComparedStore>,
-  options: ComparisonOptions,
-): Promise<void> {
-  requirePrograms(h2loadPackage);
-  const tables = [buildSingleKeyTable({ withBatches: false })];
-  return runComparison({ base, measured, tables }, options);
-}
-
-/** Compares grpc-js with Quorate's own HTTP/2 implementation. */
-export const compareHttp2Implementations = (options: ComparisonOptions): Promise<void> =>
-  compareVariants(
-    defineVariant('node', { flags: { http2: 'node' } }),
-    defineVariant('lean'),
-    options,
-  );
-
-export const compareTls = (options: ComparisonOptions): Promise<void> =>
-  compareVariants(defineVariant('plain'), defineVariant('TLS', {}, startWithTls), options);
-
-/** Compares TLS without and with authorization, for which requests carry an auth token. */
-export const compareAuthorization = (options: ComparisonOptions): Promise<void> =>
-  compareVariants(
-    defineVariant('TLS', {}, startWithTls),
-    defineVariant('rights', { withRights: true }, startWithTls),
-    options,
-  );

@@ -1,6 +1,6 @@
 /**
  * `npm run bench -- --vs redis` runs redis-benchmark in alternating rounds against redis-server, Kvrocks
- * and three Quorate nodes. With `--ledis`, it repeats the comparison with LedisDB. `--vs COMMIT` runs
+ * and three Quorate nodes. `--vs COMMIT` runs
  * the main table, the job queue and the microbenchmarks against another build of Quorate.
  */
 import type { CommitBuild } from '../../../jepsen/build-commit.js';
@@ -15,7 +15,7 @@ import {
 } from '../load/redis-benchmark.js';
 import { setKeys, withRedisClient } from '../load/redis-keys.js';
 import { isInstalled, requirePrograms } from '../required-programs.js';
-import { startKvrocks, startLedis, startQuorateRedis, startRedis } from '../stores/redis-server.js';
+import { startKvrocks, startQuorateRedis, startRedis } from '../stores/redis-server.js';
 import { buildApplicationLoads, buildQueueTable } from './application-loads.js';
 import {
   runByDuration,
@@ -25,11 +25,6 @@ import {
   type Workload,
 } from './rounds.js';
 import { requireParity, runComparison, type ComparisonTable } from './tables.js';
-
-export interface RedisComparisonOptions extends ComparisonOptions {
-  /** Path of ledis-server, or undefined to leave LedisDB out. */
-  readonly ledis: string | undefined;
-}
 
 const redisToolPackages = { 'redis-benchmark': 'redis-tools', 'redis-cli': 'redis-tools' };
 const pipelineDepths = [1, 16];
@@ -159,28 +154,25 @@ function buildMicroTable(label: string, keyCount: number): ComparisonTable<RespS
   return { ...strings, workloads: [...strings.workloads, ...others] };
 }
 
-const buildPlainTable = (label: string, keyCount: number): ComparisonTable<RespServer> =>
-  buildStringTable(label, { title: '4 shards, plain port of one node', shards: 4, keyCount });
-
 function buildMainTable(label: string, keyCount: number): ComparisonTable<RespServer> {
-  const table = buildPlainTable(label, keyCount);
+  const table = buildStringTable(label, {
+    title: '4 shards, plain port of one node',
+    shards: 4,
+    keyCount,
+  });
   return { ...table, workloads: [...table.workloads, ...buildApplicationLoads(label, keyCount)] };
 }
 
-export async function compareWithRedis(options: RedisComparisonOptions): Promise<void> {
+export async function compareWithRedis(options: ComparisonOptions): Promise<void> {
   requirePrograms({ 'redis-server': 'redis-server', ...redisToolPackages });
-  const { ledis } = options;
   const keyCount = scaleKeyCount(options);
   const measured = { name: 'Quorate', start: startQuorateRedis };
   const secondBase = isInstalled('kvrocks') ? { name: 'Kvrocks', start: startKvrocks } : undefined;
-  const otherTables = [
-    buildStringTable('cluster', { title: '4 shards, cluster port', shards: 4, keyCount }),
-    buildMicroTable('micro', keyCount),
-  ];
   const tables = [
     { ...buildMainTable('plain', keyCount), secondBase },
     buildQueueTable('follower'),
-    ...otherTables,
+    buildStringTable('cluster', { title: '4 shards, cluster port', shards: 4, keyCount }),
+    buildMicroTable('micro', keyCount),
   ];
   console.log('Three replicas of Quorate on shared cores are compared with one process.');
   if (secondBase === undefined)
@@ -191,11 +183,6 @@ export async function compareWithRedis(options: RedisComparisonOptions): Promise
     { base: { name: 'Redis', start: (directory) => startRedis(directory) }, measured, tables },
     options,
   );
-  if (ledis === undefined) return;
-  // LedisDB runs only the tests that redis-benchmark has built in.
-  const ledisTables = [buildPlainTable('plain', keyCount), ...otherTables];
-  const base = { name: 'LedisDB', start: (directory: string) => startLedis(ledis, directory) };
-  await runComparison({ base, measured, tables: ledisTables }, options);
 }
 
 /** Compares the Redis commands of this build with those of a commit. The case names start with `redis`. */

@@ -3,8 +3,9 @@
  * measures the protocol and the Raft log, without forwarding and without reads from disk.
  */
 import { runRpcLoad } from '../load/h2load.js';
-import { generateLoad } from '../load/load-process.js';
+import { cycleKeys, enumerateKeys, limitDuration } from '../load/key-space.js';
 import type { LoadStats } from '../load/load-stats.js';
+import { runPipelineLoad } from '../load/pipeline-load.js';
 import type { ComparedStore } from '../stores/compared-store.js';
 import { runByDuration, type Workload } from './rounds.js';
 import type { ComparisonTable } from './tables.js';
@@ -45,8 +46,6 @@ async function runSingleKeyCase(
   const calls = Math.ceil(wantedCalls / connections) * connections;
   const puts = {
     addresses: store.addresses.slice(0, 1),
-    hasTls: store.hasTls === true,
-    token: store.token,
     path: store.putPath,
     bodies: keys.map((key) => store.encodePutRequest(key, putValue)),
   };
@@ -67,7 +66,7 @@ async function runSingleKeyCase(
   return { ...stats, operations: calls, failures: 0 };
 }
 
-export function buildSingleKeyWorkload(loadCase: SingleKeyCase): Workload<ComparedStore> {
+function buildSingleKeyWorkload(loadCase: SingleKeyCase): Workload<ComparedStore> {
   const { operation, connections, streams, keyCount } = loadCase;
   const keys = keyCount === undefined ? 'one key' : `${keyCount} keys`;
   return {
@@ -77,14 +76,7 @@ export function buildSingleKeyWorkload(loadCase: SingleKeyCase): Workload<Compar
   };
 }
 
-const batchLoad = {
-  connections: 4,
-  streams: 8,
-  batch: 128,
-  keys: 100_000,
-  valueBytes: putValue.byteLength,
-};
-const batchLoadTimeoutSeconds = 120;
+const pipelineKeyCount = 100_000;
 
 /**
  * Sends batches on the streaming Pipeline RPC. etcd cannot batch independent operations, so it runs
@@ -98,25 +90,24 @@ function buildPipelineWorkload(operation: 'put' | 'get'): Workload<ComparedStore
     codePath: `Pipeline ${operation}`,
     run: async (store, seconds) => {
       if (store.library === undefined) return unary.run(store, seconds);
-      const spec = { ...batchLoad, endpoints: store.addresses.slice(0, 1) };
+      const addresses = store.addresses.slice(0, 1);
       if (!loadedStores.has(store)) {
-        const limits = { seconds: batchLoadTimeoutSeconds, operationsMax: spec.keys };
-        await generateLoad({ ...spec, ...limits, operation: 'put' });
+        await runPipelineLoad({
+          addresses,
+          operation: 'put',
+          nextKey: enumerateKeys(pipelineKeyCount),
+        });
         loadedStores.add(store);
       }
-      const result = await generateLoad({ ...spec, operation, seconds, operationsMax: 0 });
-      return { ...result, failures: result.errors };
+      const pickRandomKey = (): number => Math.floor(Math.random() * pipelineKeyCount);
+      const keys = operation === 'put' ? cycleKeys(pipelineKeyCount) : pickRandomKey;
+      return runPipelineLoad({ addresses, operation, nextKey: limitDuration(keys, seconds) });
     },
   };
 }
 
-/** Builds the table. The generator of Pipeline batches supports neither TLS nor auth tokens. */
-export function buildSingleKeyTable({
-  withBatches,
-}: {
-  readonly withBatches: boolean;
-}): ComparisonTable<ComparedStore> {
-  const batches = withBatches ? (['put', 'get'] as const).map(buildPipelineWorkload) : [];
+export function buildSingleKeyTable(): ComparisonTable<ComparedStore> {
+  const batches = (['put', 'get'] as const).map(buildPipelineWorkload);
   return {
     title: 'Microbenchmark: one shard, connections only to the leader',
     shards: 1,

@@ -7,6 +7,26 @@ const messagePrefixBytes = 5;
 /** Node's default limit of 10 MB is too small for a thousand open streams. */
 const sessionMemoryMb = 256;
 
+/** Calls `onMessage` with each gRPC message that arrives on the stream, without its prefix. */
+export function readMessages(stream: ClientHttp2Stream, onMessage: (bytes: Buffer) => void): void {
+  let chunks: Buffer[] = [];
+  let missingBytes = 0;
+  stream.on('data', (chunk: Buffer) => {
+    chunks.push(chunk);
+    missingBytes -= chunk.length;
+    if (missingBytes > 0) return;
+    let rest = chunks.length === 1 ? chunk : Buffer.concat(chunks);
+    while (rest.length >= messagePrefixBytes) {
+      const end = messagePrefixBytes + rest.readUInt32BE(1);
+      missingBytes = end - rest.length;
+      if (missingBytes > 0) break;
+      onMessage(rest.subarray(messagePrefixBytes, end));
+      rest = rest.subarray(end);
+    }
+    chunks = rest.length === 0 ? [] : [rest];
+  });
+}
+
 export class GrpcConnection {
   private readonly session: ClientHttp2Session;
   private isClosed = false;
@@ -50,22 +70,7 @@ export class GrpcConnection {
         const { 'grpc-status': status, 'grpc-message': message } = headers;
         if (status !== undefined) failure = status === '0' ? undefined : `${status} ${message}`;
       });
-    let chunks: Buffer[] = [];
-    let missingBytes = 0;
-    stream.on('data', (chunk: Buffer) => {
-      chunks.push(chunk);
-      missingBytes -= chunk.length;
-      if (missingBytes > 0) return;
-      let rest = chunks.length === 1 ? chunk : Buffer.concat(chunks);
-      while (rest.length >= messagePrefixBytes) {
-        const end = messagePrefixBytes + rest.readUInt32BE(1);
-        missingBytes = end - rest.length;
-        if (missingBytes > 0) break;
-        handlers.onReply(method.reply.decode(rest.subarray(messagePrefixBytes, end)));
-        rest = rest.subarray(end);
-      }
-      chunks = rest.length === 0 ? [] : [rest];
-    });
+    readMessages(stream, (bytes) => handlers.onReply(method.reply.decode(bytes)));
     stream.on('error', (error) => (failure = String(error)));
     stream.on('close', () => {
       if (this.isClosed) return;

@@ -14,8 +14,9 @@ import { requirePrograms } from '../required-programs.js';
 import { withSystem, type ComparedStore } from '../stores/compared-store.js';
 import { startEtcd } from '../stores/etcd-cluster.js';
 import { startQuorate } from '../stores/quorate-cluster.js';
+import { etcdMethods } from './etcd-methods.js';
 import { GrpcConnection } from './grpc-connection.js';
-import { createEtcdContender, leaseTtlSeconds } from './locks.js';
+import { leaseTtlSeconds } from './locks.js';
 import { RatioTable, scaleCount, type Pair, type RoundOptions } from './ratio-table.js';
 
 const [shortQueueLength, longQueueLength] = [8, 1000];
@@ -88,6 +89,19 @@ async function measureHandovers(
   } finally {
     client.close();
   }
+}
+
+/** Returns a function that acquires and releases the lock. */
+async function createEtcdContender(
+  connection: GrpcConnection,
+  lease: number,
+  name: string,
+): Promise<() => Promise<unknown>> {
+  await connection.call(etcdMethods.grant, { ttl: leaseTtlSeconds, id: lease });
+  return async () => {
+    const { key } = await connection.call(etcdMethods.lock, { name: Buffer.from(name), lease });
+    return connection.call(etcdMethods.unlock, { key });
+  };
 }
 
 export async function measureLockQueues(options: RoundOptions): Promise<void> {

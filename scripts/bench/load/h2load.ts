@@ -16,9 +16,6 @@ const h2loadTimeoutMs = 300_000;
 export interface RpcLoad {
   /** Target addresses as host:port. The h2load processes are assigned to them round-robin. */
   readonly addresses: readonly string[];
-  readonly hasTls: boolean;
-  /** The auth token to send, if any. */
-  readonly token: string | undefined;
   /** The gRPC path, as /package.Service/Method. */
   readonly path: string;
   /** Encoded protobuf requests. Each is sent repeatedly by its own h2load process. */
@@ -50,7 +47,7 @@ async function runH2loadProcess(
   at: number,
   directory: string,
 ): Promise<H2loadResult> {
-  const { addresses, hasTls, token, path, bodies, streams } = load;
+  const { addresses, path, bodies, streams } = load;
   const address = addresses[at % addresses.length] ?? '';
   const calls = load.calls / bodies.length;
   const connections = Math.max(1, Math.round(load.connections / bodies.length));
@@ -70,11 +67,10 @@ async function runH2loadProcess(
       'content-type: application/grpc',
       '-H',
       'te: trailers',
-      ...(token === undefined ? [] : ['-H', `authorization: Bearer ${token}`]),
       '-d',
       body,
       `--log-file=${log}`,
-      `${hasTls ? 'https' : 'http'}://${address}${path}`,
+      `http://${address}${path}`,
     ],
     { timeout: h2loadTimeoutMs, maxBuffer: 1 << 24 },
   );

@@ -52,6 +52,12 @@ export function enumerateKeys(count: number): KeySource {
   return () => (next < count ? next++ : undefined);
 }
 
+/** Supplies the key numbers below `count` in order, and then starts again. */
+export function cycleKeys(count: number): KeySource {
+  let next = 0;
+  return () => next++ % count;
+}
+
 /** Supplies key numbers from `source` for the given time, which starts now. */
 export function limitDuration(source: KeySource, seconds: number): KeySource {
   const endMs = performance.now() + seconds * 1000;

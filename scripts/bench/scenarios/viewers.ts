@@ -11,9 +11,10 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { printTable } from '../../../src/cli/output.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
-import { generateLoad } from '../load/load-process.js';
+import { cycleKeys, limitDuration } from '../load/key-space.js';
 import { median } from '../median.js';
 import { sumCpuSeconds, waitUntilIdle } from '../process-figures.js';
+import { runPuts } from '../stores/quorate-cluster.js';
 import { warmUpSeconds } from '../warm-up.js';
 
 const viewerCount = 10;
@@ -27,15 +28,7 @@ const pagePolls = [
   { route: 'charts', intervalMs: 5000 },
   { route: 'migrations', intervalMs: 2000 },
 ];
-const putLoad = {
-  operation: 'put',
-  connections: 64,
-  streams: 1,
-  batch: 1,
-  keys: 100_000,
-  valueBytes: 256,
-  operationsMax: 0,
-} as const;
+const keyCount = 100_000;
 
 /** Reads a reply without unpacking it, because a real browser works on another machine. */
 function fetchReply(url: string): Promise<void> {
@@ -114,7 +107,7 @@ export async function measureViewers({
     const { httpAddress } = cluster.node(1);
     const pids = ids.map((node) => cluster.pid(node) ?? 0);
     const measureRate = async (duration = seconds): Promise<number> => {
-      const result = await generateLoad({ ...putLoad, endpoints, seconds: duration });
+      const result = await runPuts(endpoints, 1, limitDuration(cycleKeys(keyCount), duration));
       return result.operations / result.seconds;
     };
     await withViewers(httpAddress, () => measureRate(warmUpSeconds));

@@ -27,10 +27,6 @@ export interface Follower {
 export interface ComparedStore extends ComparedSystem {
   /** Client addresses. The leader of the first shard comes first. */
   readonly addresses: readonly string[];
-  /** True if requests must use TLS. */
-  readonly hasTls?: boolean;
-  /** The auth token to send with each request. */
-  readonly token?: string | undefined;
   /** Quorate's client library, in the version of the nodes. It is absent for etcd. */
   readonly library?: QuorateClient;
   /** The gRPC path of the put method, as /package.Service/Method. */

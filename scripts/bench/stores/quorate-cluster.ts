@@ -3,12 +3,11 @@ import { join } from 'node:path';
 import { pathToFileURL } from 'node:url';
 import { createCodec } from '../../../proto/definitions.js';
 import type { GetRequest, PutRequest } from '../../../proto/messages.js';
-import { createCa, createNodeCertificate } from '../../../src/auth/issue.js';
-import { bootstrapPermissions } from '../../../src/cli/security/auth-steps.js';
 import { LocalCluster, type LocalClusterOptions } from '../../../src/testing/local-cluster.js';
 import { timeoutMsMax } from '../../../src/client/client-options.js';
 import { QuorateClient, slotOf } from '../../../src/client/index.js';
-import { enumerateKeys } from '../load/key-space.js';
+import { enumerateKeys, type KeySource } from '../load/key-space.js';
+import type { LoadStats } from '../load/load-stats.js';
 import { runUnaryLoad } from '../load/unary-load.js';
 import { buildProbeOptions, takeLoopDelay } from '../loop-delay.js';
 import type { ComparedStore, ComparedSystem, Follower } from './compared-store.js';
@@ -31,8 +30,6 @@ type ClusterOptions = Pick<
 export interface QuorateOptions extends ClusterOptions {
   /** The entry point of the client library. Default: the library of this build. */
   readonly library?: string;
-  /** If true, requests need an auth token. This requires TLS. */
-  readonly withRights?: boolean;
 }
 
 /** Starts three nodes with the probe for event loop delay. */
@@ -61,17 +58,6 @@ export async function startProbedCluster(
   };
 }
 
-/** Starts a cluster with TLS on all ports. */
-export async function startWithTls(
-  directory: string,
-  options: QuorateOptions = {},
-): Promise<ComparedStore> {
-  const [ca, tls] = [join(directory, 'ca'), join(directory, 'node')];
-  await createCa({ directory: ca });
-  await createNodeCertificate({ ca, directory: tls });
-  return startQuorate(directory, { ...options, flags: { tls } });
-}
-
 async function importClientClass(library: string | undefined): Promise<typeof QuorateClient> {
   if (library === undefined) return QuorateClient;
   // Every release exports this class, with the methods that the benchmarks call.
@@ -95,18 +81,23 @@ async function findFollower(cluster: LocalCluster, client: QuorateClient): Promi
   };
 }
 
-/** Loads keys without the client library, whose sessions would expire during a measurement. */
-async function loadKeys(addresses: readonly string[], count: number): Promise<void> {
-  const { failures } = await runUnaryLoad({
+/** Runs unary puts on 64 connections, and rejects if any of them fails. */
+export async function runPuts(
+  addresses: readonly string[],
+  streams: number,
+  nextKey: KeySource,
+): Promise<LoadStats> {
+  const stats = await runUnaryLoad({
     addresses,
     operation: 'put',
     path: quorateMethods.putPath,
     encodeRequest: quorateMethods.encodePutRequest,
     connections: 64,
-    streams: 16,
-    nextKey: enumerateKeys(count),
+    streams,
+    nextKey,
   });
-  if (failures > 0) throw new Error(`${failures} of ${count} keys could not be loaded`);
+  if (stats.failures > 0) throw new Error(`${stats.failures} puts failed`);
+  return stats;
 }
 
 /** Sums the keys of all shards. The replica with the most keys has applied every acknowledged put. */
@@ -120,28 +111,26 @@ async function countKeys(cluster: LocalCluster): Promise<number> {
 
 export async function startQuorate(
   directory: string,
-  { library, withRights = false, ...options }: QuorateOptions = {},
+  { library, ...options }: QuorateOptions = {},
 ): Promise<ComparedStore> {
   const Client = await importClientClass(library);
   const { cluster, system } = await startProbedCluster(directory, options);
-  const { tls } = options.flags ?? {};
   // The other load generators set no deadline, so that queueing shows as latency, not as failure.
   const client = new Client({
     endpoints: cluster.endpoints,
     timeoutMs: timeoutMsMax,
-    ...(tls !== undefined && { tls }),
   });
   const leader = (await cluster.leader(1)) ?? 1;
-  const user = withRights ? await bootstrapPermissions(client, 'bench') : undefined;
   const others = cluster.nodes.filter(({ node }) => node !== leader);
   return {
     ...system,
-    hasTls: tls !== undefined,
-    token: user?.token,
     library: client,
     addresses: [cluster.node(leader), ...others].map(({ clientAddress }) => clientAddress),
     ...quorateMethods,
-    loadKeys: (count) => loadKeys(cluster.endpoints, count),
+    // The client library must not load the keys, because its sessions would expire during a round.
+    loadKeys: async (count) => {
+      await runPuts(cluster.endpoints, 16, enumerateKeys(count));
+    },
     findFollower: () => findFollower(cluster, client),
     // Revisions are counted per slot, and each benchmark key is in a different slot. So the sum of
     // the keys' revisions grows by one with each put.

@@ -4,8 +4,6 @@
  */
 import { execFile, spawn, type ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
-import { mkdirSync, writeFileSync } from 'node:fs';
-import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import type { LocalCluster, LocalClusterOptions } from '../../../src/testing/local-cluster.js';
@@ -80,26 +78,6 @@ export async function startKvrocks(directory: string): Promise<RespServer> {
   return Object.assign(await RespServerProcess.start(port, 'kvrocks', flags), {
     lacksKeyCount: true,
   });
-}
-
-/** Starts LedisDB. `program` is the path of ledis-server. */
-export async function startLedis(program: string, directory: string): Promise<RespServer> {
-  const port = await freePortBlock([0]);
-  const [config, data] = [join(directory, 'ledis.toml'), join(directory, 'data')];
-  mkdirSync(data);
-  const options = {
-    addr: `127.0.0.1:${port}`,
-    http_addr: '',
-    data_dir: data,
-    db_name: 'goleveldb',
-    db_sync_commit: 2,
-  };
-  const lines = Object.entries(options).map(
-    ([name, value]) => `${name} = ${JSON.stringify(value)}`,
-  );
-  writeFileSync(config, `${lines.join('\n')}\n`);
-  const server = await RespServerProcess.start(port, program, [`-config=${config}`]);
-  return Object.assign(server, { lacksKeyCount: true });
 }
 
 class RespServerProcess implements RespServer {

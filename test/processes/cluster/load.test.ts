@@ -1,46 +1,11 @@
 import { expect } from 'chai';
-import { execFile } from 'node:child_process';
-import { join } from 'node:path';
-import { promisify } from 'node:util';
-import type { LoadResult, LoadSpec } from '../../../scripts/bench/load/load-generator.js';
+import { enumerateKeys } from '../../../scripts/bench/load/key-space.js';
+import { runPipelineLoad } from '../../../scripts/bench/load/pipeline-load.js';
+import { runPuts } from '../../../scripts/bench/stores/quorate-cluster.js';
 import { withCluster } from '../support/fixture.js';
 
-const run = promisify(execFile);
-const extension = import.meta.filename.endsWith('.ts') ? 'ts' : 'js';
-const generator = join(
-  import.meta.dirname,
-  `../../../scripts/bench/load/load-generator.${extension}`,
-);
-
 /** The load is a fixed number of operations, so that a slow machine runs the same test. */
-const operationsMax = 5000;
-const base = { keys: operationsMax, valueBytes: 256, operationsMax, seconds: 100 };
-const loads: readonly (Omit<LoadSpec, 'endpoints'> & { readonly name: string })[] = [
-  {
-    ...base,
-    name: 'puts in batches of 128',
-    operation: 'put',
-    connections: 4,
-    streams: 8,
-    batch: 128,
-  },
-  {
-    ...base,
-    name: 'gets in batches of 128',
-    operation: 'get',
-    connections: 4,
-    streams: 8,
-    batch: 128,
-  },
-  {
-    ...base,
-    name: 'single puts on 64 connections',
-    operation: 'put',
-    connections: 64,
-    streams: 4,
-    batch: 1,
-  },
-];
+const operations = 5000;
 
 describe('a cluster under load', function () {
   this.timeout(400_000);
@@ -49,18 +14,14 @@ describe('a cluster under load', function () {
   // socket-pair.ts in src/api).
   it('answers every request, and no node crashes', () =>
     withCluster({}, async ({ cluster }) => {
-      for (const { name, ...load } of loads) {
-        const spec: LoadSpec = { ...load, endpoints: cluster.endpoints };
-        const { stdout } = await run(
-          process.execPath,
-          [...process.execArgv, generator, JSON.stringify(spec)],
-          { timeout: 120_000 },
-        );
-        const { errors, firstError, operations } = JSON.parse(stdout) as LoadResult;
-        expect(firstError, name).to.equal('');
-        expect(errors, name).to.equal(0);
-        expect(operations, name).to.be.at.least(operationsMax);
+      const addresses = cluster.endpoints;
+      for (const operation of ['put', 'get'] as const) {
+        const nextKey = enumerateKeys(operations);
+        const batched = await runPipelineLoad({ addresses, operation, nextKey });
+        expect(batched, `${operation}s in batches`).to.include({ operations, failures: 0 });
       }
+      const single = await runPuts(addresses, 4, enumerateKeys(operations));
+      expect(single, 'single puts on 64 connections').to.include({ operations, failures: 0 });
       cluster.assertRunning();
     }));
 });
