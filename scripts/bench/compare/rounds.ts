@@ -2,20 +2,25 @@
  * Runs workloads against systems that take turns, so that a change in the machine's speed affects
  * them equally. Only the ratio within a round is meaningful.
  */
+import { printTable } from '../../../src/cli/output.js';
 import type { LoadStats } from '../load/load-stats.js';
+import { median } from '../median.js';
 import { readThreadCpuSeconds, sumCpuSeconds, waitUntilIdle } from '../process-figures.js';
 import type { ComparedSystem } from '../stores/compared-store.js';
 import { warmUpCpuSeconds, warmUpSeconds } from '../warm-up.js';
 
-export interface ComparisonOptions {
+export interface RoundOptions {
   /** Number of rounds per case. The median is reported. */
   readonly turns: number;
   /** Duration of a round before scaling. */
   readonly seconds: number;
+  /** Factor for the numbers of keys and clients, and for durations. */
+  readonly scale: number;
+}
+
+export interface ComparisonOptions extends RoundOptions {
   /** Number of keys that the main tables load, before scaling. */
   readonly keys: number;
-  /** Factor for the key count, and for the duration of rounds and warm-up. */
-  readonly scale: number;
   /** Selects cases; see `selectWorkloads`. */
   readonly only: string | undefined;
 }
@@ -188,7 +193,11 @@ export interface ComparedSystems<System> {
   readonly secondBase?: System | undefined;
 }
 
-/** Runs a workload in alternating rounds. The system that starts a round alternates as well. */
+/** Reverses the sides in every other round, so that a drift of the machine affects them equally. */
+const orderSides = <Side>(sides: readonly Side[], turn: number): readonly Side[] =>
+  turn % 2 === 0 ? sides : sides.toReversed();
+
+/** Warms the systems up, and runs a workload on them in alternating rounds. */
 export async function runAlternatingRounds<System extends ComparedSystem>(
   systems: ComparedSystems<System>,
   workload: Workload<System>,
@@ -208,7 +217,91 @@ export async function runAlternatingRounds<System extends ComparedSystem>(
   ].flatMap(({ system, load, results }) => (system && load ? { system, load, results } : []));
   for (const { system, load } of sides) await warmUp(system, load, scale);
   for (let turn = 0; turn < turns; turn++)
-    for (const { system, load, results } of turn % 2 === 0 ? sides : sides.toReversed())
+    for (const { system, load, results } of orderSides(sides, turn))
       results.push(await measureRound(system, load, scaleSeconds(seconds, scale)));
   return { name: workload.name, target: workload.target, ...rounds };
+}
+
+export interface RatioCase {
+  readonly name: string;
+  readonly comparedWith: string;
+  /** The target is a minimum for a rate, and a maximum for the others. */
+  readonly unit: '/s' | 'ms' | 'ms CPU';
+  readonly target?: number | undefined;
+}
+
+/** The two figures of one round. */
+export interface Pair {
+  readonly measured: number;
+  readonly base: number;
+}
+
+export const scaleCount = (count: number, { scale }: RoundOptions): number =>
+  Math.max(2, Math.round(count * Math.min(1, scale)));
+
+const formatFigure = (figure: number): string =>
+  figure.toLocaleString('en', { maximumSignificantDigits: 3 });
+
+/** Measures two figures in alternating rounds. */
+export async function alternate(
+  turns: number,
+  sides: Readonly<Record<keyof Pair, () => Promise<number>>>,
+): Promise<readonly Pair[]> {
+  const pairs: Pair[] = [];
+  for (let turn = 0; turn < turns; turn++) {
+    const pair = { base: NaN, measured: NaN };
+    for (const side of orderSides(['base', 'measured'] as const, turn))
+      pair[side] = await sides[side]();
+    pairs.push(pair);
+  }
+  return pairs;
+}
+
+/** Repeats `operation` in concurrent loops for the given time, and returns the rate per second. */
+export async function measureRate(
+  seconds: number,
+  operations: readonly (() => Promise<unknown>)[],
+): Promise<number> {
+  const startMs = performance.now();
+  let count = 0;
+  await Promise.all(
+    operations.map(async (operation) => {
+      for (; performance.now() < startMs + seconds * 1000; count++) await operation();
+    }),
+  );
+  return (count * 1000) / (performance.now() - startMs);
+}
+
+/** Prints pairs of figures, with their ratios beside the targets. */
+export class RatioTable {
+  private readonly rows: string[][] = [];
+
+  constructor({ seconds, turns, scale }: RoundOptions, shards = '1 shard') {
+    const warning = scale < 1 ? 'SHORTENED RUN: ' : '';
+    console.log(`${warning}3 nodes, ${shards}; medians of ${turns} rounds of ${seconds} s.`);
+  }
+
+  add({ name, comparedWith, unit, target }: RatioCase, pairs: readonly Pair[]): void {
+    const ratios = pairs.map(({ measured, base }) => measured / base);
+    const ratio = median(ratios);
+    const formatSide = (side: keyof Pair): string =>
+      `${formatFigure(median(pairs.map((pair) => pair[side])))} ${unit}`;
+    const isMet = target === undefined || (unit === '/s' ? ratio >= target : ratio <= target);
+    const row = [
+      name,
+      formatSide('measured'),
+      comparedWith,
+      formatSide('base'),
+      formatFigure(ratio),
+      `${formatFigure(Math.min(...ratios))} to ${formatFigure(Math.max(...ratios))}`,
+      target === undefined ? '' : `${unit === '/s' ? '>=' : '<='} ${target}`,
+      isMet ? '' : 'MISSED',
+    ];
+    process.stderr.write(`${row.join(' | ')}\n`);
+    this.rows.push(row);
+  }
+
+  print(): void {
+    printTable(['case', '', 'compared with', '', 'ratio', 'rounds', 'target', ''], this.rows);
+  }
 }

@@ -7,6 +7,7 @@
  * history has both costs.
  */
 import { MiB } from '../../../src/runtime/bytes.js';
+import { RatioTable, scaleCount, type RoundOptions } from '../compare/rounds.js';
 import { limitDuration, valueBytes, type KeySource } from '../load/key-space.js';
 import { runUnaryLoad } from '../load/unary-load.js';
 import { sumCpuSeconds, waitUntilIdle } from '../process-figures.js';
@@ -14,7 +15,6 @@ import { requirePrograms } from '../required-programs.js';
 import { withSystem, type ComparedStore } from '../stores/compared-store.js';
 import { startEtcd } from '../stores/etcd-cluster.js';
 import { startQuorate } from '../stores/quorate-cluster.js';
-import { RatioTable, scaleCount, type RoundOptions } from './ratio-table.js';
 
 const trimmedHistoryMib = 16;
 /** Compaction is the largest cost of the history, and would not begin in a short run with larger memtables. */

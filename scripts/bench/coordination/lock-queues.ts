@@ -10,6 +10,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { connect } from '../../../src/client/index.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { rpc } from '../../../src/wire/rpc.js';
+import { RatioTable, scaleCount, type Pair, type RoundOptions } from '../compare/rounds.js';
 import { requirePrograms } from '../required-programs.js';
 import { withSystem, type ComparedStore } from '../stores/compared-store.js';
 import { startEtcd } from '../stores/etcd-cluster.js';
@@ -17,7 +18,6 @@ import { startQuorate } from '../stores/quorate-cluster.js';
 import { etcdMethods } from './etcd-methods.js';
 import { GrpcConnection } from './grpc-connection.js';
 import { leaseTtlSeconds } from './locks.js';
-import { RatioTable, scaleCount, type Pair, type RoundOptions } from './ratio-table.js';
 
 const [shortQueueLength, longQueueLength] = [8, 1000];
 /** Before the rounds, the lock passes through the whole long queue, which shows that all have joined it. */

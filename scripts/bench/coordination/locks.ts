@@ -1,17 +1,17 @@
 /** `--only locks` compares the renewal of a lease that has many keys with that of a lease with one. */
 import type { LeaseId } from '../../../proto/messages.js';
 import { rpc } from '../../../src/wire/rpc.js';
-import { withSystem, type ComparedStore } from '../stores/compared-store.js';
-import { startQuorate } from '../stores/quorate-cluster.js';
-import { warmUpSeconds } from '../warm-up.js';
-import { withConnections, type GrpcConnection } from './grpc-connection.js';
 import {
   alternate,
   measureRate,
   RatioTable,
   scaleCount,
   type RoundOptions,
-} from './ratio-table.js';
+} from '../compare/rounds.js';
+import { withSystem, type ComparedStore } from '../stores/compared-store.js';
+import { startQuorate } from '../stores/quorate-cluster.js';
+import { warmUpSeconds } from '../warm-up.js';
+import { withConnections, type GrpcConnection } from './grpc-connection.js';
 
 const attachedKeyCount = 1000;
 export const leaseTtlSeconds = 3600;

@@ -1,10 +1,10 @@
 /** `--only queue-head` measures the reads of a queue with one job, before and after a million others were finished. */
 import { connect, type KvConnection } from '../../../src/client/index.js';
 import type { LocalCluster } from '../../../src/testing/local-cluster.js';
+import { RatioTable, scaleCount, type RoundOptions } from '../compare/rounds.js';
 import { withSystem } from '../stores/compared-store.js';
 import { startProbedCluster } from '../stores/quorate-cluster.js';
 import { listPids, measureCpu, runBesideBystander, waitForIndexes } from './ranges.js';
-import { RatioTable, scaleCount, type RoundOptions } from './ratio-table.js';
 
 const finishedJobs = 1_000_000;
 const jobsInFlight = 1000;

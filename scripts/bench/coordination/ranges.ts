@@ -7,6 +7,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { defaultServerEntryPoint, type LocalCluster } from '../../../src/testing/local-cluster.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { buildCommit } from '../../../jepsen/build-commit.js';
+import { RatioTable, scaleCount, type RoundOptions } from '../compare/rounds.js';
 import { buildKey, deriveValue } from '../load/key-space.js';
 import { encodeCommands, RespConnection } from '../load/resp-connection.js';
 import { sumMetric } from '../node-metrics.js';
@@ -16,7 +17,6 @@ import { startEtcd } from '../stores/etcd-cluster.js';
 import { startProbedCluster } from '../stores/quorate-cluster.js';
 import { etcdMethods } from './etcd-methods.js';
 import { withConnections, type GrpcConnection } from './grpc-connection.js';
-import { RatioTable, scaleCount, type RoundOptions } from './ratio-table.js';
 
 const releaseWithoutIndex = { name: '0.3.0', commit: 'c1248db1' };
 const [largeKeyCount, smallKeyCount] = [1_000_000, 100_000];

@@ -1,5 +1,6 @@
 /** `--only watchers` measures what the event history and open watchers cost the writers. */
 import { rpc } from '../../../src/wire/rpc.js';
+import { alternate, RatioTable, scaleCount, type RoundOptions } from '../compare/rounds.js';
 import { limitDuration } from '../load/key-space.js';
 import { runUnaryLoad } from '../load/unary-load.js';
 import { readRssMiB, waitUntilIdle } from '../process-figures.js';
@@ -7,7 +8,6 @@ import { withSystem, type ComparedStore } from '../stores/compared-store.js';
 import { startQuorate } from '../stores/quorate-cluster.js';
 import { warmUpSeconds } from '../warm-up.js';
 import { withConnections } from './grpc-connection.js';
-import { alternate, RatioTable, scaleCount, type RoundOptions } from './ratio-table.js';
 import { openWatchers } from './watchers.js';
 
 /** This is a node's limit, and includes the stalled watcher. */

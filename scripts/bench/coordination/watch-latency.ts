@@ -2,6 +2,7 @@
  * `--only watch` measures the time from sending a put until the last watcher of its key has the
  * event, beside etcd. One put is in flight, and it goes to the watchers' node.
  */
+import { alternate, RatioTable, scaleCount, type RoundOptions } from '../compare/rounds.js';
 import { deriveValue } from '../load/key-space.js';
 import { median } from '../median.js';
 import { requirePrograms } from '../required-programs.js';
@@ -10,7 +11,6 @@ import { startEtcd } from '../stores/etcd-cluster.js';
 import { startQuorate } from '../stores/quorate-cluster.js';
 import { warmUpSeconds } from '../warm-up.js';
 import { withConnections } from './grpc-connection.js';
-import { alternate, RatioTable, scaleCount, type RoundOptions } from './ratio-table.js';
 import { etcdWatchApi, openWatchers, quorateWatchApi, type WatchApi } from './watchers.js';
 
 const fanOutWatcherCount = 1000;

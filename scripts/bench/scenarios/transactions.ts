@@ -4,18 +4,18 @@
  */
 import { QuorateClient, slotOf } from '../../../src/client/index.js';
 import { runQueueRound } from '../compare/job-queue.js';
+import { valueBytes } from '../load/key-space.js';
+import { runRedisBenchmark, type RedisTest, type RespServer } from '../load/redis-benchmark.js';
+import { median } from '../median.js';
+import { sumMetric } from '../node-metrics.js';
 import {
+  runByDuration,
   alternate,
   measureRate,
   RatioTable,
   type RatioCase,
   type RoundOptions,
-} from '../coordination/ratio-table.js';
-import { valueBytes } from '../load/key-space.js';
-import { runRedisBenchmark, type RedisTest, type RespServer } from '../load/redis-benchmark.js';
-import { median } from '../median.js';
-import { sumMetric } from '../node-metrics.js';
-import { runByDuration } from '../compare/rounds.js';
+} from '../compare/rounds.js';
 import { requirePrograms } from '../required-programs.js';
 import { withSystem } from '../stores/compared-store.js';
 import { startQuorateRedis, type QuorateRespServer } from '../stores/redis-server.js';
