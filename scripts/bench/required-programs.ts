@@ -1,4 +1,5 @@
 /** Checks for the external programs that comparisons with other stores need. */
+import { execFileSync } from 'node:child_process';
 import { accessSync, constants } from 'node:fs';
 import { delimiter, join } from 'node:path';
 
@@ -11,6 +12,11 @@ export function isInstalled(program: string): boolean {
       return false;
     }
   });
+}
+
+/** Prints the version of another store, which belongs with every figure that is compared with it. */
+export function printVersion(program: string): void {
+  console.log(execFileSync(program, ['--version'], { encoding: 'utf8' }).split('\n')[0]);
 }
 
 /**

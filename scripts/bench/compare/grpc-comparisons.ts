@@ -2,7 +2,7 @@
 import type { CommitBuild } from '../../../jepsen/build-commit.js';
 import { requirePrograms } from '../required-programs.js';
 import type { ComparedStore } from '../stores/compared-store.js';
-import { startEtcd } from '../stores/etcd-cluster.js';
+import { requireEtcd, startEtcd } from '../stores/etcd-cluster.js';
 import { startQuorate, type QuorateOptions } from '../stores/quorate-cluster.js';
 import { buildManyKeyTables } from './many-key-tables.js';
 import { scaleKeyCount, type ComparisonOptions } from './rounds.js';
@@ -20,7 +20,8 @@ function buildAllTables(options: ComparisonOptions): readonly ComparisonTable<Co
 }
 
 export function compareWithEtcd(options: ComparisonOptions): Promise<void> {
-  requirePrograms({ etcd: 'etcd-server', ...h2loadPackage });
+  requireEtcd();
+  requirePrograms(h2loadPackage);
   const base = { name: 'etcd', start: startEtcd };
   const tables = buildAllTables(options);
   return runComparison({ base, measured: defineVariant('Quorate'), tables }, options);

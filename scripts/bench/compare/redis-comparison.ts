@@ -14,7 +14,7 @@ import {
   type RespServer,
 } from '../load/redis-benchmark.js';
 import { setKeys, withRedisClient } from '../load/redis-keys.js';
-import { isInstalled, requirePrograms } from '../required-programs.js';
+import { isInstalled, printVersion, requirePrograms } from '../required-programs.js';
 import { startKvrocks, startQuorateRedis, startRedis } from '../stores/redis-server.js';
 import { buildApplicationLoads, buildQueueTable } from './application-loads.js';
 import {
@@ -175,10 +175,12 @@ export async function compareWithRedis(options: ComparisonOptions): Promise<void
     buildMicroTable('micro', keyCount),
   ];
   console.log('Three replicas of Quorate on shared cores are compared with one process.');
+  printVersion('redis-server');
   if (secondBase === undefined)
     console.log(
       'Kvrocks is left out, because kvrocks is not on the PATH. conda-forge has a package.',
     );
+  else printVersion('kvrocks');
   await runComparison(
     { base: { name: 'Redis', start: (directory) => startRedis(directory) }, measured, tables },
     options,

@@ -11,9 +11,8 @@ import { RatioTable, scaleCount, type RoundOptions } from '../compare/rounds.js'
 import { limitDuration, valueBytes, type KeySource } from '../load/key-space.js';
 import { runUnaryLoad } from '../load/unary-load.js';
 import { sumCpuSeconds, waitUntilIdle } from '../process-figures.js';
-import { requirePrograms } from '../required-programs.js';
 import { withSystem, type ComparedStore } from '../stores/compared-store.js';
-import { startEtcd } from '../stores/etcd-cluster.js';
+import { requireEtcd, startEtcd } from '../stores/etcd-cluster.js';
 import { startQuorate } from '../stores/quorate-cluster.js';
 
 const trimmedHistoryMib = 16;
@@ -88,7 +87,7 @@ export function measureHistoryCost(
   options: RoundOptions,
   commit?: { readonly name: string; readonly program: string },
 ): Promise<void> {
-  requirePrograms({ etcd: 'etcd-server' });
+  requireEtcd();
   const limitMib = scaleCount(trimmedHistoryMib, options);
   const off = defineRetention('history off', 'off');
   const trimming = defineRetention('history being trimmed', `=2h,${limitMib}`);

@@ -11,9 +11,8 @@ import { connect } from '../../../src/client/index.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { RatioTable, scaleCount, type Pair, type RoundOptions } from '../compare/rounds.js';
-import { requirePrograms } from '../required-programs.js';
 import { withSystem, type ComparedStore } from '../stores/compared-store.js';
-import { startEtcd } from '../stores/etcd-cluster.js';
+import { requireEtcd, startEtcd } from '../stores/etcd-cluster.js';
 import { startQuorate } from '../stores/quorate-cluster.js';
 import { etcdMethods } from './etcd-methods.js';
 import { GrpcConnection } from './grpc-connection.js';
@@ -105,7 +104,7 @@ async function createEtcdContender(
 }
 
 export async function measureLockQueues(options: RoundOptions): Promise<void> {
-  requirePrograms({ etcd: 'etcd-server' });
+  requireEtcd();
   const table = new RatioTable(options);
   const length = scaleCount(longQueueLength, options);
   // The rounds do not alternate, because the renewals of a long queue would slow down the short one.

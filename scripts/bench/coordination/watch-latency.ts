@@ -5,9 +5,8 @@
 import { alternate, RatioTable, scaleCount, type RoundOptions } from '../compare/rounds.js';
 import { deriveValue } from '../load/key-space.js';
 import { median } from '../median.js';
-import { requirePrograms } from '../required-programs.js';
 import { withSystem } from '../stores/compared-store.js';
-import { startEtcd } from '../stores/etcd-cluster.js';
+import { requireEtcd, startEtcd } from '../stores/etcd-cluster.js';
 import { startQuorate } from '../stores/quorate-cluster.js';
 import { warmUpSeconds } from '../warm-up.js';
 import { withConnections } from './grpc-connection.js';
@@ -87,7 +86,7 @@ async function compareAtNode(
 }
 
 export function measureWatchLatency(options: RoundOptions): Promise<void> {
-  requirePrograms({ etcd: 'etcd-server' });
+  requireEtcd();
   const table = new RatioTable(options);
   return withSystem(startQuorate, (quorateStore) =>
     withSystem(startEtcd, async (etcdStore) => {

@@ -1,5 +1,5 @@
 /**
- * Runs etcd from Debian's etcd-server package for comparison, with fsync on. All settings but the
+ * Runs the etcd on the PATH for comparison, with fsync on. All settings but the
  * storage quota have their defaults.
  */
 import { spawn, type ChildProcess } from 'node:child_process';
@@ -12,6 +12,7 @@ import protobuf from 'protobufjs';
 import { freePorts } from '../../../src/testing/ports.js';
 import { buildKey, deriveValue } from '../load/key-space.js';
 import { frameMessage } from '../load/unary-load.js';
+import { printVersion, requirePrograms } from '../required-programs.js';
 import type { ComparedStore } from './compared-store.js';
 
 const host = '127.0.0.1';
@@ -184,6 +185,12 @@ async function loadKeys(address: string, count: number): Promise<void> {
   } finally {
     session.destroy();
   }
+}
+
+/** Throws if etcd is not installed, and otherwise prints its version. */
+export function requireEtcd(): void {
+  requirePrograms({ etcd: 'etcd-server' });
+  printVersion('etcd');
 }
 
 export async function startEtcd(directory: string): Promise<ComparedStore> {
