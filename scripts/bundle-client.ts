@@ -14,7 +14,10 @@ import { writeCommonJsDeclarations } from './bundle-declarations.js';
 import { formatLicenses, keepModuleLocations, replaceFile, replaceRequires } from './bundling.js';
 import { projectRoot } from './project-root.js';
 
-const [clientEntry, testingEntry] = ['dist/src/client/index', 'dist/src/testing/index'];
+/** This is the entry point of the client library, without its extension. */
+const clientEntry = 'dist/src/client/index';
+/** This is the entry point of `quorate/testing`, without its extension. */
+const testingEntry = 'dist/src/testing/index';
 const realTimePath = join(projectRoot, 'dist/src/client/real-time.js');
 
 /** Fake timers also patch the built-in modules, whose exports a CommonJS bundle looks up at each call. */

@@ -28,8 +28,14 @@ const { values } = parseArgs({
     commit: { type: 'string' },
   },
 });
-const [minutes, firstSeed] = [Number(values.minutes), Number(values.seed)];
-const [onlyCase, nodes] = [Number(values.case), Number(values.nodes)];
+/** The run goes on for this many minutes. */
+const minutes = Number(values.minutes);
+/** The run starts with this seed. */
+const firstSeed = Number(values.seed);
+/** Only the case with this number runs, unless it is 0. */
+const onlyCase = Number(values.case);
+/** The cluster under test has this many nodes. */
+const nodes = Number(values.nodes);
 if (!(minutes >= 0) || ![firstSeed, onlyCase, nodes].every(Number.isInteger) || nodes < 1)
   exitWith(usage);
 

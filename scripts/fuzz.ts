@@ -24,7 +24,10 @@ const { values } = parseArgs({
     seed: { type: 'string', default: String(randomInt(2 ** 32)) },
   },
 });
-const [minutes, seed] = [Number(values.minutes), Number(values.seed)];
+/** The run goes on for this many minutes. */
+const minutes = Number(values.minutes);
+/** This seed determines the random inputs. */
+const seed = Number(values.seed);
 if (!(minutes >= 0) || !Number.isInteger(seed)) {
   console.error('usage: npm run fuzz -- [--minutes NUMBER] [--seed INTEGER]');
   process.exit(2);

@@ -28,7 +28,14 @@ interface SizeCase {
   readonly isCold?: boolean;
 }
 
-const [warmUpMs, measuredMs, idleSampleMs, idleTimeoutMs] = [1500, 600, 1000, 60_000];
+/** A case runs for this long before it is measured, unless it is cold or the server starts warm. */
+const warmUpMs = 1500;
+/** A warm case is measured for this long. */
+const measuredMs = 600;
+/** The CPU use of the idle server is sampled for this long. */
+const idleSampleMs = 1000;
+/** A case waits at most this long for background work to end. */
+const idleTimeoutMs = 60_000;
 const elementsPerPipeline = 1000;
 /** Multiplying by this prime spreads the runs over a collection. */
 const stride = 104_729;

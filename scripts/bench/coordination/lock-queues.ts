@@ -18,7 +18,10 @@ import { etcdMethods } from './etcd-methods.js';
 import { GrpcConnection } from './grpc-connection.js';
 import { leaseTtlSeconds } from './locks.js';
 
-const [shortQueueLength, longQueueLength] = [8, 1000];
+/** The baseline has this many contenders. */
+const shortQueueLength = 8;
+/** The measured queue has this many contenders, before scaling. */
+const longQueueLength = 1000;
 /** Before the rounds, the lock passes through the whole long queue, which shows that all have joined it. */
 const warmUpHandovers = longQueueLength;
 

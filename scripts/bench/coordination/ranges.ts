@@ -19,10 +19,16 @@ import { etcdMethods } from './etcd-methods.js';
 import { withConnections, type GrpcConnection } from './grpc-connection.js';
 
 const releaseWithoutIndex = { name: '0.3.0', commit: 'c1248db1' };
-const [largeKeyCount, smallKeyCount] = [1_000_000, 100_000];
+/** The main cases read from this many keys, before scaling. */
+const largeKeyCount = 1_000_000;
+/** A store with this many keys shows how the cost of a page depends on the key count. */
+const smallKeyCount = 100_000;
 const shards = 4;
 const pageLength = 10;
-const [keysPerBatch, batchesInFlight] = [500, 8];
+/** The keys are loaded in batches of this size. */
+const keysPerBatch = 500;
+/** This many batches are loaded at once. */
+const batchesInFlight = 8;
 const backgroundWorkTimeoutMs = 300_000;
 /** All keys start with `key-`, so this bound follows the last of them. */
 const rangeEnd = Buffer.from('key.');

@@ -19,7 +19,10 @@ import { buildKey, deriveValue, largeValueBytes } from '../load/key-space.js';
 
 /** The migration id and the source shard of a restore. */
 const restoreIds = { id: 1, peer: 0 };
-const [slotsPerBatch, concurrentBatches] = [256, 3];
+/** A batch imports this many consecutive slots. */
+const slotsPerBatch = 256;
+/** This many batches are imported at once. */
+const concurrentBatches = 3;
 const chunkBytes = 768 * KiB;
 /** The change number of all records and slots. */
 const change = 1;

@@ -14,7 +14,10 @@ export interface StreamOptions {
   readonly scale: number;
 }
 
-const [shortLength, longLength] = [1000, 1_000_000];
+/** The baseline stream has this many entries. */
+const shortLength = 1000;
+/** The long stream has this many entries, before scaling. */
+const longLength = 1_000_000;
 const callsPerCase = 20_000;
 const entriesPerTransaction = 1000;
 const value = 'x'.repeat(valueBytes);
