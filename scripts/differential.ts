@@ -28,7 +28,7 @@ const { values } = parseArgs({
     commit: { type: 'string' },
   },
 });
-/** The run goes on for this many minutes. */
+/** The run goes on for this many minutes. With 0, it ends after the first seed. */
 const minutes = Number(values.minutes);
 /** The run starts with this seed. */
 const firstSeed = Number(values.seed);

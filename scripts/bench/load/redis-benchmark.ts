@@ -25,8 +25,6 @@ export interface RespServer extends ComparedSystem {
   readonly followerPort?: number;
   /** True if DBSIZE is missing, or reports an earlier scan. */
   readonly lacksKeyCount?: boolean;
-  /** The database that the clients select. */
-  readonly database?: number;
   /**
    * Returns how often the server has executed the command, or undefined if it keeps no such
    * counter.
@@ -70,7 +68,6 @@ export async function runRedisBenchmark(server: RespServer, test: RedisTest): Pr
     [
       ...Object.entries(flags).flatMap(([flag, value]) => [`-${flag}`, String(value)]),
       ...(clusterPort === undefined ? [] : ['--cluster']),
-      ...(server.database === undefined ? [] : ['--dbnum', String(server.database)]),
       '--csv',
       ...(test.args === undefined ? [] : [command.toUpperCase(), ...test.args]),
     ],
