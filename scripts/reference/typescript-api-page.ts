@@ -95,6 +95,8 @@ function printDeclaration(node: ts.Node, isValue: boolean): string {
   return text.replace(/^(export )?(declare )?/, '');
 }
 
+const renderCode = (lines: readonly string[]): string => ['```ts', ...lines, '```'].join('\n');
+
 function renderItem(checker: ts.TypeChecker, { symbol, isValue }: ApiItem): readonly string[] {
   const comment = ts.displayPartsToString(symbol.getDocumentationComment(checker));
   const code = listDeclarations(symbol).map((node) => printDeclaration(node, isValue));
@@ -103,7 +105,11 @@ function renderItem(checker: ts.TypeChecker, { symbol, isValue }: ApiItem): read
     .split('\n\n')
     .filter((text) => text !== '')
     .map((text) => (text.startsWith('    ') ? text : escapeText(text)));
-  return [`### ${symbol.name}`, ...paragraphs, ['```ts', ...code, '```'].join('\n')];
+  const examples = symbol
+    .getJsDocTags(checker)
+    .filter(({ name }) => name === 'example')
+    .flatMap(({ text }) => ['Example:', renderCode([ts.displayPartsToString(text)])]);
+  return [`### ${symbol.name}`, ...paragraphs, renderCode(code), ...examples];
 }
 
 function renderSection(checker: ts.TypeChecker, items: readonly ApiItem[]): readonly string[] {
@@ -126,7 +132,8 @@ export function renderTypeScriptApiPage(): string {
   return renderPage('TypeScript API', [
     'This page lists the exports of `quorate` and `quorate/testing`. The package `quorate-client` has the same exports as `quorate`.\n' +
       'Most applications start with [`connect`](#connect), which returns a [`KvConnection`](#kvconnection), and most tests with\n' +
-      '[`startCluster`](#startcluster). The guides to the [client library](../develop/client.md) and to [testing](../develop/testing.md) have examples.',
+      '[`startCluster`](#startcluster). The guides to the [client library](../develop/client.md) and to [testing](../develop/testing.md) explain them.\n' +
+      'In the examples below, `kv` is the result of `connect()`, and the comment after a `console.log` is its output.',
     '`quorate` also exports `ReadLevel` and the types of the gRPC messages, such as `GetRequest`. [RPCs](rpcs.md) describes their\n' +
       'fields, which TypeScript spells in camel case.',
     ...modules.flatMap(({ name, items }) => [`## ${name}`, ...renderSection(checker, items)]),

@@ -9,6 +9,13 @@ import type { LeaseOptions, RequestOptions } from './store/options.js';
 /**
  * The low-level client; `connect()` offers a simpler API on top. Methods reject with KvError.
  * Writes carry a session, so a retry is never applied twice.
+ *
+ * @example
+ * const client = new QuorateClient({ endpoints: ['127.0.0.1:7400'] });
+ * const key = Uint8Array.of(1, 2, 3);
+ * await client.put({ key, value: Buffer.from('hello') });
+ * console.log((await client.get({ key })).found); // true
+ * client.close();
  */
 export class QuorateClient extends KvClient {
   /** Locks and elections have text names and values in both APIs. */

@@ -85,6 +85,10 @@ export class KvConnection extends KvStore<string> {
   /**
    * Executes a Redis command on the keys of one slot, and returns the decoded reply. An error reply rejects. The
    * command is not retried after an unknown outcome, and a blocking command returns at once.
+   *
+   * @example
+   * await kv.redis('RPUSH', 'steps', 'build', 'test');
+   * console.log(await kv.redis('LRANGE', 'steps', 0, -1)); // [ 'build', 'test' ]
    */
   redis(command: string, ...args: readonly RedisArgument[]): Promise<RedisReply> {
     return executeAsText(this.client, command, args);
@@ -116,6 +120,12 @@ export class KvConnection extends KvStore<string> {
 /**
  * Returns a client for a cluster. Connections open on first use, so an unreachable cluster fails the first operation
  * and not this call. Throws a `KvError` with the code KV_INVALID for invalid options.
+ *
+ * @example
+ * const kv = connect({ endpoints: ['127.0.0.1:7400', '127.0.0.1:7410'] });
+ * await kv.put('greeting', 'hello');
+ * console.log(await kv.get('greeting')); // hello
+ * kv.close();
  */
 export function connect(options: ConnectOptions = {}): KvConnection {
   checkOptions(options, connectRules, `connect({ endpoints: ['${defaultEndpoint}'] })`);

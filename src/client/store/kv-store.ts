@@ -130,37 +130,76 @@ export class KvStore<V> {
     this.scope = scope;
   }
 
-  /** Returns a view that prepends `prefix` to every key. Namespaces nest, and share the connection. */
+  /**
+   * Returns a view that prepends `prefix` to every key. Namespaces nest, and share the connection.
+   *
+   * @example
+   * await kv.namespace('city:').put('1', 'Oslo');
+   * console.log(await kv.get('city:1')); // Oslo
+   */
   namespace(prefix: string): KvStore<V> {
     checkArgument('prefix', prefix, stringRule, "namespace('user:')");
     return new KvStore({ ...this.scope, prefix: this.scope.prefix + prefix });
   }
 
-  /** Returns a view of the same keys with JSON values. The type `T` is not checked at run time. */
+  /**
+   * Returns a view of the same keys with JSON values. The type `T` is not checked at run time.
+   *
+   * @example
+   * const products = kv.namespace('product:').json<{ cents: number }>();
+   * await products.put('tea', { cents: 450 });
+   * console.log(await products.get('tea')); // { cents: 450 }
+   */
   json<T = unknown>(...extra: readonly never[]): KvStore<T> {
     checkNoArguments(extra, "json().get('key')");
     return new KvStore({ ...this.scope, codec: createJsonCodec<T>() });
   }
 
-  /** Returns a view of the same keys with binary values. */
+  /**
+   * Returns a view of the same keys with binary values.
+   *
+   * @example
+   * await kv.bytes().put('pixel', Uint8Array.of(255, 128, 0));
+   */
   bytes(...extra: readonly never[]): KvStore<Uint8Array> {
     checkNoArguments(extra, "bytes().get('key')");
     return new KvStore({ ...this.scope, codec: bytesCodec });
   }
 
-  /** Returns the value, or undefined if the key does not exist. */
+  /**
+   * Returns the value, or undefined if the key does not exist.
+   *
+   * @example
+   * await kv.put('theme', 'dark');
+   * console.log(await kv.get('theme')); // dark
+   * console.log(await kv.get('no-such-key')); // undefined
+   */
   async get(key: string, options: ReadOptions = {}): Promise<V | undefined> {
     const { kv } = await this.read(key, options, "get('key', { level: 'stale' })");
     return kv ? decodeEntry(this.scope, key, kv).value : undefined;
   }
 
-  /** Returns the value with its revision and expiry, or undefined if the key does not exist. */
+  /**
+   * Returns the value with its revision and expiry, or undefined if the key does not exist.
+   *
+   * @example
+   * // The put applies only if nobody has changed the key since the read.
+   * const entry = await kv.entry('title');
+   * const { applied } = await kv.put('title', 'Draft', { ifRevision: entry?.revision ?? 0 });
+   * console.log(applied); // true
+   */
   async entry(key: string, options: ReadOptions = {}): Promise<Entry<V> | undefined> {
     const { kv } = await this.read(key, options, "entry('key', { level: 'stale' })");
     return kv ? decodeEntry(this.scope, key, kv) : undefined;
   }
 
-  /** Returns the values in the order of `keys`. Each key is read separately, so the result is not a snapshot. */
+  /**
+   * Returns the values in the order of `keys`. Each key is read separately, so the result is not a snapshot.
+   *
+   * @example
+   * await kv.put('width', '80');
+   * console.log(await kv.getMany(['width', 'height'])); // [ '80', undefined ]
+   */
   async getMany(keys: readonly string[], options: ReadOptions = {}): Promise<(V | undefined)[]> {
     const usage = "getMany(['a', 'b'], { level: 'stale' })";
     const { scope } = this;
@@ -180,7 +219,14 @@ export class KvStore<V> {
     });
   }
 
-  /** Sets the value. Without `ttlMs` the key does not expire, even if it had an expiry before. */
+  /**
+   * Sets the value. Without `ttlMs` the key does not expire, even if it had an expiry before.
+   *
+   * @example
+   * await kv.put('seat:12', 'Ann', { ttlMs: 600_000 });
+   * const { applied } = await kv.put('seat:12', 'Bob', { ifAbsent: true });
+   * console.log(applied); // false
+   */
   async put(key: string, value: V, options: PutOptions = {}): Promise<PutResult> {
     const usage = "put('key', value, { ttlMs: 60_000, ifAbsent: true })";
     const { scope } = this;
@@ -205,7 +251,14 @@ export class KvStore<V> {
     }
   }
 
-  /** Deletes the key. Returns false if the key did not exist, or if `ifRevision` did not hold. */
+  /**
+   * Deletes the key. Returns false if the key did not exist, or if `ifRevision` did not hold.
+   *
+   * @example
+   * await kv.put('draft', 'text');
+   * console.log(await kv.delete('draft')); // true
+   * console.log(await kv.delete('draft')); // false
+   */
   async delete(key: string, options: DeleteOptions = {}): Promise<boolean> {
     const usage = "delete('key', { ifRevision: 7 })";
     const { scope } = this;
@@ -219,7 +272,13 @@ export class KvStore<V> {
     }
   }
 
-  /** Adds to a counter and returns the sum. A missing key counts as 0; `ttlMs` applies only when the key is created. */
+  /**
+   * Adds to a counter and returns the sum. A missing key counts as 0; `ttlMs` applies only when the key is created.
+   *
+   * @example
+   * console.log(await kv.increment('downloads')); // 1
+   * console.log(await kv.increment('downloads', 10)); // 11
+   */
   async increment(key: string, delta = 1, options: IncrementOptions = {}): Promise<number> {
     const usage = "increment('key', 1, { ttlMs: 60_000 })";
     const { scope } = this;
@@ -233,6 +292,10 @@ export class KvStore<V> {
    * Replaces the value atomically with a compare-and-swap loop, and returns the new value. `compute` runs again after
    * each conflict, so it should have no side effects; it can throw to abort the update. Unless `ttlMs` or `lease` is given,
    * the key keeps its lease (from cluster level 6) or its remaining TTL, extended by the latency of the write.
+   *
+   * @example
+   * const basket = await kv.json<string[]>().update('basket', (old = []) => [...old, 'tea']);
+   * console.log(basket); // [ 'tea' ]
    */
   async update(
     key: string,
@@ -268,6 +331,12 @@ export class KvStore<V> {
   /**
    * Iterates over the entries of the namespace, fetching them page by page. Without `sorted`, keys are in order
    * only within a slot. Redis collections and the keys of locks are skipped. The timeout applies to each page.
+   *
+   * @example
+   * await kv.put('fruit/apple', 'red');
+   * for await (const { key, value } of kv.list({ prefix: 'fruit/', sorted: true })) {
+   *   console.log(key, value); // fruit/apple red
+   * }
    */
   list(options: KeyListOptions & { readonly keysOnly: false }): AsyncGenerator<ListEntry<V>, void>;
   list(options: KeyListOptions): AsyncGenerator<KeyEntry, void>;
@@ -293,7 +362,9 @@ export class KvStore<V> {
    * Counts the keys of the namespace, or of a range in it, including Redis collections. Leases and the keys of locks
    * do not count. Needs cluster level 7.
    *
-   *     const waiting = await kv.count({ prefix: 'jobs/' });
+   * @example
+   * await kv.put('inbox/1', 'hello');
+   * console.log(await kv.count({ prefix: 'inbox/' })); // 1
    */
   count(options: CountOptions = {}): Promise<number> {
     return countKeys(this.scope, options);
@@ -304,13 +375,24 @@ export class KvStore<V> {
    * of a transaction. The timeout applies to each request. After an error with the outcome `unknown`, some or all of
    * the keys may be deleted. Needs cluster level 7.
    *
-   *     const deleted = await kv.deleteRange({ prefix: 'log/', end: 'log/2026' });
+   * @example
+   * await kv.put('report/2025', 'old');
+   * await kv.put('report/2026', 'new');
+   * console.log(await kv.deleteRange({ prefix: 'report/', end: 'report/2026' })); // 1
    */
   deleteRange(options: DeleteRangeOptions): Promise<number> {
     return deleteKeys(this.scope, options);
   }
 
-  /** Starts building a transaction in this namespace. */
+  /**
+   * Starts building a transaction in this namespace.
+   *
+   * @example
+   * // Revision 0 means that the key must not exist.
+   * const booking = kv.txn().check('room:4', 0).put('room:4', 'Ann').increment('bookings');
+   * const { succeeded } = await booking.commit();
+   * console.log(succeeded); // true
+   */
   txn(...extra: readonly never[]): KvTransaction<V> {
     checkNoArguments(extra, "txn().check('x', revision).put('y', value).commit()");
     return new KvTransaction(this.scope);
@@ -320,7 +402,12 @@ export class KvStore<V> {
    * Starts watching a key or prefix; see `Watch`. A value that this view cannot decode ends the watch with
    * KV_WRONG_TYPE, unless `yieldUndecodable` is set. The keys of locks are skipped.
    *
-   *     for await (const event of kv.watch({ prefix: '{config}/', current: true })) console.log(event);
+   * @example
+   * await kv.put('{flags}/beta', 'on');
+   * for await (const event of kv.watch({ prefix: '{flags}/', current: true })) {
+   *   if (event.kind === 'put') console.log(event.key, event.value); // {flags}/beta on
+   *   if (event.kind === 'synced') break; // Without this line, the loop goes on with each change.
+   * }
    */
   watch(options: TolerantWatchOptions): Watch<StoreEvent<V> | UndecodableEvent>;
   watch(options?: WatchOptions): Watch<StoreEvent<V>>;
@@ -351,6 +438,12 @@ export class KvStore<V> {
    * Grants a lease under a key that does not exist yet, and renews it until it is revoked or the client closes. Keys
    * that are put with `{ lease: lease.id }` are deleted when it ends. Those with the lease's `{tag}` are faster.
    * The key defaults to a random one below `lease/`. Rejects with KV_EXISTS if the key exists.
+   *
+   * @example
+   * const lease = await kv.lease('{web}/lease', { ttlMs: 30_000 });
+   * await kv.put('{web}/address', '10.0.0.1:80', { lease: lease.id });
+   * await lease.revoke();
+   * console.log(await kv.get('{web}/address')); // undefined
    */
   lease(options?: LeaseOptions): Promise<Lease>;
   lease(key: string | undefined, options?: LeaseOptions): Promise<Lease>;
@@ -373,17 +466,41 @@ export class KvStore<V> {
    * Waits for a lock, which contenders get in order of arrival. It is not reentrant. The call fails if the
    * cluster is unavailable at first, but a waiter outlasts later outages. The user needs to read and write
    * the prefix `lock/{NAME}` of the namespace.
+   *
+   * @example
+   * const lock = await kv.lock('billing');
+   * try {
+   *   // This transaction commits only while the lock is still held.
+   *   const { succeeded } = await lock.txn().put('{billing}/state', 'done').commit();
+   *   console.log(succeeded); // true
+   * } finally {
+   *   await lock.release();
+   * }
    */
   lock(name: string, options: LockOptions = {}): Promise<Lock<V>> {
     return acquireLock(this.scope, { name, value: new Uint8Array(), options });
   }
 
-  /** Works like `lock`, but returns undefined instead of waiting. */
+  /**
+   * Works like `lock`, but returns undefined instead of waiting.
+   *
+   * @example
+   * const lock = await kv.tryLock('cleanup');
+   * console.log(await kv.tryLock('cleanup')); // undefined
+   * await lock?.release();
+   */
   tryLock(name: string, options: LeaseOptions = {}): Promise<Lock<V> | undefined> {
     return tryAcquireLock(this.scope, { name, value: new Uint8Array(), options });
   }
 
-  /** Waits to become the leader. An election is a lock whose holder publishes a value; `release` resigns. */
+  /**
+   * Waits to become the leader. An election is a lock whose holder publishes a value; `release` resigns.
+   *
+   * @example
+   * const leadership = await kv.elect('indexer', 'host-1');
+   * console.log((await kv.leader('indexer'))?.value); // host-1
+   * await leadership.release();
+   */
   async elect(name: string, value: V, options: LockOptions = {}): Promise<Lock<V>> {
     return acquireLock(this.scope, { name, value: this.scope.codec.encode(value, name), options });
   }

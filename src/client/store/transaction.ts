@@ -88,7 +88,9 @@ export class KvTransaction<V, Result extends CommitResult = CommitResult> {
   /**
    * Reads a key into the result's `entries`. It sees the writes that precede it in this transaction.
    *
-   *     const { entries } = await kv.txn().get('a').get('b').commit();
+   * @example
+   * const { entries } = await kv.txn().put('mode', 'fast').get('mode').commit();
+   * console.log(entries.get('mode')?.value); // fast
    */
   get(key: string, ...extra: readonly never[]): KvTransaction<V, TransactionResult<V>> {
     checkNoArguments(extra, "txn().get('a').get('b')");
@@ -98,7 +100,8 @@ export class KvTransaction<V, Result extends CommitResult = CommitResult> {
   /**
    * Reads several keys into the result's `entries`, like a `get` for each.
    *
-   *     const { entries } = await kv.txn().getMany(['a', 'b']).commit();
+   * @example
+   * const { entries } = await kv.txn().getMany(['debit', 'credit']).commit();
    */
   getMany(
     keys: readonly string[],
@@ -145,7 +148,9 @@ export class KvTransaction<V, Result extends CommitResult = CommitResult> {
   /**
    * Adds to a counter like `increment`, and returns its new value in the result's `counters`.
    *
-   *     const { counters } = await kv.txn().incrementAndGet('visits').commit();
+   * @example
+   * const { counters } = await kv.txn().incrementAndGet('invoices').commit();
+   * console.log(counters.get('invoices')); // 1
    */
   incrementAndGet(
     key: string,

@@ -131,12 +131,16 @@ export class Reader {
     return new Reader(await freePortBlock(portOffsets));
   }
 
+  /** Replaces the default ports of `quorate dev` in an example with this reader's. */
+  replacePorts(text: string): string {
+    return text.replace(/(?<=127\.0\.0\.1:|-p |port: )7[34]\d\d\b/g, (port) =>
+      String(Number(port) - pagePort + this.port),
+    );
+  }
+
   /** Returns the code blocks of a page below docs/, with this reader's ports. */
   readBlocks(page: string): readonly CodeBlock[] {
-    const text = readFileSync(join(projectRoot, 'docs', page), 'utf8').replace(
-      /(?<=127\.0\.0\.1:|-p )7[34]\d\d\b/g,
-      (port) => String(Number(port) - pagePort + this.port),
-    );
+    const text = this.replacePorts(readFileSync(join(projectRoot, 'docs', page), 'utf8'));
     const blocks = text.matchAll(/^```(\w*)\n(.*?)^```/gms);
     return Array.from(blocks, ([, language = '', code = '']) => ({ language, text: code }));
   }
