@@ -26,7 +26,7 @@ export interface Invocation {
 }
 
 /** Installs the packages of the lock file unless they are there, and returns their directory. */
-function installPackages(): string {
+export function installPackages(): string {
   const lock = readFileSync(join(programsDirectory, 'package-lock.json'));
   const version = createHash('sha256').update(lock).digest('hex').slice(0, 12);
   const directory = join(projectRoot, '.build', `applications-${version}`);

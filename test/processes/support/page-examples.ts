@@ -52,6 +52,11 @@ export function matchesPromise(output: string, promised: string): boolean {
   return new RegExp(`^${pattern.join('')}$`).test([...splitLines(output), ''].join('\n'));
 }
 
+export function parseBlocks(text: string): readonly CodeBlock[] {
+  const blocks = text.matchAll(/^```(\w*)\n(.*?)^```/gms);
+  return Array.from(blocks, ([, language = '', code = '']) => ({ language, text: code }));
+}
+
 /** Splits a `console` block. A command continues while one of its single quotes is open. */
 export function splitSession(text: string): readonly PageCommand[] {
   const commands = text.matchAll(/^\$ ((?:[^'\n]|'[^']*')*)\n((?:(?!\$ ).*\n)*)/gm);
@@ -133,7 +138,7 @@ export class Reader {
 
   /** Replaces the default ports of `quorate dev` in an example with this reader's. */
   replacePorts(text: string): string {
-    return text.replace(/(?<=127\.0\.0\.1:|-p |port: )7[34]\d\d\b/g, (port) =>
+    return text.replace(/(?<=127\.0\.0\.1:|-p )7[34]\d\d\b/g, (port) =>
       String(Number(port) - pagePort + this.port),
     );
   }
@@ -141,8 +146,7 @@ export class Reader {
   /** Returns the code blocks of a page below docs/, with this reader's ports. */
   readBlocks(page: string): readonly CodeBlock[] {
     const text = this.replacePorts(readFileSync(join(projectRoot, 'docs', page), 'utf8'));
-    const blocks = text.matchAll(/^```(\w*)\n(.*?)^```/gms);
-    return Array.from(blocks, ([, language = '', code = '']) => ({ language, text: code }));
+    return parseBlocks(text);
   }
 
   start(command: string): Terminal {
