@@ -44,8 +44,7 @@ const clocksByOwner = new WeakMap<object, Clock>();
 /**
  * Assigns a clock to a client, or to the options from which a client is about to be created.
  *
- * @example
- * const client = new QuorateClient(assignClock({ endpoints }, manualClock));
+ *     const client = new QuorateClient(assignClock({ endpoints }, manualClock));
  */
 export function assignClock<Owner extends object>(owner: Owner, clock: Clock): Owner {
   clocksByOwner.set(owner, clock);

@@ -130,8 +130,10 @@ export class Watch<Event> implements AsyncIterable<Event> {
    * disconnections. It is undefined before `ready`, and with nodes before 0.5.0.
    *
    * @example
-   *     await watch.ready;
-   *     if (watch.isRetained === false) console.warn('a rolling restart can reset this watch');
+   * const watch = kv.watch({ prefix: '{flags}/' });
+   * await watch.ready;
+   * console.log(watch.isRetained); // false
+   * watch.close();
    */
   get isRetained(): boolean | undefined {
     return this.cursor.isRetained;
