@@ -52,7 +52,7 @@ import { WriteBatcher } from './writes/write-batcher.js';
 import { ShardCommands } from './shard-commands.js';
 import { ShardWrites } from './writes/shard-writes.js';
 import { SlotTurns } from './slot-waits/slot-turns.js';
-import type { ShardCall } from './base/shard-call.js';
+import type { ShardCall } from './base/call.js';
 import type { WriteCallback } from './writes/write-request.js';
 import type { SweepEventListener } from './expiry/field-sweep.js';
 
@@ -61,7 +61,7 @@ export type { ReadCallback, ReadResult } from './reads/shard-reads.js';
 export type { ReplyBudget } from './base/reply-budget.js';
 export type { ScanPage, ScanPageRequest } from './reads/shard-scans.js';
 export type { AppliedWrites } from './writes/write-request.js';
-export type { ShardCall } from './base/shard-call.js';
+export type { ShardCall } from './base/call.js';
 export type { Job, JobCall } from './executor/optimistic-executor.js';
 import type { ValueThresholds } from './values/thresholds.js';
 

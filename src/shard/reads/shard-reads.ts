@@ -34,7 +34,7 @@ import type { SlotPosition } from './slot-position.js';
 import type { ReplyBudget } from '../base/reply-budget.js';
 import { isServing, type SlotState } from '../migration/slot-state.js';
 import { readJoinedValue } from './joined-reads.js';
-import type { ShardCall } from '../base/shard-call.js';
+import type { ShardCall } from '../base/call.js';
 import { recordValueBytesMax } from '../../config/limits.js';
 import { readStringLength } from '../values/string/chunk-codec.js';
 

@@ -17,7 +17,7 @@ import type { ShardMachine } from '../apply/shard-machine.js';
 import { isHeavyRound, type RoundId } from '../apply/transactions/part.js';
 import { slotInUseError, slotLockedError, writeError } from '../base/shard-errors.js';
 import { mergedWaitMsMax } from './lock-waits.js';
-import type { ShardCall } from '../base/shard-call.js';
+import type { ShardCall } from '../base/call.js';
 
 /**
  * The longest wait of a request for its slot, which is the same as during a migration. Behind a heavy

@@ -25,7 +25,7 @@ import type { ShardTime } from '../base/time-scale.js';
 import type { WriteBatcher } from './write-batcher.js';
 import type { SlotTurns } from '../slot-waits/slot-turns.js';
 import { convertTtls } from './wall-clock-ttl.js';
-import type { ShardCall } from '../base/shard-call.js';
+import type { ShardCall } from '../base/call.js';
 import {
   splitWrites,
   type AppliedWrites,

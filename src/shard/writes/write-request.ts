@@ -3,7 +3,7 @@ import { toMapKey } from '../../runtime/bytes.js';
 import type { KvError } from '../../runtime/errors.js';
 import type { CommandResult, Write, WriteResult } from '../apply/command.js';
 import { listWriteKeys, refused } from '../apply/commands/write-slot.js';
-import type { ShardCall } from '../base/shard-call.js';
+import type { ShardCall } from '../base/call.js';
 import type { SlotPosition } from '../reads/slot-position.js';
 
 /** A command's results, with the slot positions that it reached. */

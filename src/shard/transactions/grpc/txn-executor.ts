@@ -36,7 +36,7 @@ import {
 import { tryReserve } from '../../base/reply-budget.js';
 import { fillSessionDeadlines } from '../../writes/session-deadlines.js';
 import { diskFullError } from '../../base/shard-errors.js';
-import type { ShardCall } from '../../base/shard-call.js';
+import type { ShardCall } from '../../base/call.js';
 import type { AppliedWrites } from '../../writes/write-request.js';
 import type { RoundExecutor, RoundJob, RoundPosition, RoundRunner } from '../job.js';
 import {
