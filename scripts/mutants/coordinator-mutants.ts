@@ -43,8 +43,8 @@ export const coordinatorMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'round-commits-an-ended-job',
     breaks: 'A transaction commits after its caller was told that nothing was applied (D240)',
     file: `${directory}/round.ts`,
-    find: 'if (!isReadOnly && !isBlocking) call.mayHaveApplied = true;',
-    replace: 'if (!isReadOnly && !isBlocking) call.mayHaveApplied = false;',
+    find: 'if (!isReadOnly && !isBlocking) call.markMayHaveApplied();',
+    replace: 'if (!isReadOnly && !isBlocking) call.markNotApplied();',
     checks: [tests('shard/transactions/caller-isolation', 'D240')],
   },
   {

@@ -3,16 +3,16 @@
  * `Router` routes. A step whose outcome is unknown is repeated. That is safe without a session, because
  * a second renewal only extends the lease, and every other write requires a revision or an absent key.
  */
+import { runTimedCall } from '../router/calls/timed-call.js';
 import { KiB } from '../runtime/bytes.js';
 import { KvError, notAppliedError, unavailableError } from '../runtime/errors.js';
 import type { Clock } from '../runtime/clock.js';
-import { missingResultError } from '../router/messages/convert.js';
 import { isReplyLost } from '../router/forwarding/delivery-errors.js';
 import { isTransientError, type Router, type Done, type RequestContext } from '../router/router.js';
 import { expectKind, type WriteOutcome, type WriteResults } from '../router/messages/outcomes.js';
 import { routeWrite } from '../router/round-writes.js';
-import type { CallContext } from '../router/calls/unary.js';
 import type { KeyValue, LeaseId, Write } from '../shard/apply/command.js';
+import type { Call } from '../shard/base/call.js';
 import type { ReadResult, ScanPage } from '../shard/shard.js';
 import { slotOf } from '../slots/slot.js';
 import { toKvError } from '../wire/status.js';
@@ -37,15 +37,13 @@ export interface LockStoreOptions {
   readonly clock: Clock;
 }
 
-type StoreCaller = Pick<CallContext, 'ended' | 'mayHaveApplied'>;
-
 /** Executes the steps of one call, and starts none after the call has ended. All methods reject with KvError. */
 export class LockStore {
   private readonly router: Router;
   private readonly clock: Clock;
-  private readonly caller: StoreCaller;
+  private readonly caller: Call;
 
-  constructor({ router, clock }: LockStoreOptions, caller: StoreCaller) {
+  constructor({ router, clock }: LockStoreOptions, caller: Call) {
     this.router = router;
     this.clock = clock;
     this.caller = caller;
@@ -159,7 +157,7 @@ export class LockStore {
         const outcome = written?.results[0];
         done(outcome?.kind === 'failed' ? outcome.error : error, outcome);
       };
-      this.caller.mayHaveApplied = true;
+      this.caller.markMayHaveApplied();
       routeWrite(this.router, { ...context, destination, writes: [write] }, write, onWritten);
     });
   }
@@ -184,36 +182,18 @@ export class LockStore {
     send: (context: RequestContext, done: Done<T>) => void,
     timeoutMs: number,
   ): Promise<T> {
-    const { caller, clock } = this;
-    let hasTimedOut = false;
-    const call: CallContext = {
-      deadlineMs: clock.monotonicMs() + timeoutMs,
-      forwarded: false,
-      mayHaveApplied: false,
-      get ended() {
-        return hasTimedOut || caller.ended;
-      },
-    };
-    return new Promise((resolve, reject) => {
-      const cancelTimer = clock.after(timeoutMs, () => {
-        hasTimedOut = true;
-        reject(
-          new KvError('its shard does not answer', { code: 'KV_DEADLINE', outcome: 'unknown' }),
+    const createError = (): KvError =>
+      new KvError('its shard does not answer', { code: 'KV_DEADLINE', outcome: 'unknown' });
+    return runTimedCall(
+      this.clock,
+      { timeoutMs, createError, parent: this.caller },
+      (call, done) => {
+        send(
+          { call, redirect: false, mapVersion: 0, wantPositions: false, waitsForRoom: true },
+          done,
         );
-      });
-      const context = {
-        call,
-        redirect: false,
-        mapVersion: 0,
-        wantPositions: false,
-        waitsForRoom: true,
-      };
-      send(context, (error, result) => {
-        cancelTimer();
-        if (error === undefined && result !== undefined) resolve(result);
-        else reject(error ?? missingResultError());
-      });
-    });
+      },
+    );
   }
 }
 

@@ -9,6 +9,7 @@ import { KvError, overloadedError } from '../runtime/errors.js';
 import type { Cancel } from '../runtime/clock.js';
 import type { QueueSample } from '../observe/metrics.js';
 import { CallReservation, type CallMemory } from '../router/memory/call-memory.js';
+import { Call } from '../shard/base/call.js';
 import { slotOf } from '../slots/slot.js';
 import type { WatchService } from '../watch/watch-service.js';
 import type { Watch, WatchReply } from '../watch/watch-types.js';
@@ -88,7 +89,7 @@ export class QueueMirrors {
 
   constructor(options: QueueMirrorsOptions) {
     this.options = options;
-    this.store = new LockStore(options, { ended: false, mayHaveApplied: false });
+    this.store = new LockStore(options, new Call());
     this.waiterBytesMax = Math.floor(options.memory.bytesMax * waiterMemoryShare);
     this.mirrorBytesMax = Math.floor(options.memory.bytesMax * mirrorMemoryShare);
   }

@@ -1,7 +1,7 @@
 /** Lets a call of Lock, TryLock or GetLeader sleep until its queue changes, like a condition variable. */
 import { callEndedError, notAppliedError, type KvError } from '../runtime/errors.js';
 import type { Clock } from '../runtime/clock.js';
-import type { CallContext } from '../router/calls/unary.js';
+import type { Call } from '../shard/base/call.js';
 import { findGiveUpMs } from '../wire/give-up-time.js';
 
 export class Waiter {
@@ -20,14 +20,12 @@ export class Waiter {
   private reportFailure: ((error: KvError) => void) | undefined;
 
   /** `checkAccess` must throw KvError if the caller has lost its permissions. */
-  constructor(call: CallContext, clock: Clock, checkAccess: () => void) {
+  constructor(call: Call, clock: Clock, checkAccess: () => void) {
     this.clock = clock;
     this.checkAccess = checkAccess;
     this.giveUpMs = findGiveUpMs(clock.monotonicMs(), call.deadlineMs);
     this.failure = new Promise((resolve) => (this.reportFailure = resolve));
-    call.onEnded = () => {
-      this.fail(endedError);
-    };
+    call.onEnded(() => this.fail(endedError));
   }
 
   /** Ends the current sleep, or else prevents the next one, so that no change is missed. */

@@ -11,6 +11,7 @@ import { formatAddress, isWildcardHost } from '../config/address.js';
 import type { ClusterSource } from '../dashboard/cluster-source.js';
 import { Dashboard } from '../dashboard/dashboard.js';
 import { parseJsonCommand } from '../router/admin/metadata-calls.js';
+import { runTimedCall } from '../router/calls/timed-call.js';
 import { rpc } from '../wire/rpc.js';
 import type { ClientServices } from './client-services.js';
 import type { NodeComponents } from './components.js';
@@ -103,17 +104,11 @@ async function readLocally<Q extends object, R extends object>(
   { unaryMethods }: ClientServices,
   { method, request, access, timeoutMs }: LocalRead<Q, R>,
 ): Promise<R> {
-  const deadlineMs = clock.monotonicMs() + timeoutMs;
-  const call = { deadlineMs, access, forwarded: false, ended: false, mayHaveApplied: false };
-  const bytes = await new Promise<Uint8Array>((resolve, reject) => {
-    const cancel = clock.after(timeoutMs, () => {
-      call.ended = true;
-      reject(deadlineError(false));
-    });
+  const timeout = { timeoutMs, createError: () => deadlineError(false) };
+  const bytes = await runTimedCall<Uint8Array>(clock, timeout, (call, done) => {
+    call.access = access;
     unaryMethods.get(method.path)?.(method.request.encode(request), call, (error, reply) => {
-      cancel();
-      if (error === undefined) resolve(Buffer.from(reply ?? []));
-      else reject(error);
+      done(error, Buffer.from(reply ?? []));
     });
   });
   return method.reply.decode(bytes);

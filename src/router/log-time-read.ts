@@ -1,14 +1,14 @@
 /** Serves a read that asks for the shard's log time, which only the leader knows. */
+import type { Call } from '../shard/base/call.js';
 import type { ReadResult, Shard } from '../shard/shard.js';
 import type { KvError } from '../runtime/errors.js';
 import { notLeaderError } from './forwarding/delivery-errors.js';
 import type { Level } from './messages/read-level.js';
-import type { CallContext } from './calls/unary.js';
 
 interface LogTimeRead {
   readonly keys: readonly Uint8Array[];
   readonly level: Level;
-  readonly call: CallContext;
+  readonly call: Call;
   readonly withoutValue?: boolean;
 }
 

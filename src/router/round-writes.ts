@@ -22,7 +22,7 @@ export function routeWrite(
   else
     router.write(request, (error, result) => {
       if (result?.results[0] === roundNeeded && router.features.has('transactions')) {
-        request.call.mayHaveApplied = false;
+        request.call.markNotApplied();
         coordinateWrite(router, request, write, done);
       } else done(error, result);
     });

@@ -3,6 +3,7 @@ import type { ClusterFeatures } from '../config/level.js';
 import type { KvError } from '../runtime/errors.js';
 import type { Clock } from '../runtime/clock.js';
 import type { Write } from '../shard/apply/command.js';
+import type { Call } from '../shard/base/call.js';
 import type { KeyCheck } from '../shard/reads/key-check.js';
 import type { ScanStart } from '../shard/reads/scan-cursor.js';
 import type { ReadResult, ScanPage, ScanPageRequest, Job, AppliedWrites } from '../shard/shard.js';
@@ -13,7 +14,6 @@ import type { ForwardedRequest, ForwardingContext } from './forwarding/forwarded
 import type { PeerForwarder } from './forwarding/peer-forwarder.js';
 import type { Level } from './messages/read-level.js';
 import type { ReplyReservation } from './memory/reply-memory.js';
-import type { CallContext } from './calls/unary.js';
 
 export type { ReadResult, ScanPage, ScanPageRequest } from '../shard/shard.js';
 
@@ -26,7 +26,7 @@ export interface ShardAccess {
   /** Proposes the writes as one command, after setting `call.mayHaveApplied`. */
   write(
     writes: readonly Write[],
-    call: CallContext,
+    call: Call,
     done: (error: KvError | undefined, result: AppliedWrites | undefined) => void,
   ): void;
   /** Prepares a snapshot read of a key; see snapshot-read.ts. */
@@ -34,18 +34,18 @@ export interface ShardAccess {
   read(
     keys: readonly Uint8Array[],
     level: Level,
-    call: CallContext,
+    call: Call,
     done: (error: KvError | undefined, result: ReadResult | undefined) => void,
   ): void;
   /** Reads one page of a scan. Fails with KV_INVALID for a malformed cursor. */
   scan(
     page: ScanPageRequest,
-    call: CallContext,
+    call: Call,
     done: (error: KvError | undefined, result: ScanPage | undefined) => void,
   ): void;
   /** Runs a job, such as a Redis command, on the leader. Both methods reject with KvError. */
-  execute<T>(job: Job<T>, call: CallContext): Promise<T>;
-  executeReadOnly<T>(job: Job<T>, call: CallContext): Promise<T>;
+  execute<T>(job: Job<T>, call: Call): Promise<T>;
+  executeReadOnly<T>(job: Job<T>, call: Call): Promise<T>;
   /** Runs jobs over any keys, with this replica as their coordinator. */
   readonly transactions?: RoundRunner;
   /** Tells the remaining time of the leases that this replica times as the leader. */
@@ -113,7 +113,7 @@ export interface Destination {
 
 /** The routing options that all requests have in common. */
 export interface RequestContext {
-  readonly call: CallContext;
+  readonly call: Call;
   /** True if the client wants a redirect instead of forwarding. */
   readonly redirect: boolean;
   /** The version of the client's slot map, or 0 if it has none. */

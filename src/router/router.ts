@@ -10,6 +10,7 @@ import { defaultLimits } from '../config/limits.js';
 import { KvError, type ErrorCode } from '../runtime/errors.js';
 import type { Write } from '../shard/apply/command.js';
 import { growsData, listWriteKeys } from '../shard/apply/commands/write-slot.js';
+import { Call } from '../shard/base/call.js';
 import type { ScanStart } from '../shard/reads/scan-cursor.js';
 import { waitCancelledError } from '../shard/executor/blocked-jobs.js';
 import type { ReadResult, ScanPage } from '../shard/shard.js';
@@ -366,7 +367,7 @@ export class Router {
       mapVersion: Math.max(mapVersion, this.mapVersion()),
       replyBytesMax: call.replyBudget?.bytesMax ?? defaultLimits.largeReplyBytesMax,
       wantPositions,
-      isMerged: call.isMerged === true,
+      isMerged: call.isMerged,
       onMapVersion,
     };
   }
@@ -452,16 +453,14 @@ export class Router {
     // deadlock, each holding memory for a request that waits on the other (rule D480).
     routed.reservation?.release();
     const { redirect, destination } = routed;
-    const { deadlineMs, forwarded, ended } = routed.call;
+    const { deadlineMs, forwarded } = routed.call;
     const address = node === undefined ? undefined : this.options.findAddress(node);
     if (node === undefined || address === undefined || redirect || forwarded) {
       done(notLeaderError(node, address), undefined);
       return;
     }
-    // Forward a read with a copy of its context, so that it is never marked `mayHaveApplied`.
-    const call = changesData(routed)
-      ? routed.call
-      : { deadlineMs, forwarded, ended, mayHaveApplied: false };
+    // A read gets a separate call, because the forwarder marks every call as possibly applied.
+    const call = changesData(routed) ? routed.call : new Call(deadlineMs);
     const { path, encodeRequest, tail, decodeReply, blocking } = buildForwarded();
     // A client that has stopped waiting between two attempts must consume no element (rule D66).
     if (blocking?.signal.aborted === true) {

@@ -7,10 +7,10 @@
  * - If all keys are in one shard that this node leads, it is the moment of one storage read of all keys.
  */
 import type { KeyValue } from '../shard/apply/command.js';
+import type { Call } from '../shard/base/call.js';
 import type { KeyCheck } from '../shard/reads/key-check.js';
 import type { ReadResult } from '../shard/reads/shard-reads.js';
 import type { Route, ShardAccess } from './router-types.js';
-import type { CallContext } from './calls/unary.js';
 
 export type SnapshotValues = readonly (KeyValue | undefined)[];
 type Done = (values: SnapshotValues | undefined) => void;
@@ -30,7 +30,7 @@ const linearizable = { kind: 'linearizable' } as const;
 export function readSnapshot(
   keys: readonly Uint8Array[],
   findRoute: (key: Uint8Array) => Route,
-  call: CallContext,
+  call: Call,
   done: Done,
 ): void {
   const shards: ShardAccess[] = [];
@@ -71,7 +71,7 @@ function isSnapshot({ isAtomic = false, values, logTimeMs }: ReadResult): boolea
 function readWithChecks(
   keys: readonly Uint8Array[],
   shards: readonly ShardAccess[],
-  call: CallContext,
+  call: Call,
   done: Done,
 ): void {
   // All checks must begin before the first read does.

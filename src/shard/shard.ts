@@ -17,6 +17,7 @@ import { slotCount, slotOf, type Slot } from '../slots/slot.js';
 import { countSlots, iterateSlots, slotsToSpans, type SlotSpan } from '../slots/slot-spans.js';
 import { encodeCommitsCommand, encodeTimeCommand } from './apply/codecs/command-codec.js';
 import type { CommandResult, CommitResult, Write } from './apply/command.js';
+import { Call } from './base/call.js';
 import { CheckRuns } from './checking/check-runs.js';
 import { ExpirySweep, type ExpirySweepOptions } from './expiry/expiry-sweep.js';
 import { LeaseCheckpointer } from './expiry/leases/lease-checkpointer.js';
@@ -37,7 +38,7 @@ import { ShardExports } from './export/shard-exports.js';
 import { SlotLoad } from './base/slot-load.js';
 import type { SlotState } from './migration/slot-state.js';
 import { ReadOnlyExecutor } from './executor/read-only-executor.js';
-import { OptimisticExecutor, type Job, type JobCall } from './executor/optimistic-executor.js';
+import { OptimisticExecutor, type Job } from './executor/optimistic-executor.js';
 import { encodeCommit, type OptimisticCommit } from './apply/commands/optimistic-commit.js';
 import { ProposalBatcher } from './base/proposal-batcher.js';
 import type { EventHistory } from './history/event-history.js';
@@ -52,7 +53,6 @@ import { WriteBatcher } from './writes/write-batcher.js';
 import { ShardCommands } from './shard-commands.js';
 import { ShardWrites } from './writes/shard-writes.js';
 import { SlotTurns } from './slot-waits/slot-turns.js';
-import type { ShardCall } from './base/call.js';
 import type { WriteCallback } from './writes/write-request.js';
 import type { SweepEventListener } from './expiry/field-sweep.js';
 
@@ -61,8 +61,7 @@ export type { ReadCallback, ReadResult } from './reads/shard-reads.js';
 export type { ReplyBudget } from './base/reply-budget.js';
 export type { ScanPage, ScanPageRequest } from './reads/shard-scans.js';
 export type { AppliedWrites } from './writes/write-request.js';
-export type { ShardCall } from './base/call.js';
-export type { Job, JobCall } from './executor/optimistic-executor.js';
+export type { Job } from './executor/optimistic-executor.js';
 import type { ValueThresholds } from './values/thresholds.js';
 
 export interface ShardOptions {
@@ -216,7 +215,7 @@ export class Shard {
   > {
     return {
       proposeBootstrap: this.commands.proposeBootstrap.bind(this.commands),
-      submitJob: (job) => this.execute(job, { mayHaveApplied: false }),
+      submitJob: (job) => this.execute(job, new Call()),
       onFieldEvent: (...event) => this.onFieldEvent?.(...event),
     };
   }
@@ -333,7 +332,7 @@ export class Shard {
    * Executes a job on the leader and commits its writes. Its keys must lie in one slot. Requires
    * cluster level 4. Rejects with KvError, or with the job's own error.
    */
-  async execute<T>(job: Job<T>, call: JobCall): Promise<T> {
+  async execute<T>(job: Job<T>, call: Call): Promise<T> {
     const { leadershipCount } = this;
     const { blocking } = job;
     // Only later writes wake a blocked job, so first apply those of earlier leaders.
@@ -384,7 +383,7 @@ export class Shard {
   }
 
   /** Executes a read-only job on any replica. Rejects like `execute`. */
-  async executeReadOnly<T>(job: Job<T>, call?: JobCall): Promise<T> {
+  async executeReadOnly<T>(job: Job<T>, call?: Call): Promise<T> {
     if (!this.machine.isInitialized) throw notBootstrappedError();
     this.recordJobLoad(job);
     const read = (): Promise<T> => this.readOnlyExecutor.execute(job, call);
@@ -415,7 +414,7 @@ export class Shard {
   }
 
   /** Proposes the writes in one command. Each write gets its own result. */
-  write(writes: readonly Write[], call: ShardCall, done: WriteCallback): void {
+  write(writes: readonly Write[], call: Call, done: WriteCallback): void {
     if (this.turns.hasBlockedSlots && this.renewals.tryRenew({ writes, call, done })) return;
     this.writes.write(writes, call, done);
   }
@@ -485,7 +484,7 @@ export class Shard {
 
   // ---- Reads
 
-  read(keys: readonly Uint8Array[], level: ReadLevel, call: ShardCall, done: ReadCallback): void {
+  read(keys: readonly Uint8Array[], level: ReadLevel, call: Call, done: ReadCallback): void {
     const { replyBudget, isMerged = false } = call;
     this.reads.read({ keys, level, budget: replyBudget, isMerged, call, done });
   }
@@ -494,7 +493,7 @@ export class Shard {
     return beginKeyCheck(this.machine, this.clock, key);
   }
 
-  scan(request: ScanPageRequest, _call: ShardCall, done: ScanCallback): void {
+  scan(request: ScanPageRequest, _call: Call, done: ScanCallback): void {
     this.scans.scan(request, done);
   }
 

@@ -7,6 +7,7 @@ import { noBytes } from '../runtime/bytes.js';
 import { messageOf, unavailableError } from '../runtime/errors.js';
 import { findShard, type Topology } from '../meta/topology/topology.js';
 import type { PeerForwarder } from '../router/forwarding/peer-forwarder.js';
+import { Call } from '../shard/base/call.js';
 import { decodeEvents } from '../shard/history/shard-event.js';
 import { rpc } from '../wire/rpc.js';
 import {
@@ -231,7 +232,7 @@ export class ReplicaReader {
   private send(node: number, request: Uint8Array, deadlineMs: number): Promise<Uint8Array> {
     const address = this.options.findAddress(node);
     if (address === undefined) throw unavailableError('its address is unknown');
-    const call = { deadlineMs, forwarded: false, ended: false, mayHaveApplied: false };
+    const call = new Call(deadlineMs);
     const { path } = rpc.readEvents;
     return new Promise((resolve, reject) => {
       this.options.forwarder.forward({ node, address, path, request, call }, (error, reply) => {

@@ -8,8 +8,8 @@
  * writes `a` and `b`. The client then gets the change of `a`, and `b` with its new value.
  */
 import type { KeyEvent } from '../../proto/messages.js';
-import type { ViewCall } from '../router/views/view-permits.js';
 import { unavailableError } from '../runtime/errors.js';
+import type { EndSignal } from '../runtime/lifetime.js';
 import { toKvError } from '../wire/status.js';
 import { measureEvent } from './key-events.js';
 import { QuietPosition } from './quiet-position.js';
@@ -25,7 +25,7 @@ export interface ListingHost extends MergeHost {
 }
 
 /** The watcher that a listing belongs to. */
-export interface ListingOwner extends MergeOwner, ViewCall {
+export interface ListingOwner extends MergeOwner, EndSignal {
   /** Waits until the sink can take a reply. Returns false if the watch has ended. */
   waitForSink(): Promise<boolean>;
   /** Sends a reply of the listing. A fragment of a log entry has no cursor. */

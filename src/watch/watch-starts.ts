@@ -4,7 +4,7 @@
  */
 import { KeyEventKind, type KeyEvent } from '../../proto/messages.js';
 import type { RangeViews } from '../router/views/range-views.js';
-import type { ViewCall } from '../router/views/view-permits.js';
+import { Lifetime, type EndSignal } from '../runtime/lifetime.js';
 import type { ViewPosition } from '../shard/reads/views/view-position.js';
 import {
   findPrefixSlot,
@@ -57,7 +57,7 @@ export class WatchStarts {
   }
 
   /** Opens a view of the keys after `lastKey`, or of all. `hasKeysAfter` must hold. */
-  async list(keys: WatchedKeys, call: ViewCall, lastKey?: Uint8Array): Promise<Listing> {
+  async list(keys: WatchedKeys, call: EndSignal, lastKey?: Uint8Array): Promise<Listing> {
     const { keysOnly } = keys;
     const query = {
       range: toInterval(keys, lastKey),
@@ -84,12 +84,12 @@ export class WatchStarts {
   /** Reads the latest version of an expanded string, as `ViewQuery.stringId` describes. */
   async readWithMetadata(key: Uint8Array, stringId: Uint8Array): Promise<KeyValue | undefined> {
     const query = { range: singleKeyInterval(key), stringId, shardSnapshots: true };
-    const view = await this.views.open(query, { ended: false });
+    const view = await this.views.open(query, new Lifetime());
     return view.readFirstAndClose();
   }
 
   private async search(keys: WatchedKeys): Promise<WatchPosition> {
-    return toWatchPosition(keys, await this.views.locate(toInterval(keys), { ended: false }));
+    return toWatchPosition(keys, await this.views.locate(toInterval(keys), new Lifetime()));
   }
 }
 

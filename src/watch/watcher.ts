@@ -8,6 +8,7 @@
 import { KeyEventKind, type KeyEvent } from '../../proto/messages.js';
 import { notAppliedError, type KvError } from '../runtime/errors.js';
 import type { Clock } from '../runtime/clock.js';
+import { Lifetime } from '../runtime/lifetime.js';
 import type { Slot } from '../slots/slot.js';
 import { toKvError } from '../wire/status.js';
 import { DiskPages } from './disk-pages.js';
@@ -44,11 +45,10 @@ export interface WatcherOptions {
 
 export type WatchStart = 'now' | 'current' | DecodedToken;
 
-export class Watcher implements Watch, ListingOwner {
+export class Watcher extends Lifetime implements Watch, ListingOwner {
   readonly subscription: Subscription<Subscriber>;
   readonly hashSlot: Slot | undefined;
   readonly diskPages = new DiskPages();
-  ended = false;
   /** The time since which the sink has taken no reply, or undefined if it can take one. */
   stalledSinceMs: number | undefined;
   /** The size of the latest reply, which a stalled sink still holds. */
@@ -65,6 +65,7 @@ export class Watcher implements Watch, ListingOwner {
   private hasReplied = false;
 
   constructor(options: WatcherOptions, host: WatcherHost) {
+    super();
     this.options = options;
     this.host = host;
     this.subscription = options.subscription;
@@ -98,7 +99,7 @@ export class Watcher implements Watch, ListingOwner {
 
   cancel(): void {
     if (this.ended) return;
-    this.ended = true;
+    this.end();
     this.stopFollowing();
     for (const wake of this.sinkWaiters.splice(0)) wake();
     this.host.onClosed(this);

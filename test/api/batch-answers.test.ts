@@ -16,6 +16,7 @@ import { Router, type ShardAccess } from '../../src/router/router.js';
 import { Forwarder } from '../../src/router/forwarding/forwarder.js';
 import { defaultLimits } from '../../src/config/limits.js';
 import { systemClock } from '../../src/runtime/clock.js';
+import { Call } from '../../src/shard/base/call.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
 import type { KvError } from '../../src/runtime/errors.js';
 import type { KeyValue, WriteResult } from '../../src/shard/apply/command.js';
@@ -126,7 +127,7 @@ function ask(
   const deadlines = new Deadlines(clock);
   const service = new BatchService({ router, limits: defaultLimits, clock, deadlines });
   const deadlineMs = clock.monotonicMs() + 10_000;
-  const call = { deadlineMs, forwarded: false, ended: false, mayHaveApplied: false };
+  const call = new Call(deadlineMs);
   return new Promise((resolve, reject) => {
     const request = requests.encode({ operations, header: header ?? {} });
     service.handleUnaryBatch(request, call, (error, bytes) => {

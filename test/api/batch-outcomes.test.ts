@@ -5,8 +5,8 @@ import { Deadlines } from '../../src/router/calls/deadlines.js';
 import { Router, type Route, type ShardAccess } from '../../src/router/router.js';
 import { Forwarder } from '../../src/router/forwarding/forwarder.js';
 import { defaultLimits } from '../../src/config/limits.js';
-import type { CallContext } from '../../src/router/calls/unary.js';
 import { systemClock } from '../../src/runtime/clock.js';
+import { Call } from '../../src/shard/base/call.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { createCodec } from '../../proto/definitions.js';
 import type { BatchRequest } from '../../proto/messages.js';
@@ -23,7 +23,7 @@ const silentShard: ShardAccess = {
   isLeader: true,
   leaderNode: 1,
   write: (_, call) => {
-    call.mayHaveApplied = true;
+    call.markMayHaveApplied();
   },
   read: () => undefined,
   scan: () => undefined,
@@ -73,12 +73,7 @@ describe('the outcome of a batch over several shards', () => {
         attempts += 1;
       },
     );
-    const call: CallContext = {
-      deadlineMs: systemClock.monotonicMs() + 60_000,
-      forwarded: false,
-      ended: false,
-      mayHaveApplied: false,
-    };
+    const call: Call = new Call(systemClock.monotonicMs() + 60_000);
     const put = (key: string): object => ({ put: { key: bytes(key), value: bytes('v') } });
     const batch = request.encode({ operations: [put('here'), put('elsewhere')] });
     service.handleUnaryBatch(batch, call, () => undefined);
@@ -92,6 +87,6 @@ describe('the outcome of a batch over several shards', () => {
       });
     }
     expect(attempts).to.be.at.least(3);
-    Object.assign(call, { ended: true });
+    call.end();
   });
 });

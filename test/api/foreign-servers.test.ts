@@ -16,6 +16,7 @@ import { KvError, type ErrorCode } from '../../src/runtime/errors.js';
 import { systemClock } from '../../src/runtime/clock.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { rpc } from '../../src/wire/rpc.js';
+import { createEndedCall } from '../support/ended-call.js';
 
 const requests = createCodec<BatchRequest>('quorate.v1.BatchRequest');
 const replies = createCodec<BatchReply>('quorate.v1.BatchReply');
@@ -138,12 +139,7 @@ async function batchAt(address: string, forwarder: Forwarder): Promise<BatchRepl
   const deadlines = new Deadlines(clock);
   const service = new BatchService({ router, limits: defaultLimits, clock, deadlines });
   // The deadline has passed, so there is only one attempt.
-  const call = {
-    deadlineMs: clock.monotonicMs() + 10_000,
-    forwarded: false,
-    ended: true,
-    mayHaveApplied: false,
-  };
+  const call = createEndedCall(clock.monotonicMs() + 10_000);
   const bytes = await new Promise<Uint8Array>((resolve, reject) => {
     const operations = [{ put: { key, value: key } }];
     service.handleUnaryBatch(requests.encode({ operations }), call, (error, reply) => {

@@ -8,6 +8,7 @@ import { toStatusTrailers } from '../../src/wire/status.js';
 import { KvError, type KvErrorFields } from '../../src/runtime/errors.js';
 import { systemClock } from '../../src/runtime/clock.js';
 import { toSlotOrPin, slotOf, type Slot } from '../../src/slots/slot.js';
+import { createEndedCall } from '../support/ended-call.js';
 
 const key = Buffer.from('k');
 const home = slotOf(key);
@@ -86,12 +87,7 @@ async function passedOn(
         keys: [key],
         level: { kind: 'linearizable' },
         // The request has already ended, so it is attempted once and not retried.
-        call: {
-          deadlineMs: systemClock.monotonicMs() + 60_000,
-          forwarded: false,
-          ended: true,
-          mayHaveApplied: false,
-        },
+        call: createEndedCall(systemClock.monotonicMs() + 60_000),
         redirect: false,
         mapVersion: 0,
         wantPositions: false,

@@ -11,6 +11,7 @@ import { Deadlines } from '../../src/router/calls/deadlines.js';
 import { Router, type ShardAccess } from '../../src/router/router.js';
 import type { UnaryMethods } from '../../src/router/calls/unary.js';
 import type { Write, WriteResult } from '../../src/shard/apply/command.js';
+import { Call } from '../../src/shard/base/call.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { errorOf } from '../client/support/fake-cluster.js';
@@ -73,13 +74,7 @@ class ScriptedNode {
 
   call<Q extends object, R extends object>(method: RpcMethod<Q, R>, request: Q): Promise<R> {
     const { access } = this;
-    const call = {
-      deadlineMs: 1000,
-      forwarded: false,
-      ended: false,
-      mayHaveApplied: false,
-      access,
-    };
+    const call = Object.assign(new Call(1000), { access });
     return new Promise((resolve, reject) => {
       this.methods.get(method.path)?.(method.request.encode(request), call, (error, reply) => {
         if (reply === undefined) reject(error);

@@ -3,6 +3,7 @@ import { ClusterFeatures, supportedClusterLevel } from '../../src/config/level.j
 import { Router, type ReadResult, type ShardAccess } from '../../src/router/router.js';
 import { Forwarder } from '../../src/router/forwarding/forwarder.js';
 import type { KvError } from '../../src/runtime/errors.js';
+import { Call } from '../../src/shard/base/call.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { noWork } from './no-work.js';
@@ -30,7 +31,7 @@ function read(
     onMapVersion: () => undefined,
     isDiskFull: () => false,
   });
-  const call = { deadlineMs: 60_000, forwarded: false, ended: false, mayHaveApplied: false };
+  const call = new Call(60_000);
   const asked: ReturnType<typeof read> = { answer: undefined };
   router.read(
     {

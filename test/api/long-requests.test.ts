@@ -21,6 +21,7 @@ import {
 } from '../../src/router/messages/session-token.js';
 import type { UnaryMethods } from '../../src/router/calls/unary.js';
 import type { WriteResult } from '../../src/shard/apply/command.js';
+import { Call } from '../../src/shard/base/call.js';
 import { slotCount, slotOf, toSlotOrPin } from '../../src/slots/slot.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { ClusterFeatures, supportedClusterLevel } from '../../src/config/level.js';
@@ -30,7 +31,7 @@ import { noWork } from './no-work.js';
 /** A node with one shard, which numbers its writes in their results and answers only on demand. */
 class HeldNode {
   readonly clock = new ManualClock();
-  readonly call = { deadlineMs: 10_000, forwarded: false, ended: false, mayHaveApplied: false };
+  readonly call = new Call(10_000);
   readonly readLevels: Level[] = [];
   readonly batches: BatchService;
   writeCount = 0;
@@ -145,7 +146,7 @@ for (const [name, send, { length, waitMsMax }] of [
     it('D310: starts no wave after its caller has gone', async () => {
       const node = new HeldNode();
       void send(node, 2 * length);
-      node.call.ended = true;
+      node.call.end();
       await node.answer();
       expect(node.writeCount).to.equal(length);
     });
@@ -265,7 +266,7 @@ describe('a large gRPC reply', () => {
   it('is not encoded further after its caller has gone', async () => {
     const node = new HeldNode();
     const sent = sendReply(node);
-    node.call.ended = true;
+    node.call.end();
     expect([await sent, encodedCount]).to.deep.equal([undefined, 1]);
   });
 });

@@ -9,8 +9,9 @@ import { defaultLimits } from '../../src/config/limits.js';
 import { KvError } from '../../src/runtime/errors.js';
 import { CallMemory } from '../../src/router/memory/call-memory.js';
 import { Router } from '../../src/router/router.js';
-import type { CallContext, UnaryMethods } from '../../src/router/calls/unary.js';
+import type { UnaryMethods } from '../../src/router/calls/unary.js';
 import { listWriteKeys } from '../../src/shard/apply/commands/write-slot.js';
+import { Call } from '../../src/shard/base/call.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { rightsOf, TestControl, tokenOf } from '../auth/sample-permissions.js';
@@ -82,11 +83,10 @@ class RangeNode extends TwoNodes {
   call<Q extends object, R extends object>(
     method: RpcMethod<Q, R>,
     request: NoInfer<Q>,
-    context: Partial<CallContext> = {},
+    context: Partial<Call> = {},
   ): Promise<R> {
     const deadlineMs = this.clock.monotonicMs() + 10_000;
-    const fields = { deadlineMs, forwarded: false, ended: false, mayHaveApplied: false };
-    const call = Object.assign(context, fields);
+    const call = context instanceof Call ? context : Object.assign(new Call(deadlineMs), context);
     const answered = new Promise<R>((resolve, reject) => {
       this.methods.get(method.path)?.(method.request.encode(request), call, (error, reply) => {
         if (reply === undefined) reject(error);
@@ -309,8 +309,8 @@ function testInterruptions(): void {
   });
 
   it('starts no step after a cancellation, and closes its view although the shard never answers', async () => {
-    const context: Partial<CallContext> = {};
-    node.intercept = () => new Promise(() => Object.assign(context, { ended: true }).onEnded?.());
+    const context = new Call();
+    node.intercept = () => new Promise(() => context.end());
     const error = await errorOf(node.call(rpc.deleteRange, { all: true }, context));
     expect([error.outcome, node.steps, node.countOpen()]).to.eql(['unknown', [2], [0, 0, 0]]);
   });

@@ -3,7 +3,6 @@ import type { ScanRequest } from '../../proto/messages.js';
 import { ScanService } from '../../src/api/services/scan-service.js';
 import { noBytes } from '../../src/runtime/bytes.js';
 import { defaultLimits as limits } from '../../src/config/limits.js';
-import { Deadlines } from '../../src/router/calls/deadlines.js';
 import type { Router } from '../../src/router/router.js';
 import { encodeCursor } from '../../src/shard/reads/scan-cursor.js';
 import { slot, slotOf, type Slot } from '../../src/slots/slot.js';
@@ -18,7 +17,7 @@ async function findRequestedSlot(request: ScanRequest): Promise<Slot | undefined
   };
   const router = { scan, clusterId: 'test', mapVersion: () => 1 } as unknown as Router;
   const clock = new ManualClock();
-  const service = new ScanService({ router, limits, clock, deadlines: new Deadlines(clock) });
+  const service = new ScanService({ router, limits, clock });
   await service.scan(request, {
     ended: false,
     access: () => undefined,

@@ -1,5 +1,6 @@
 import { expect } from 'chai';
 import { ByteReader } from '../../src/runtime/bytes.js';
+import { Call } from '../../src/shard/base/call.js';
 import type { BackupSnapshot } from '../../src/shard/export/backup-snapshot.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { bytes, put, write } from '../shard/support/command-texts.js';
@@ -32,7 +33,7 @@ async function open(cluster: ShardCluster): Promise<BackupSnapshot> {
 /** Sends a write to the leader. Returns an object that tracks its current outcome. */
 function begin(cluster: ShardCluster, key: string): { outcome: string } {
   const state = { outcome: 'open' };
-  const call = { deadlineMs: Infinity, mayHaveApplied: false };
+  const call = new Call();
   leaderOf(cluster).shard?.shard.write([write(put(key, 'value'))], call, (error) => {
     state.outcome = error?.code ?? 'applied';
   });

@@ -1,6 +1,7 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { nodeId } from '../../raft/index.js';
+import { Call } from '../../src/shard/base/call.js';
 import type { ReadLevel, ReadResult } from '../../src/shard/shard.js';
 import { bytes, put, text, write } from '../shard/support/command-texts.js';
 import { SessionPlay, type Step } from './session-play.js';
@@ -62,7 +63,7 @@ interface Asked {
 
 function ask(node: ShardNode, key: string, level: ReadLevel): Asked {
   const asked: { answer: Asked['answer'] } = { answer: undefined };
-  const call = { deadlineMs: Infinity, mayHaveApplied: false };
+  const call = new Call();
   const done = (error: Error | undefined, result: ReadResult | undefined): void => {
     const [kv] = result?.values ?? [];
     asked.answer = { error, value: kv === undefined ? undefined : text(kv.value) };
@@ -74,7 +75,7 @@ function ask(node: ShardNode, key: string, level: ReadLevel): Asked {
 /** Writes through the leader, and returns true once the write is acknowledged. */
 async function acknowledged(cluster: ShardCluster, key: string, value: string): Promise<boolean> {
   const ended: boolean[] = [];
-  const call = { deadlineMs: Infinity, mayHaveApplied: false };
+  const call = new Call();
   cluster.leader?.shard?.shard.write([write(put(key, value))], call, (error) =>
     ended.push(error === undefined),
   );

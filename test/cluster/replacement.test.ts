@@ -1,5 +1,6 @@
 import { expect } from 'chai';
 import { noReplica, replicaId, type Message } from '../../raft/index.js';
+import { Call } from '../../src/shard/base/call.js';
 import { shardId, withShardCluster, type ShardCluster, type ShardNode } from './shard-cluster.js';
 import { tickMs } from '../group/cluster.js';
 
@@ -328,7 +329,7 @@ function scanAfterClear({ engine, shard }: ShardNode): Promise<string> {
         keysOnly: false,
         level: { kind: 'stale', maxStalenessMs: Infinity },
       },
-      { deadlineMs: Infinity, mayHaveApplied: false },
+      new Call(),
       (error, page) => {
         resolve(error?.code ?? `${page?.kvs.length ?? 0} pairs`);
       },

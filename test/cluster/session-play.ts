@@ -4,6 +4,7 @@
  * recorded.
  */
 import { nodeId } from '../../raft/index.js';
+import { Call } from '../../src/shard/base/call.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
 import type { ReadLevel, ReadResult, AppliedWrites } from '../../src/shard/shard.js';
 import { mergePosition, type SlotPosition } from '../../src/shard/reads/slot-position.js';
@@ -192,6 +193,6 @@ function brief(kind: string): { readonly ttlMs?: number } {
   return kind === 'brief' ? { ttlMs } : {};
 }
 
-function newCall(): { readonly deadlineMs: number; mayHaveApplied: boolean } {
-  return { deadlineMs: Infinity, mayHaveApplied: false };
+function newCall(): Call {
+  return new Call();
 }

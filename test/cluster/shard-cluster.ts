@@ -4,6 +4,7 @@
  */
 import { groupId, nodeId, replicaId, type NodeId } from '../../raft/index.js';
 import { KiB } from '../../src/runtime/bytes.js';
+import { Call } from '../../src/shard/base/call.js';
 import {
   MemoryEngine,
   RaftLog,
@@ -252,7 +253,7 @@ export class ShardCluster {
         const shard = this.leader?.shard?.shard;
         if (state === 'open' && shard !== undefined) {
           state = 'asked';
-          const call = { deadlineMs: Infinity, mayHaveApplied: false };
+          const call = new Call();
           const writes = [{ operation: put(key, value), session: undefined }];
           shard.write(writes, call, (error) => {
             state = error === undefined ? 'done' : 'open';
@@ -273,7 +274,7 @@ export class ShardCluster {
       const shard = this.leader?.shard?.shard;
       if (state === 'open' && shard !== undefined) {
         state = 'asked';
-        const call = { deadlineMs: Infinity, mayHaveApplied: false };
+        const call = new Call();
         shard.read(keys.map(bytes), { kind: 'linearizable' }, call, (error, result) => {
           state = error === undefined ? 'done' : 'open';
           for (const kv of result?.values ?? [])

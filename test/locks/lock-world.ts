@@ -9,9 +9,9 @@ import { defaultLimits as limits } from '../../src/config/limits.js';
 import type { KvError } from '../../src/runtime/errors.js';
 import { CallMemory } from '../../src/router/memory/call-memory.js';
 import { Router, type ShardAccess } from '../../src/router/router.js';
-import type { CallContext } from '../../src/router/calls/unary.js';
 import type { KeyValue, LeaseId, Write, WriteResult } from '../../src/shard/apply/command.js';
 import { refused } from '../../src/shard/apply/commands/write-slot.js';
+import { Call } from '../../src/shard/base/call.js';
 import type { PinRule } from '../../src/slots/pins.js';
 import { slotOf } from '../../src/slots/slot.js';
 import type { WatchSink } from '../../src/watch/watch-types.js';
@@ -130,16 +130,11 @@ export class LockNode {
   }
 
   send<Q extends object, R extends object>(method: RpcMethod<Q, R>, request: Q): SentCall<R> {
-    const call: CallContext & { ended: boolean } = {
-      deadlineMs: this.world.clock.monotonicMs() + 30_000,
-      forwarded: false,
-      ended: false,
-      mayHaveApplied: false,
+    const call = Object.assign(new Call(this.world.clock.monotonicMs() + 30_000), {
       reauthorize: () => this.access,
-    };
+    });
     const cancel = (): void => {
-      call.ended = true;
-      call.onEnded?.();
+      call.end();
     };
     const sent: SentCall<R> = { status: 'waiting', cancel };
     this.service.unaryMethods.get(method.path)?.(

@@ -9,24 +9,19 @@ import { JobRouter } from '../../src/resp/execution/job-router.js';
 import { Store } from '../../src/resp/store/store.js';
 import { Deadlines } from '../../src/router/calls/deadlines.js';
 import { Router, type RouterOptions } from '../../src/router/router.js';
-import type { CallContext } from '../../src/router/calls/unary.js';
+import { Call } from '../../src/shard/base/call.js';
 import { mergedWaitMsMax } from '../../src/shard/slot-waits/lock-waits.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { bytes, increment } from '../shard/support/command-texts.js';
 import { lock, store } from '../shard/support/planted-locks.js';
 import { run } from '../shard/support/redis-commands.js';
-import { Call, ServedShard } from '../shard/support/served-shard.js';
+import { RecordedCall, ServedShard } from '../shard/support/served-shard.js';
 import { createSeededRandom } from '../support/seeded-random.js';
 
 const get = (key: string): OperationMessage => ({ get: { key: bytes(key) } });
 const add = (key: string): OperationMessage => ({ increment: { key: bytes(key), delta: 1 } });
-const createCall = (forwarded: boolean): CallContext => ({
-  deadlineMs: Infinity,
-  forwarded,
-  ended: false,
-  mayHaveApplied: false,
-});
+const createCall = (forwarded: boolean): Call => Object.assign(new Call(), { forwarded });
 
 describe('requests that are merged with one for a locked slot', () => {
   let served: ServedShard;
@@ -91,7 +86,7 @@ describe('requests that are merged with one for a locked slot', () => {
     operations: OperationMessage[],
     merged = true,
   ): Promise<() => readonly string[] | undefined> {
-    const call = new Call<Uint8Array>();
+    const call = new RecordedCall<Uint8Array>();
     const request = rpc.batch.request.encode({ operations, merged });
     createNode(isLeader).batches.handleUnaryBatch(request, createCall(false), call.done);
     await passMergedWait();

@@ -1,6 +1,7 @@
 import { expect } from 'chai';
 import type { Route } from '../../src/router/router.js';
 import { readSnapshot, type SnapshotValues } from '../../src/router/snapshot-read.js';
+import { Call } from '../../src/shard/base/call.js';
 import { slotCount } from '../../src/slots/slot.js';
 import { encodeMigrationStep } from '../../src/shard/apply/codecs/command-codec.js';
 import { toEmptyStepArgs, type SlotStepKind } from '../../src/shard/migration/migration-step.js';
@@ -36,7 +37,7 @@ describe('a snapshot read', () => {
     route = findRoute,
   ): Promise<Texts> {
     const answers: (SnapshotValues | undefined)[] = [];
-    const call = { deadlineMs: Infinity, forwarded: false, ended: false, mayHaveApplied: false };
+    const call = new Call();
     readSnapshot(keys.map(bytes), route, call, (values) => answers.push(values));
     await first.settle();
     await meanwhile();

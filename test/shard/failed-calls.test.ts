@@ -1,6 +1,7 @@
 /** Tests that a shard which cannot carry out a call says so, and never answers as if it had. */
 import { expect } from 'chai';
 import { ShardMachine } from '../../src/shard/apply/shard-machine.js';
+import { Call } from '../../src/shard/base/call.js';
 import type { Job } from '../../src/shard/executor/job.js';
 import { fencesMax } from '../../src/shard/transactions/participant/fences.js';
 import { prefixInterval } from '../../src/slots/key-interval.js';
@@ -8,7 +9,7 @@ import { slotCount, slotOf } from '../../src/slots/slot.js';
 import { MemoryEngine } from '../../storage/index.js';
 import { bytes, clientId, put, write } from './support/command-texts.js';
 import { Replica } from './support/replica.js';
-import { Call, ServedShard } from './support/served-shard.js';
+import { ServedShard } from './support/served-shard.js';
 
 const key = bytes('k');
 const job: Job<void> = {

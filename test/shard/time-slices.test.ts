@@ -1,9 +1,10 @@
 import { expect } from 'chai';
+import { Call } from '../../src/shard/base/call.js';
 import type { Engine } from '../../storage/index.js';
 import { defaultLimits } from '../../src/config/limits.js';
 import { timeSliceMs } from '../../src/runtime/time-slice.js';
 import { buildJobRequest } from '../../src/resp/execution/slot-job.js';
-import type { Job, JobCall } from '../../src/shard/executor/optimistic-executor.js';
+import type { Job } from '../../src/shard/executor/optimistic-executor.js';
 import { lingerMsMax } from '../../src/shard/writes/linger-policy.js';
 import type { Shard } from '../../src/shard/shard.js';
 import { pageMsMax } from '../../src/shard/reads/shard-scans.js';
@@ -13,7 +14,7 @@ import { longestStall, SlowEngine } from '../support/slow-engine.js';
 import { bytes, put, text, write } from './support/command-texts.js';
 import { run } from './support/redis-commands.js';
 import { Replica, WholeShard } from './support/replica.js';
-import { Call, ServedShard } from './support/served-shard.js';
+import { ServedShard } from './support/served-shard.js';
 import { DirectRound } from './transactions/direct-round.js';
 
 const keys = Array.from({ length: 300 }, (_, n) => `key-${n}`);
@@ -208,10 +209,10 @@ describe('many jobs that become ready together', () => {
         return Promise.resolve();
       },
     });
-    const call = Object.assign(new Call(), { ended: false });
+    const call = new Call();
     let written: Promise<void> | undefined;
     const startWrite = (): void => {
-      call.ended = true;
+      call.end();
       written = served.shard.execute(createJob('write'), new Call());
     };
     const outcomes = await Promise.allSettled([
@@ -254,7 +255,7 @@ describe('a job that reads a large collection', () => {
   });
 
   /** Starts LRANGE, and calls `onStart` once it is executing. */
-  function readList(onStart: () => void, call: JobCall): Promise<unknown> {
+  function readList(onStart: () => void, call: Call): Promise<unknown> {
     const commands = ['lrange list 0 -1'.split(' ').map((word) => Buffer.from(word))];
     const { job } = buildJobRequest({ commands, version: 2 }, defaultLimits);
     const execute: typeof job.execute = (keyspace) => {
@@ -281,8 +282,8 @@ describe('a job that reads a large collection', () => {
   });
 
   it('stops once its request has ended', async () => {
-    const call = { mayHaveApplied: false, ended: false };
-    const outcome = await readList(() => (call.ended = true), call).catch((e: unknown) => e);
+    const call = new Call();
+    const outcome = await readList(() => call.end(), call).catch((e: unknown) => e);
     expect(outcome).to.have.property('code', 'KV_DEADLINE');
   });
 });

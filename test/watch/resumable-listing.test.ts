@@ -1,6 +1,7 @@
 import { expect } from 'chai';
 import { KeyEventKind, type KeyWatchRequest } from '../../proto/messages.js';
 import { viewLostError } from '../../src/router/views/range-view.js';
+import { Lifetime } from '../../src/runtime/lifetime.js';
 import type { WatchPosition } from '../../src/watch/resume-token.js';
 import { WatchStarts } from '../../src/watch/watch-starts.js';
 import { FakeCluster, migrate, type FakeShard, type RecordingSink } from './fake-shards.js';
@@ -210,7 +211,7 @@ describe('the view of a resumed listing', () => {
     const keys = { key: Buffer.from('p/'), prefix: true, keysOnly: false };
     const findStart = (lastKey: string): Promise<unknown> =>
       starts
-        .list(keys, { ended: false }, Buffer.from(lastKey))
+        .list(keys, new Lifetime(), Buffer.from(lastKey))
         .catch(({ message }: Error) => message);
     expect([await findStart('a'), await findStart('p/1')]).to.deep.equal(['p/', 'p/1\0']);
   });

@@ -2,6 +2,7 @@ import { createServer, type ServerHttp2Session } from 'node:http2';
 import type { AddressInfo } from 'node:net';
 import { expect } from 'chai';
 import { Forwarder } from '../../src/router/forwarding/forwarder.js';
+import { Call } from '../../src/shard/base/call.js';
 import { frameMessage } from '../../src/wire/grpc-frame.js';
 import type { KvError } from '../../src/runtime/errors.js';
 import { systemClock } from '../../src/runtime/clock.js';
@@ -35,12 +36,11 @@ async function withNode(run: (node: Node, line: Line) => Promise<void>): Promise
   const target = `127.0.0.1:${(server.address() as AddressInfo).port}`;
   const line = await Line.open({ target });
   const forwarder = new Forwarder(systemClock);
-  const call = { forwarded: false, ended: false, mayHaveApplied: false };
   const ask = (): Promise<KvError | undefined> =>
     new Promise((resolve) => {
       const deadlineMs = systemClock.monotonicMs() + 60_000;
       const request = { address: line.endpoint, path: '/x', request: new Uint8Array() };
-      forwarder.forward({ ...request, call: { ...call, deadlineMs } }, resolve);
+      forwarder.forward({ ...request, call: new Call(deadlineMs) }, resolve);
     });
   try {
     await run({ address: target, sessions, ask, forwarder }, line);

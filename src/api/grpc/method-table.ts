@@ -6,7 +6,8 @@
 import type { RpcMethod } from '../../../proto/definitions.js';
 import type { AccessControl } from '../../auth/access.js';
 import { defaultRequestBytesMax, type ApiLimits } from '../../config/limits.js';
-import type { CallContext, UnaryMethod, UnaryMethods } from '../../router/calls/unary.js';
+import type { UnaryMethod, UnaryMethods } from '../../router/calls/unary.js';
+import type { Call } from '../../shard/base/call.js';
 import { decodeRequest } from '../../wire/decode-request.js';
 import { rpc, rpcsByPath, type RpcOptions } from '../../wire/rpc.js';
 import { toKvError } from '../../wire/status.js';
@@ -38,10 +39,7 @@ export interface UnaryRow extends Row {
 export interface AdminRow extends Row {
   readonly kind: 'admin';
   readonly servedBy: 'grpc-js';
-  handle(
-    request: Uint8Array,
-    caller: Pick<CallContext, 'access' | 'forwarded'>,
-  ): Promise<Uint8Array>;
+  handle(request: Uint8Array, caller: Pick<Call, 'access' | 'forwarded'>): Promise<Uint8Array>;
 }
 
 export interface ServerStreamRow extends Row {
@@ -146,7 +144,7 @@ function* listAdminRows(options: MethodTableOptions): Iterable<[string, AdminRow
 
 function toUnaryMethod(row: AdminRow, isWrite: boolean): UnaryMethod {
   return (request, call, done) => {
-    call.mayHaveApplied = isWrite;
+    if (isWrite) call.markMayHaveApplied();
     row.handle(request, call).then(
       (reply) => {
         done(undefined, reply);

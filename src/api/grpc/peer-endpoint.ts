@@ -9,12 +9,9 @@
 import { notAppliedError, unavailableError, type KvError } from '../../runtime/errors.js';
 import type { DeadlineWaiter } from '../../router/calls/deadlines.js';
 import { peerMethodPaths } from '../../router/forwarding/peer-forwarder.js';
-import type {
-  CallContext,
-  RpcEnvironment,
-  UnaryMethod,
-  UnaryMethods,
-} from '../../router/calls/unary.js';
+import type { RpcEnvironment, UnaryMethod, UnaryMethods } from '../../router/calls/unary.js';
+import { Lifetime } from '../../runtime/lifetime.js';
+import { Call } from '../../shard/base/call.js';
 import {
   createControlRecord,
   RecordKind,
@@ -91,8 +88,7 @@ function sendGoAway(channel: CallChannel): void {
 }
 
 /** The serving end of one channel. */
-class ChannelServer implements ChannelHandler {
-  isClosed = false;
+class ChannelServer extends Lifetime implements ChannelHandler {
   readonly channel: CallChannel;
   readonly options: PeerEndpointOptions;
   readonly replyFlow: ReplyFlowControl;
@@ -100,6 +96,7 @@ class ChannelServer implements ChannelHandler {
   private readonly onIdle: () => void;
 
   constructor(channel: CallChannel, options: PeerEndpointOptions, onIdle: () => void) {
+    super();
     this.channel = channel;
     this.options = options;
     this.onIdle = onIdle;
@@ -118,17 +115,13 @@ class ChannelServer implements ChannelHandler {
   }
 
   onClose(): void {
-    this.isClosed = true;
+    this.end();
     this.onIdle();
   }
 }
 
-class PeerCall implements CallContext, DeadlineWaiter, ThrottledCall {
-  readonly forwarded = true;
-  readonly deadlineMs: number;
+class PeerCall extends Call implements DeadlineWaiter, ThrottledCall {
   readonly mayBeLarge: boolean;
-  mayHaveApplied = false;
-  isReadOnly = false;
   waiterIndex = 0;
   generation = 0;
   private isAnswered = false;
@@ -146,18 +139,15 @@ class PeerCall implements CallContext, DeadlineWaiter, ThrottledCall {
     const { environment, unaryMethods, accessControl, onCall } = server.options;
     const { clock, limits } = environment;
     const path = peerMethodPaths[request.method] ?? '';
+    super(computeDeadline(request.timeoutMs, clock.monotonicMs(), limits), server);
+    this.forwarded = true;
     this.server = server;
     this.request = request;
     const isTrusted =
       server.channel.socket.isAuthenticated === true || accessControl?.isEnabled !== true;
     this.method = isTrusted ? (unaryMethods.get(path) ?? unknownMethod) : rejectUnauthenticated;
     this.mayBeLarge = largeReplyPaths.has(path);
-    this.deadlineMs = computeDeadline(request.timeoutMs, clock.monotonicMs(), limits);
     this.recordStatus = onCall(path);
-  }
-
-  get ended(): boolean {
-    return this.isAnswered || this.server.isClosed;
   }
 
   begin(): void {
@@ -179,7 +169,7 @@ class PeerCall implements CallContext, DeadlineWaiter, ThrottledCall {
       });
   }
 
-  suspend(): (resume: () => void) => void {
+  override suspend(): (resume: () => void) => void {
     const { replyFlow } = this.server;
     if (!this.isAnswered) replyFlow.end(this);
     this.isSuspended = true;
@@ -208,7 +198,8 @@ class PeerCall implements CallContext, DeadlineWaiter, ThrottledCall {
   private answer(kind: RecordKind, body: Uint8Array, status: string): void {
     if (this.isAnswered) return;
     this.isAnswered = true;
-    const { channel, options, replyFlow, deferredReads, isClosed } = this.server;
+    this.end();
+    const { channel, options, replyFlow, deferredReads, ended: isClosed } = this.server;
     options.environment.deadlines.remove(this);
     deferredReads.remove(this);
     if (this.isSuspended) replyFlow.addUnreadBytes(isClosed ? undefined : body.length);

@@ -7,6 +7,7 @@ import type { BatchReply, BatchRequest } from '../../../proto/messages.js';
 import type { ApiLimits } from '../../config/limits.js';
 import { KvError, messageOf } from '../../runtime/errors.js';
 import { tooManyError } from '../../router/messages/convert.js';
+import type { EndSignal } from '../../runtime/lifetime.js';
 import { encodeWatchReply } from '../../watch/key-events.js';
 import { decodeBatch, encodeBatchReply } from '../../wire/exact-ids.js';
 import { encodeLargeReply, isLargeReply } from '../../wire/large-replies.js';
@@ -33,7 +34,7 @@ export function createPageHandler<Request, Page>(
     readonly request: Pick<Codec<Request>, 'decode'>;
     readonly reply: Pick<Codec<Page>, 'encode'>;
   },
-  service: (request: Request, sink: ReplySink<Page>) => Promise<void>,
+  service: (request: Request, sink: ReplySink<Page> & EndSignal) => Promise<void>,
   msMax: number,
 ): (request: Uint8Array, call: StreamingCall) => Promise<void> {
   return (request, call) => {
@@ -84,20 +85,20 @@ export function createWatchHandler(
       watch.resume();
     };
     return new Promise((resolve) => {
-      call.onEnded = () => {
+      call.onEnded(() => {
         watch.cancel();
         call.discardUnreadAfter(unreadWatchGraceMs);
         resolve();
-      };
-      if (call.ended) call.onEnded();
+      });
     });
   };
 }
 
-function createSink<T>(call: StreamingCall, send: ReplySink<T>['send']): ReplySink<T> {
+function createSink<T>(call: StreamingCall, send: ReplySink<T>['send']): ReplySink<T> & EndSignal {
   return {
     send,
     access: call.access,
+    onEnded: (listener) => call.onEnded(listener),
     get ended() {
       return call.ended;
     },

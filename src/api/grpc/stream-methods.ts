@@ -13,6 +13,7 @@ import type {
 } from '../../../proto/messages.js';
 import type { UserPermissions } from '../../auth/access.js';
 import type { ApiLimits } from '../../config/limits.js';
+import type { EndSignal } from '../../runtime/lifetime.js';
 import type { Watch, WatchSink } from '../../watch/watch-types.js';
 import { rpc } from '../../wire/rpc.js';
 
@@ -35,7 +36,7 @@ export type PipelineSink = ReplySink<BatchReply>;
 /** The handlers of the streaming RPCs. They reject with KvError. */
 export interface StreamMethods {
   readonly scan: (request: ScanRequest, sink: ReplySink<ScanReply>) => Promise<void>;
-  readonly range: (request: RangeRequest, sink: ReplySink<RangeReply>) => Promise<void>;
+  readonly range: (request: RangeRequest, sink: ReplySink<RangeReply> & EndSignal) => Promise<void>;
   /** Executes a stream of batches, and replies to each in any order. */
   readonly pipeline: (requests: AsyncIterable<BatchRequest>, sink: PipelineSink) => Promise<void>;
   /** Sends encoded topology events until the watcher disconnects. */

@@ -9,6 +9,7 @@ import { KvError } from '../../runtime/errors.js';
 import { UnreadReplies } from '../../router/memory/call-memory.js';
 import type { DeadlineWaiter } from '../../router/calls/deadlines.js';
 import type { RpcEnvironment } from '../../router/calls/unary.js';
+import { Lifetime } from '../../runtime/lifetime.js';
 import { parseTimeoutMs } from '../../wire/grpc-frame.js';
 import { toKvError, toStatusTrailers } from '../../wire/status.js';
 import { okStatus, type CallStatus } from './call-status.js';
@@ -43,15 +44,12 @@ export interface UnreadLimits {
   readonly msMax: number;
 }
 
-export class StreamingCall implements DeadlineWaiter {
+export class StreamingCall extends Lifetime implements DeadlineWaiter {
   deadlineMs = Infinity;
-  ended = false;
   /** Returns the caller's current permissions, as `ReplySink.access` does. */
   readonly access: () => UserPermissions | undefined;
   /** Called when the stream can take replies again after `write` has returned false. */
   onWritable: (() => void) | undefined;
-  /** Called once when the call ends, for whatever reason. */
-  onEnded: (() => void) | undefined;
   readonly terms: RpcEnvironment;
   private readonly responder: StreamResponder;
   private isBidirectional = false;
@@ -62,6 +60,7 @@ export class StreamingCall implements DeadlineWaiter {
   private resolveDrained: (() => void) | undefined;
 
   constructor(terms: RpcEnvironment, responder: StreamResponder, access: StreamingCall['access']) {
+    super();
     this.terms = terms;
     this.responder = responder;
     this.access = access;
@@ -185,10 +184,9 @@ export class StreamingCall implements DeadlineWaiter {
 
   private markEnded(): boolean {
     if (this.ended) return false;
-    this.ended = true;
     this.terms.deadlines.remove(this);
     this.endBackpressure();
-    this.onEnded?.();
+    this.end();
     return true;
   }
 }

@@ -16,6 +16,7 @@ import {
 import type { Cohort } from '../../router/admission/concurrency-limit.js';
 import type { CallReservation } from '../../router/memory/call-memory.js';
 import type { DeadlineWaiter } from '../../router/calls/deadlines.js';
+import { Call } from '../../shard/base/call.js';
 import { byteLimitError } from './call-status.js';
 import { decompress } from './compression.js';
 import type { UnaryRow } from './method-table.js';
@@ -26,7 +27,6 @@ import { uncountedBytesMax, type Evictable, type RequestBudget } from './request
 import { adaptErrorToAttempt, type CallAttempt } from './retried-call.js';
 import { rpc, rpcsByPath } from '../../wire/rpc.js';
 import { toKvError } from '../../wire/status.js';
-import type { CallContext } from '../../router/calls/unary.js';
 import { MiB } from '../../runtime/bytes.js';
 
 /** The chunks of a request up to this size are joined in one step, once it is complete. */
@@ -120,26 +120,19 @@ const admittedPaths: ReadonlySet<string> = new Set(
 const bytesPerOperation = 128;
 
 export class UnaryCall
-  implements AdmissionWaiter, CallContext, DeadlineWaiter, ThrottledCall, Evictable
+  extends Call
+  implements AdmissionWaiter, DeadlineWaiter, ThrottledCall, Evictable
 {
-  deadlineMs = 0;
   /** The call's position in the `Deadlines.waiters` array. */
   waiterIndex = 0;
-  forwarded = false;
-  access: UserPermissions | undefined;
-  reauthorize: UnaryCallHeaders['reauthorize'];
-  onEnded: CallContext['onEnded'];
-  ended = false;
-  mayHaveApplied = false;
   /** True if the call returns values, so that its reply may be large. */
   mayBeLarge = false;
-  reservation: CallReservation | undefined;
+  declare reservation: CallReservation | undefined;
   generation = 0;
   /** The call's cost in the admission queue, or 0 if it does not pass through that. */
   private cost = 0;
   private cohort: Cohort | undefined;
   path = '';
-  previousAttempts = 0;
   /** The complete request message, once it has been received. */
   private request: Uint8Array | undefined;
   /** The size of the reply while it is waiting to be sent. */
@@ -162,6 +155,7 @@ export class UnaryCall
     method: UnaryRow,
     responder: UnaryResponder,
   ) {
+    super();
     this.replyFlow = flow;
     this.requestBudget = budget;
     this.method = method;
@@ -366,7 +360,7 @@ export class UnaryCall
    */
   private markEnded(replyBytes?: number): boolean {
     if (this.ended) return false;
-    this.ended = true;
+    this.end();
     this.dropChunks();
     this.replyFlow.terms.deadlines.remove(this);
     this.unreadBytes = replyBytes ?? 0;
@@ -378,7 +372,6 @@ export class UnaryCall
     // The call lives on until the client has read the reply, and must not keep its request that long.
     this.request = undefined;
     this.reservation?.release();
-    this.onEnded?.();
     return true;
   }
 }

@@ -3,7 +3,6 @@
  * each reply is sent as soon as it is ready.
  */
 import type { BatchReply, BatchRequest, OperationResultMessage } from '../../../proto/messages.js';
-import type { UserPermissions } from '../../auth/access.js';
 import type { KvError } from '../../runtime/errors.js';
 import {
   callCost,
@@ -14,6 +13,7 @@ import {
 import type { Cohort } from '../../router/admission/concurrency-limit.js';
 import type { CallReservation } from '../../router/memory/call-memory.js';
 import type { DeadlineWaiter } from '../../router/calls/deadlines.js';
+import { Call } from '../../shard/base/call.js';
 import type { ExactId } from '../../wire/exact-ids.js';
 import { sumValueBytes, unwrapOperation } from '../../wire/operations.js';
 import { withFields } from '../../wire/own-fields.js';
@@ -22,7 +22,7 @@ import { parkIntervalMs, ReplyBudget } from '../grpc/reply-flow.js';
 import { fitResultsToLimit, getReplyBytesMax, returnsValue } from './reply-size.js';
 import { toErrorDetail, toKvError } from '../../wire/status.js';
 import { deadlineError, computeDeadline } from '../grpc/unary-call.js';
-import type { CallContext, RpcEnvironment, UnaryDone } from '../../router/calls/unary.js';
+import type { RpcEnvironment, UnaryDone } from '../../router/calls/unary.js';
 import { TransientSet } from '../../runtime/transient-map.js';
 import { batchWaves } from './waves.js';
 
@@ -42,7 +42,7 @@ export const operationOverheadBytes = 512;
  */
 export type BatchExecutor = (
   request: BatchRequest,
-  call: CallContext,
+  call: Call,
   done: (reply: BatchReply) => void,
   reject: UnaryDone,
 ) => void;
@@ -219,20 +219,14 @@ function failAllOperations(request: BatchRequest, error: KvError): BatchReply {
 }
 
 /** The request context of one batch in a Pipeline stream, with its own deadline. */
-class PipelineCall implements CallContext, DeadlineWaiter {
-  readonly forwarded = false;
-  /** The caller's permissions, or undefined if the caller is unrestricted. */
-  access: UserPermissions | undefined;
-  reservation: CallReservation | undefined;
-  ended = false;
-  mayHaveApplied = false;
+class PipelineCall extends Call implements DeadlineWaiter {
+  declare reservation: CallReservation | undefined;
   /** Answers all operations of the batch with the error. */
   fail: (error: KvError) => void = () => undefined;
-  readonly deadlineMs: number;
   private readonly onReply: (reply: BatchReply) => void;
 
   constructor(deadlineMs: number, done: (reply: BatchReply) => void) {
-    this.deadlineMs = deadlineMs;
+    super(deadlineMs);
     this.onReply = done;
   }
 
@@ -242,7 +236,7 @@ class PipelineCall implements CallContext, DeadlineWaiter {
 
   answer(reply: BatchReply): void {
     if (this.ended) return;
-    this.ended = true;
+    this.end();
     this.onReply(reply);
   }
 }

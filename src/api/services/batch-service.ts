@@ -18,6 +18,7 @@ import {
 import type { KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
 import type { UnsafeRetryReporter } from '../../observe/unsafe-retries.js';
+import type { Call } from '../../shard/base/call.js';
 import { adaptRetriedResult } from '../grpc/retried-call.js';
 import type { Write } from '../../shard/apply/command.js';
 import { growsData, readsLeaseMembers } from '../../shard/apply/commands/write-slot.js';
@@ -53,12 +54,7 @@ import {
   type Positions,
 } from '../../router/messages/session-token.js';
 import { toErrorDetail, toKvError } from '../../wire/status.js';
-import type {
-  CallContext,
-  RpcEnvironment,
-  UnaryDone,
-  UnaryMethod,
-} from '../../router/calls/unary.js';
+import type { RpcEnvironment, UnaryDone, UnaryMethod } from '../../router/calls/unary.js';
 import { findExcessLength } from '../../wire/list-length.js';
 import { rpc } from '../../wire/rpc.js';
 import { isWrite, unwrapOperation } from '../../wire/operations.js';
@@ -143,7 +139,7 @@ export class BatchService {
   /** Executes a batch that a gRPC library has sent before, so its writes may already have been applied. */
   private executeRetriedBatch(
     request: BatchRequest,
-    call: CallContext,
+    call: Call,
     done: (reply: BatchReply) => void,
     reject: UnaryDone,
   ): void {
@@ -174,7 +170,7 @@ export class BatchService {
    */
   private executeBatch(
     request: BatchRequest,
-    call: CallContext,
+    call: Call,
     done: (reply: BatchReply) => void,
     reject: UnaryDone,
   ): void {
@@ -209,47 +205,6 @@ export class BatchService {
 }
 
 /**
- * The request context of one sub-batch. Each sub-batch tracks `mayHaveApplied` separately, so that
- * one which certainly failed cannot report `notApplied` for another that may have taken effect
- * (D04).
- */
-class SubBatchCall implements CallContext {
-  readonly replyBudget: ReplyBudget;
-  isMerged = false;
-  private readonly batchCall: CallContext;
-  private readonly onMayHaveAppliedChange: (change: 1 | -1) => void;
-  private hasPossibleEffect = false;
-
-  constructor(call: CallContext, room: ReplyBudget, onChange: (change: 1 | -1) => void) {
-    this.batchCall = call;
-    this.replyBudget = room;
-    this.onMayHaveAppliedChange = onChange;
-  }
-
-  get deadlineMs(): number {
-    return this.batchCall.deadlineMs;
-  }
-
-  get forwarded(): boolean {
-    return this.batchCall.forwarded;
-  }
-
-  get ended(): boolean {
-    return this.batchCall.ended;
-  }
-
-  get mayHaveApplied(): boolean {
-    return this.hasPossibleEffect;
-  }
-
-  set mayHaveApplied(hasPossibleEffect: boolean) {
-    if (hasPossibleEffect === this.hasPossibleEffect) return;
-    this.hasPossibleEffect = hasPossibleEffect;
-    this.onMayHaveAppliedChange(hasPossibleEffect ? 1 : -1);
-  }
-}
-
-/**
  * Executes one batch: dispatches its sub-batches, collects their results, and replies once every
  * operation has a result.
  */
@@ -263,8 +218,6 @@ class BatchExecution {
   private rejectBatch: UnaryDone = () => undefined;
   /** The latest log time (a shard's replicated clock) that any sub-batch reported. */
   private logTimeMs = 0;
-  /** The number of sub-batches whose writes may have taken effect. */
-  private maybeAppliedSubBatches = 0;
   /**
    * The byte budget for the values that reads return. Writes have a separate budget, because the
    * previous values that they return cannot be read again.
@@ -279,14 +232,14 @@ class BatchExecution {
   private readonly limits: ApiLimits;
   private readonly operations: readonly OperationMessage[];
   private readonly request: BatchRequest;
-  private readonly call: CallContext;
+  private readonly call: Call;
   private readonly onReply: (reply: BatchReply) => void;
 
   constructor(
     router: Router,
     limits: ApiLimits,
     request: BatchRequest,
-    call: CallContext,
+    call: Call,
     done: (reply: BatchReply) => void,
   ) {
     this.router = router;
@@ -538,10 +491,8 @@ class BatchExecution {
   ): RequestContext & { readonly destination: Destination; readonly spansSlots: boolean } {
     const [first] = subBatch;
     const { header } = this.request;
-    const call = new SubBatchCall(this.call, room, (change) => {
-      this.maybeAppliedSubBatches += change;
-      this.call.mayHaveApplied = this.maybeAppliedSubBatches > 0;
-    });
+    const call = this.call.createChild();
+    call.replyBudget = room;
     call.isMerged = this.isMerged;
     const asked = readRequestOptions(header, call);
     const wantPositions =

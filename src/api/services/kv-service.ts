@@ -9,6 +9,7 @@ import type { Clock } from '../../runtime/clock.js';
 import type { UnsafeRetryReporter } from '../../observe/unsafe-retries.js';
 import type { Write } from '../../shard/apply/command.js';
 import { listWriteKeys, readsLeaseMembers } from '../../shard/apply/commands/write-slot.js';
+import type { Call } from '../../shard/base/call.js';
 import type { SlotPosition } from '../../shard/reads/slot-position.js';
 import { noKey } from '../../slots/slot.js';
 import {
@@ -34,12 +35,7 @@ import { getReplyBytesMax, returnsValue, sendResults } from './reply-size.js';
 import { deadlineError } from '../grpc/unary-call.js';
 import { assumedValueBytes, type TxnAdmission } from './txn-admission.js';
 import { decodeToken, buildReplyToken } from '../../router/messages/session-token.js';
-import type {
-  CallContext,
-  UnaryDone,
-  UnaryMethod,
-  UnaryMethods,
-} from '../../router/calls/unary.js';
+import type { UnaryDone, UnaryMethod, UnaryMethods } from '../../router/calls/unary.js';
 import type { WriteKind, WriteBody } from '../../wire/operations.js';
 import { findExcessLength } from '../../wire/list-length.js';
 import { rpc } from '../../wire/rpc.js';
@@ -130,7 +126,7 @@ export class KvService {
     ]);
   }
 
-  private handleGet(bytes: Uint8Array, call: CallContext, done: UnaryDone): void {
+  private handleGet(bytes: Uint8Array, call: Call, done: UnaryDone): void {
     const request = decodeRequest(rpc.get, bytes);
     checkKey(request.key, this.limits);
     const mayRead = call.access === undefined || authorizeGet(call.access, request);
@@ -189,7 +185,7 @@ export class KvService {
     };
   }
 
-  private handleTxn(bytes: Uint8Array, call: CallContext, done: UnaryDone): void {
+  private handleTxn(bytes: Uint8Array, call: Call, done: UnaryDone): void {
     const length = findExcessLength.txn(bytes, this.limits.batchLengthMax);
     if (length !== undefined) throw tooManyError('operations', length, this.limits);
     const request = decodeRequest(rpc.txn, bytes);
@@ -233,7 +229,7 @@ export class KvService {
    * the transaction waits and runs again (D480). That would not be safe for one that writes.
    */
   private dispatchReadOnlyTxn(
-    call: CallContext,
+    call: Call,
     writeCall: WriteCall,
     memory: TxnMemory,
     done: UnaryDone,
@@ -266,12 +262,7 @@ export class KvService {
   }
 
   /** Dispatches a transaction as soon as the node has memory for `valueBytes` of values. */
-  private dispatchTxn(
-    call: CallContext,
-    writeCall: WriteCall,
-    valueBytes: number,
-    done: UnaryDone,
-  ): void {
+  private dispatchTxn(call: Call, writeCall: WriteCall, valueBytes: number, done: UnaryDone): void {
     const { reservation } = call;
     if (valueBytes === 0 || reservation === undefined || this.txnAdmission === undefined) {
       this.dispatchWrite(call, writeCall, done);
@@ -292,7 +283,7 @@ export class KvService {
     });
   }
 
-  private handleGrant(bytes: Uint8Array, call: CallContext, done: UnaryDone): void {
+  private handleGrant(bytes: Uint8Array, call: Call, done: UnaryDone): void {
     const request = decodeRequest(rpc.grant, bytes);
     const { key } = request;
     const operation = parseGrant(request, this.limits);
@@ -307,7 +298,7 @@ export class KvService {
     this.dispatchWrite(call, { header: request.header, write, key, reply }, done);
   }
 
-  private handleRevoke(bytes: Uint8Array, call: CallContext, done: UnaryDone): void {
+  private handleRevoke(bytes: Uint8Array, call: Call, done: UnaryDone): void {
     const request = decodeRequest(rpc.revoke, bytes);
     const { key, revision } = parseLeaseId(request.lease, this.limits);
     call.access?.requireKey('write', key);
@@ -318,7 +309,7 @@ export class KvService {
     this.dispatchWrite(call, { header: request.header, write, key, reply }, done);
   }
 
-  private dispatchWrite(call: CallContext, writeCall: WriteCall, done: UnaryDone): void {
+  private dispatchWrite(call: Call, writeCall: WriteCall, done: UnaryDone): void {
     const { header, write, key, reply, reservation } = writeCall;
     if (call.previousAttempts && lacksSession(write)) this.onUnsafeRetry?.(call.access?.user);
     if (readsLeaseMembers(write.operation)) this.router.requireLeases();

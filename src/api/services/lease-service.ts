@@ -11,7 +11,7 @@ import type { Router, RequestContext } from '../../router/router.js';
 import { buildForwardedLeaseRead } from '../../router/forwarding/forwarded-request.js';
 import { toRejectionError } from '../../router/messages/rejections.js';
 import { decodeToken } from '../../router/messages/session-token.js';
-import type { CallContext, UnaryDone, UnaryMethods } from '../../router/calls/unary.js';
+import type { UnaryDone, UnaryMethods } from '../../router/calls/unary.js';
 import type { LeaseId } from '../../shard/apply/command.js';
 import { readLeaseInRound } from '../../shard/transactions/grpc/txn-executor.js';
 import { findExcessLength } from '../../wire/list-length.js';
@@ -132,13 +132,13 @@ export class LeaseService {
       else done(undefined, this.encodeReply(all));
     };
     const cancelTimer = clock.after((call.deadlineMs - clock.monotonicMs()) * waitShareMax, reply);
-    call.mayHaveApplied = true;
+    call.markMayHaveApplied();
     const waves = new Waves(clock, renewalWaves, {
       operationCount: leases.length,
       hasEnded: () => call.ended || pendingCount === 0,
       startOperations: (start, end) => {
         for (const [n, lease] of leases.slice(start, end).entries())
-          this.renewOne(lease, { ...context, call: createOwnCall(call) }, (result) => {
+          this.renewOne(lease, { ...context, call: call.createChild() }, (result) => {
             if (pendingCount === 0) return;
             results[start + n] = result;
             waves.onAnswer();
@@ -181,19 +181,6 @@ export class LeaseService {
     const header = { mapVersion: this.options.router.mapVersion(), logTimeMs: 0 };
     return rpc.renew.reply.encode({ header, results });
   }
-}
-
-/** Gives one lease a context of its own, because each has its own outcome (rule D04). */
-function createOwnCall(call: CallContext): CallContext {
-  return {
-    deadlineMs: call.deadlineMs,
-    forwarded: call.forwarded,
-    access: call.access,
-    mayHaveApplied: false,
-    get ended() {
-      return call.ended;
-    },
-  };
 }
 
 function isRoutingError(result: number | KvError | undefined): result is KvError {

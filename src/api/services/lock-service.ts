@@ -34,7 +34,8 @@ import {
   checkValue,
 } from '../../router/messages/convert.js';
 import { decodeToken } from '../../router/messages/session-token.js';
-import type { CallContext, UnaryMethod, UnaryMethods } from '../../router/calls/unary.js';
+import type { UnaryMethod, UnaryMethods } from '../../router/calls/unary.js';
+import type { Call } from '../../shard/base/call.js';
 import type { PinRule } from '../../slots/pins.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
 import { rpc } from '../../wire/rpc.js';
@@ -54,7 +55,7 @@ export interface LockServiceOptions extends QueueMirrorsOptions {
 }
 
 interface LockCall {
-  readonly call: CallContext;
+  readonly call: Call;
   readonly store: LockStore;
   readonly requestBytes: number;
 }
@@ -162,7 +163,7 @@ export class LockService {
    * Creates the waiter for a call. Throws KvError if the caller lacks a permission, a pin divides
    * the queue, or watches are disabled.
    */
-  private createWaiter(call: CallContext, prefix: Uint8Array, checkAccess: () => void): Waiter {
+  private createWaiter(call: Call, prefix: Uint8Array, checkAccess: () => void): Waiter {
     const { listPins, canWatch, clock } = this.options;
     checkAccess();
     checkQueueIsWhole(prefix, listPins(slotOf(prefix)));
@@ -178,7 +179,7 @@ export class LockService {
     handle: (request: Q, call: LockCall) => Promise<NoInfer<R>>,
   ): [string, UnaryMethod] {
     const { router } = this.options;
-    const serve = async (bytes: Uint8Array, call: CallContext): Promise<Uint8Array> => {
+    const serve = async (bytes: Uint8Array, call: Call): Promise<Uint8Array> => {
       const request = decodeRequest(method, bytes);
       decodeToken(request.header, router.clusterId);
       router.requireFeature('lockRpcs', 'a lock RPC');
@@ -197,10 +198,7 @@ export class LockService {
 }
 
 /** Requires the permissions with which the caller could read the queue and write its own keys. */
-function authorizeContender(
-  call: CallContext,
-  { prefix, ticketKey, leaseKey }: ContenderKeys,
-): void {
+function authorizeContender(call: Call, { prefix, ticketKey, leaseKey }: ContenderKeys): void {
   const access = call.reauthorize?.() ?? call.access;
   access?.requireKey('write', leaseKey);
   access?.requireKey('write', ticketKey);
@@ -211,7 +209,7 @@ function authorizeContender(
  * Sets the error's outcome to `unknown` if the call has sent a write, which may have left a ticket
  * in the queue (D04). Errors that rule out such a ticket stay as they are.
  */
-function withCallOutcome(error: KvError, { mayHaveApplied }: CallContext): KvError {
+function withCallOutcome(error: KvError, { mayHaveApplied }: Call): KvError {
   const hasNoTicket = error.code === 'KV_LOCK_HELD' || error.code === 'KV_LEASE_GONE';
   if (!mayHaveApplied || hasNoTicket) return error;
   return new KvError(error.message, { ...error.fields, outcome: 'unknown' });

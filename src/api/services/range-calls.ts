@@ -20,7 +20,8 @@ import type { Clock } from '../../runtime/clock.js';
 import { timeSlice } from '../../runtime/time-slice.js';
 import type { Router } from '../../router/router.js';
 import { buildReplyToken, decodeToken } from '../../router/messages/session-token.js';
-import type { CallContext, UnaryMethod, UnaryMethods } from '../../router/calls/unary.js';
+import type { UnaryMethod, UnaryMethods } from '../../router/calls/unary.js';
+import type { Call } from '../../shard/base/call.js';
 import { isLeaseOrTicket } from '../../slots/lock-tickets.js';
 import { noKey } from '../../slots/slot.js';
 import { rpc } from '../../wire/rpc.js';
@@ -51,7 +52,7 @@ export interface RangeCallOptions extends RangeServiceOptions {
 export function createRangeMethods(options: RangeCallOptions): UnaryMethods {
   const define = <Q extends object, R extends object>(
     method: RpcMethod<Q, R> & { readonly name: string },
-    serve: (options: RangeCallOptions, request: Q, call: CallContext) => Promise<R>,
+    serve: (options: RangeCallOptions, request: Q, call: Call) => Promise<R>,
   ): [string, UnaryMethod] => [
     method.path,
     catchErrors((bytes, call, done) => {
@@ -72,7 +73,7 @@ export function createRangeMethods(options: RangeCallOptions): UnaryMethods {
 async function readRangePage(
   options: RangeCallOptions,
   request: RangeRequest,
-  call: CallContext,
+  call: Call,
 ): Promise<RangePageReply> {
   const { limit = 0 } = request;
   const kvs: KeyValueMessage[] = [];
@@ -101,7 +102,7 @@ async function readRangePage(
 async function countRange(
   options: RangeCallOptions,
   request: CountRangeRequest,
-  call: CallContext,
+  call: Call,
 ): Promise<CountRangeReply> {
   const hasTime = createTimeBudget(options.clock, call);
   let count = 0;
@@ -117,7 +118,7 @@ async function countRange(
 async function deleteRange(
   options: RangeCallOptions,
   request: DeleteRangeRequest,
-  call: CallContext,
+  call: Call,
 ): Promise<DeleteRangeReply> {
   const { clusterId } = options.router;
   checkDeletion(request, call);
@@ -132,7 +133,7 @@ async function deleteRange(
   return { header: { mapVersion: options.mapVersion(), ...token }, ...result };
 }
 
-function checkDeletion({ prefix, start, end, all }: DeleteRangeRequest, call: CallContext): void {
+function checkDeletion({ prefix, start, end, all }: DeleteRangeRequest, call: Call): void {
   if (all !== true && !prefix?.length && !(start?.length && end?.length))
     throw invalid('a deletion needs a prefix, or both start and end: set `all` for an open range');
   // A retry would also delete the keys that were written after the first attempt (D556).
@@ -156,7 +157,7 @@ function toKeyListing({
  * Returns a function that says whether a call may start more work. The time counts from its first
  * use, which always returns true, so that every call makes progress.
  */
-function createTimeBudget(clock: Clock, { deadlineMs }: CallContext): () => boolean {
+function createTimeBudget(clock: Clock, { deadlineMs }: Call): () => boolean {
   let untilMs: number | undefined;
   return () => {
     const nowMs = clock.monotonicMs();
@@ -173,7 +174,7 @@ function createTimeBudget(clock: Clock, { deadlineMs }: CallContext): () => bool
 async function visitKeys(
   options: RangeCallOptions,
   request: RangeRequest,
-  call: CallContext,
+  call: Call,
   visit: (kv: KeyValueMessage) => boolean | Promise<boolean>,
   onNewViews = (): void => undefined,
 ): Promise<Uint8Array | undefined> {
@@ -182,6 +183,7 @@ async function visitKeys(
   await streamRange(options, request, {
     onNewViews,
     access: call.reauthorize ?? (() => call.access),
+    onEnded: (listener) => call.onEnded(listener),
     get ended() {
       return call.ended || stopKey !== undefined;
     },

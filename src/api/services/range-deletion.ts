@@ -22,8 +22,8 @@ import { isReplyLost } from '../../router/forwarding/delivery-errors.js';
 import type { Router, Done, ReadResult, RoutedRequest } from '../../router/router.js';
 import { expectKind, type WriteOutcome } from '../../router/messages/outcomes.js';
 import { routeWrite } from '../../router/round-writes.js';
-import type { CallContext } from '../../router/calls/unary.js';
 import type { Operation, Write } from '../../shard/apply/command.js';
+import { Call } from '../../shard/base/call.js';
 import { mergePosition, type SlotPosition } from '../../shard/reads/slot-position.js';
 import { findCommonPrefix, findIntervalSlot, toKeyInterval } from '../../slots/key-interval.js';
 import { isLeaseOrTicket } from '../../slots/lock-tickets.js';
@@ -52,7 +52,7 @@ export interface RangeDeletionOptions {
   readonly router: Router;
   readonly limits: ApiLimits;
   readonly request: DeleteRangeRequest;
-  readonly call: CallContext;
+  readonly call: Call;
   /** The deletion calls this before each step, and stops early if it returns false. */
   readonly hasTime: () => boolean;
 }
@@ -172,7 +172,7 @@ export class RangeDeletion {
       session: { clientId, sequence: 1, firstUnacknowledged: 0, notAfterMs },
     };
     this.authorize();
-    this.options.call.mayHaveApplied = true;
+    this.options.call.markMayHaveApplied();
     for (let attempt = 1; ; attempt++)
       try {
         const { results } = expectKind(await this.sendWrite(firstKey, write), 'transaction');
@@ -205,7 +205,7 @@ export class RangeDeletion {
   }
 
   /**
-   * Sends one request to the shard of a key. Each request gets its own `CallContext`, because a
+   * Sends one request to the shard of a key. Each request gets its own `Call`, because a
    * rejected step would otherwise reset the caller's `mayHaveApplied`, although earlier steps were applied.
    */
   private route<T>(
@@ -213,15 +213,8 @@ export class RangeDeletion {
     send: (request: RoutedRequest, done: Done<T>) => void,
   ): Promise<T> {
     const { call: caller, router, request } = this.options;
-    const call: CallContext = {
-      deadlineMs: caller.deadlineMs,
-      forwarded: false,
-      mayHaveApplied: false,
-      ignoresValues: true,
-      get ended() {
-        return caller.ended;
-      },
-    };
+    const call = new Call(caller.deadlineMs, caller);
+    call.ignoresValues = true;
     const routed: RoutedRequest = {
       call,
       destination: router.findDestination(key),
@@ -232,10 +225,10 @@ export class RangeDeletion {
     };
     return new Promise((resolve, reject) => {
       // `Router` may never answer a call that has ended, but the listing must close its views.
-      caller.onEnded = () => reject(deadlineError(caller.mayHaveApplied));
-      if (caller.ended) caller.onEnded();
-      else
+      const stopListening = caller.onEnded(() => reject(deadlineError(caller.mayHaveApplied)));
+      if (!caller.ended)
         send(routed, (error, result) => {
+          stopListening();
           if (error === undefined && result !== undefined) resolve(result);
           else reject(error ?? missingResultError());
         });

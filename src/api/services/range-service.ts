@@ -7,6 +7,7 @@ import type { ClusterFeatures } from '../../config/level.js';
 import type { ApiLimits } from '../../config/limits.js';
 import { invalid, KvError } from '../../runtime/errors.js';
 import type { RangeViews } from '../../router/views/range-views.js';
+import type { EndSignal } from '../../runtime/lifetime.js';
 import {
   findCommonPrefix,
   isEmptyInterval,
@@ -25,7 +26,7 @@ export interface RangeServiceOptions {
   readonly mapVersion: () => number;
 }
 
-interface RangeSink extends ReplySink<RangeReply> {
+interface RangeSink extends ReplySink<RangeReply>, EndSignal {
   /**
    * `streamRange` calls this before the first page of each set of views. A sink that merges pages into one
    * reply must end the reply here, because the new views may show keys that the earlier pages lack (D550).

@@ -10,9 +10,10 @@ import type {
 } from '../../../proto/messages.js';
 import type { ApiLimits } from '../../config/limits.js';
 import type { Clock } from '../../runtime/clock.js';
-import type { CallContext, UnaryDone } from '../../router/calls/unary.js';
+import type { UnaryDone } from '../../router/calls/unary.js';
 import { valueOmittedError } from '../../router/messages/outcomes.js';
 import type { ValueOrigin } from '../../shard/apply/command.js';
+import type { Call } from '../../shard/base/call.js';
 import { toErrorDetail, toKvError } from '../../wire/status.js';
 import { encodeLargeReply, isLargeReply, type ReplyWithResults } from '../../wire/large-replies.js';
 import { countValueBytes } from '../../wire/operations.js';
@@ -42,7 +43,7 @@ export function returnsValue({ get, put, delete: remove }: OperationMessage): bo
 export interface ReplyTarget {
   readonly bytesMax: number;
   readonly clock: Clock;
-  readonly call: CallContext;
+  readonly call: Call;
   readonly done: UnaryDone;
 }
 

@@ -4,14 +4,15 @@
  * pages only as fast as the client consumes them.
  */
 import type { UserPermissions } from '../../auth/access.js';
+import { runTimedCall } from '../../router/calls/timed-call.js';
 import { invalid } from '../../runtime/errors.js';
 import type { ScanReply, ScanRequest } from '../../../proto/messages.js';
 import type { KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
+import type { Call } from '../../shard/base/call.js';
 import { findOnlySlot } from '../../slots/scan-slot.js';
 import { slot, slotCount, type Slot } from '../../slots/slot.js';
 import { checkKey } from '../../router/messages/convert.js';
-import type { Deadlines, DeadlineWaiter } from '../../router/calls/deadlines.js';
 import type { Router, ScanPage, ScanPageRequest } from '../../router/router.js';
 import type { ReplySink } from '../grpc/stream-methods.js';
 import type { ApiLimits } from '../../config/limits.js';
@@ -24,7 +25,7 @@ import {
 import { toKvError } from '../../wire/status.js';
 import { deadlineError } from '../grpc/unary-call.js';
 import type { CallMemory } from '../../router/memory/call-memory.js';
-import type { CallContext, UnaryMethod } from '../../router/calls/unary.js';
+import type { UnaryMethod } from '../../router/calls/unary.js';
 import { rpc } from '../../wire/rpc.js';
 import { readRequestOptions } from './request-header.js';
 import { decodeRequest } from '../../wire/decode-request.js';
@@ -39,7 +40,6 @@ export interface ScanServiceOptions {
   readonly router: Router;
   readonly limits: ApiLimits;
   readonly clock: Clock;
-  readonly deadlines: Deadlines;
   readonly memory?: CallMemory;
 }
 
@@ -162,24 +162,17 @@ export class ScanService {
   }
 
   private readPage(page: ScanPageRequest, request: ScanRequest): Promise<ScanPage> {
-    const { clock, limits, deadlines } = this.options;
-    return new Promise((resolve, reject) => {
-      const call = new PageCallContext(clock.monotonicMs() + limits.timeoutMsDefault, reject);
-      deadlines.add(call);
-      this.dispatchPageRead(page, request, call, (error, result) => {
-        if (call.ended) return;
-        call.ended = true;
-        deadlines.remove(call);
-        if (result === undefined) reject(error ?? invalid('no page'));
-        else resolve(result);
-      });
-    });
+    const { clock, limits } = this.options;
+    const timeout = { timeoutMs: limits.timeoutMsDefault, createError: () => deadlineError(false) };
+    return runTimedCall(clock, timeout, (call, done) =>
+      this.dispatchPageRead(page, request, call, done),
+    );
   }
 
   private dispatchPageRead(
     page: ScanPageRequest,
     { header }: ScanRequest,
-    call: CallContext,
+    call: Call,
     done: (error: KvError | undefined, page: ScanPage | undefined) => void,
   ): void {
     this.options.router.scan({ ...readRequestOptions(header, call), page }, done);
@@ -195,23 +188,4 @@ function parseSlot(value: number | null | undefined): Slot | undefined {
   if (value === null || value === undefined) return undefined;
   if (value < slotCount) return slot(value);
   throw invalid(`slot must be an integer from 0 to ${slotCount - 1}, got ${value}`);
-}
-
-/** The request context for one page of a streaming scan, with its own deadline. */
-class PageCallContext implements CallContext, DeadlineWaiter {
-  readonly forwarded = false;
-  mayHaveApplied = false;
-  ended = false;
-  readonly deadlineMs: number;
-  private readonly reject: (error: KvError) => void;
-
-  constructor(deadlineMs: number, reject: (error: KvError) => void) {
-    this.deadlineMs = deadlineMs;
-    this.reject = reject;
-  }
-
-  expire(): void {
-    this.ended = true;
-    this.reject(deadlineError(false));
-  }
 }

@@ -14,7 +14,8 @@ import {
   type KvError,
 } from '../../runtime/errors.js';
 import type { Router } from '../../router/router.js';
-import type { CallContext, UnaryDone, UnaryMethod } from '../../router/calls/unary.js';
+import type { UnaryDone, UnaryMethod } from '../../router/calls/unary.js';
+import type { Call } from '../../shard/base/call.js';
 import { databaseCount } from '../../slots/databases.js';
 import { rpc } from '../../wire/rpc.js';
 import { toKvError } from '../../wire/status.js';
@@ -57,7 +58,7 @@ export function createCommandMethod(options: CommandMethodOptions): UnaryMethod 
   const waits = new ForwardedBlockingCommands();
   const receiver = new RelayReceiver(broker);
   // A request with few arguments reaches no `await`, so it starts in the turn in which it arrives.
-  const serve = async (bytes: Uint8Array, call: CallContext, done: UnaryDone): Promise<void> => {
+  const serve = async (bytes: Uint8Array, call: Call, done: UnaryDone): Promise<void> => {
     const work = jobs.createWorkMeter(call);
     const [request, commands] =
       bytes.length > smallRequestBytesMax
@@ -120,7 +121,7 @@ function decodeSmallRequest(bytes: Uint8Array): readonly [CommandRequest, readon
 interface ReceivedJob {
   readonly request: CommandRequest;
   readonly slotJob: SlotJob;
-  readonly call: CallContext;
+  readonly call: Call;
   /**
    * Registers a blocking command, so that the client's node can cancel its wait. Returns a function
    * that unregisters it.
@@ -189,7 +190,7 @@ function executeJob(
 /** Throws KvError if the job names a database that does not exist, or needs a higher cluster level. */
 function checkDatabases(
   { database = 0, plainPort }: SlotJob,
-  call: CallContext,
+  call: Call,
   features: ClusterFeatures,
 ): void {
   if (Math.max(database, plainPort?.defaultDatabase ?? 0) >= databaseCount)
@@ -214,7 +215,7 @@ function missingKeyError([argv]: readonly Argv[]): KvError {
  * permissions, so they must not stand in for those of a user whose request it forwards (rule D111).
  */
 function findPermissions(
-  call: CallContext,
+  call: Call,
   grant: CommandRequest['grant'],
   onDenied: CommandMethodOptions['onDenied'],
 ): UserPermissions | undefined {

@@ -5,8 +5,8 @@
  * on the leader's reply (rule D66). Cancelling the RPC instead would lose an element that has been
  * popped and is already in transit.
  */
-import type { CallContext } from '../../router/calls/unary.js';
 import { toMapKey } from '../../runtime/bytes.js';
+import type { EndSignal } from '../../runtime/lifetime.js';
 import { TransientMap } from '../../runtime/transient-map.js';
 
 /**
@@ -15,31 +15,26 @@ import { TransientMap } from '../../runtime/transient-map.js';
  */
 const unmatchedAbortIdsMax = 10_000;
 
-type RpcStatus = Pick<CallContext, 'ended'>;
-
 export class ForwardedBlockingCommands {
-  private readonly waitsById = new TransientMap<
-    string,
-    { readonly controller: AbortController; readonly call: RpcStatus }
-  >();
+  private readonly waitsById = new TransientMap<string, AbortController>();
   private readonly unmatchedAbortIds = new Set<string>();
 
   /** Registers a blocked command. Returns the function to call when the command is answered. */
-  add(id: Uint8Array, controller: AbortController, call: RpcStatus): () => void {
-    // A command whose RPC has ended may never be answered, so its entry is removed here. Every RPC
-    // has a deadline, so checking the oldest entries is enough.
-    for (const [mapKey, wait] of this.waitsById) {
-      if (!wait.call.ended) break;
-      this.waitsById.delete(mapKey);
-    }
+  add(id: Uint8Array, controller: AbortController, call: EndSignal): () => void {
     const mapKey = toMapKey(id);
     if (this.unmatchedAbortIds.delete(mapKey)) controller.abort();
-    this.waitsById.set(mapKey, { controller, call });
-    return () => this.waitsById.delete(mapKey);
+    this.waitsById.set(mapKey, controller);
+    // A retry may have registered the same id again.
+    const forget = (): void => {
+      if (this.waitsById.get(mapKey) === controller) this.waitsById.delete(mapKey);
+    };
+    // A command whose call has ended may never be answered.
+    call.onEnded(forget);
+    return forget;
   }
 
   abortWait(id: Uint8Array): void {
-    const controller = this.waitsById.get(toMapKey(id))?.controller;
+    const controller = this.waitsById.get(toMapKey(id));
     if (controller !== undefined) {
       controller.abort();
       return;

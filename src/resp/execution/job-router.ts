@@ -10,7 +10,8 @@ import type { Clock } from '../../runtime/clock.js';
 import type { Log } from '../../observe/log.js';
 import type { Router, Done } from '../../router/router.js';
 import { ReplyMemoryError } from '../../router/memory/reply-memory.js';
-import type { Job, JobCall } from '../../shard/executor/job.js';
+import type { Call } from '../../shard/base/call.js';
+import type { Job } from '../../shard/executor/job.js';
 import {
   awaitChangeAtOwner,
   BlockedRoundJobs,
@@ -80,7 +81,7 @@ export class JobRouter {
    */
   private restartAsWrite(read: RoutedJob, done: Done<Replies>): void {
     this.route({ ...read, isRead: false }, (error, replies) => {
-      read.call.mayHaveApplied = false;
+      read.call.markNotApplied();
       if (error instanceof DamagedCollectionError) this.damageLog.add(error);
       if (error?.code === 'KV_UNKNOWN_OUTCOME' && !read.call.ended) this.execute(read, done);
       else done(error, replies);
@@ -106,10 +107,10 @@ export class JobRouter {
   }
 
   /** Creates a meter for the work before a job is executed. It rejects once the caller has gone. */
-  createWorkMeter(call: JobCall): WorkMeter {
+  createWorkMeter(call: Call): WorkMeter {
     return new WorkMeter(async () => {
       await RunQueue.of(this.clock).writes.wait();
-      if (call.ended === true) throw abandonedError();
+      if (call.ended) throw abandonedError();
     });
   }
 
@@ -134,7 +135,7 @@ export class JobRouter {
       request.reach === 'oneSlot'
         ? (key: Uint8Array): boolean => this.slotOf(key) === this.slotOf(first)
         : undefined;
-    const runOnce: RunInRound = <T>(job: Job<T>, call: JobCall) =>
+    const runOnce: RunInRound = <T>(job: Job<T>, call: Call) =>
       new Promise<unknown>((resolve, reject) => {
         const { keys, loadsKeys = false, isHeavy = false } = job;
         const roundJob = {

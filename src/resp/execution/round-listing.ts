@@ -7,7 +7,7 @@
 import { unavailableError, type KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
 import type { Router } from '../../router/router.js';
-import type { JobCall } from '../../shard/executor/job.js';
+import { Call } from '../../shard/base/call.js';
 import type { KeyLister } from '../../shard/transactions/redis/round-source.js';
 import type { ScanPage } from '../../shard/shard.js';
 import type { ScannedKey } from '../../shard/values/key-source.js';
@@ -44,9 +44,9 @@ export function createKeyLister(
     new Promise((resolve, reject) => {
       const { timeoutMs, retryTimeoutMs } = patience;
       const deadlineMs = clock.monotonicMs() + timeoutMs;
-      const call = { deadlineMs, forwarded: false, ended: false, mayHaveApplied: false };
+      const call = new Call(deadlineMs);
       const cancel = clock.after(timeoutMs, () => {
-        call.ended = true;
+        call.end();
         reject(noAnswerError());
       });
       const routing = { redirect: false, mapVersion: router.mapVersion(), wantPositions: false };
@@ -59,7 +59,7 @@ export function createKeyLister(
     });
 
   /** Ends the wait while its error can still reach the job's client (D190). */
-  const limitPatience = (patience: Patience, { deadlineMs }: JobCall): Patience => {
+  const limitPatience = (patience: Patience, { deadlineMs }: Call): Patience => {
     const nowMs = clock.monotonicMs();
     const timeoutMs = Math.max(
       0,
@@ -68,8 +68,8 @@ export function createKeyLister(
     return { timeoutMs, retryTimeoutMs: Math.min(patience.retryTimeoutMs, timeoutMs) };
   };
 
-  const scanInRound = async (request: KeyPageRequest, call: JobCall): Promise<ScanPage> => {
-    if (call.ended === true) throw noAnswerError();
+  const scanInRound = async (request: KeyPageRequest, call: Call): Promise<ScanPage> => {
+    if (call.ended) throw noAnswerError();
     return scanWithin(request, limitPatience(inRound, call)).catch(() => {
       throw new ListingStalled(() => scanWithin(request, limitPatience(outsideRound, call)));
     });

@@ -13,6 +13,7 @@ import type { Clock } from '../../runtime/clock.js';
 import { redisFlowCounts } from '../../observe/keyspace-counts.js';
 import type { RpcForwarder } from '../../router/forwarding/forwarder.js';
 import { Semaphore } from '../../runtime/semaphore.js';
+import { Call } from '../../shard/base/call.js';
 import { WorkMeter } from '../../shard/values/work-meter.js';
 import { rpc } from '../../wire/rpc.js';
 import { encodeCommands } from '../protocol/large-requests.js';
@@ -218,7 +219,7 @@ export class PubSubRelay {
       : rpc.command.request.encode(message);
     const timeoutMs = relayTimeoutMs * Math.max(1, Math.ceil(request.length / bytesPerTimeout));
     const deadlineMs = clock.monotonicMs() + timeoutMs;
-    const call = { deadlineMs, forwarded: false, ended: false, mayHaveApplied: false };
+    const call = new Call(deadlineMs);
     return new Promise((resolve) => {
       const cancel = clock.after(timeoutMs, () => resolve(false));
       calls.forward({ address, path: rpc.command.path, request, call }, (error) => {

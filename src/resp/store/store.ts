@@ -27,13 +27,13 @@ import {
 import { ReplyMemoryError } from '../../router/memory/reply-memory.js';
 import { coordinateWrite } from '../../router/round-writes.js';
 import { readSnapshot, type SnapshotValues } from '../../router/snapshot-read.js';
-import type { CallContext } from '../../router/calls/unary.js';
 import type {
   KeyOperation,
   KeyValue,
   Transaction,
   WriteOperation,
 } from '../../shard/apply/command.js';
+import type { Call } from '../../shard/base/call.js';
 import { mayHaveExpired } from '../../shard/reads/key-check.js';
 import type { ReadResult, ScanPage } from '../../shard/shard.js';
 import type { Awaitable } from '../../runtime/awaitable.js';
@@ -279,7 +279,7 @@ export class Store {
           first &&
           router.features.has('transactions')
         ) {
-          call.mayHaveApplied = false;
+          call.markNotApplied();
           coordinateWrite(router, request, first, onWritten);
         } else done(writes.map((_, n) => unwrapOutcome(result.results[n])));
       };
@@ -287,7 +287,7 @@ export class Store {
     });
   }
 
-  private buildKeyRouting(call: CallContext, keys: readonly Uint8Array[]): RoutedRequest {
+  private buildKeyRouting(call: Call, keys: readonly Uint8Array[]): RoutedRequest {
     const { router } = this.options;
     const destination = router.findDestination(keys[0] ?? noKey);
     // A spread followed by more properties would give each object its own V8 hidden class, which
@@ -399,7 +399,7 @@ export class Store {
 
   private callWithDeadline<T>(
     wait: CommandWait,
-    begin: (call: CallContext, done: (result: T) => void, fail: (error: KvError) => void) => void,
+    begin: (call: Call, done: (result: T) => void, fail: (error: KvError) => void) => void,
   ): Promise<T> {
     return new Promise((resolve, reject) => {
       const deadline = new CommandDeadline(this.options, wait, reject);
@@ -440,11 +440,7 @@ function unwrapOutcome(outcome: WriteOutcome | undefined): AppliedOutcome<WriteO
  * Returns the routing options of a Redis request. Redis clients have no session token and do not
  * follow gRPC redirects, so this node finds the leader for them.
  */
-function buildRoutingOptions(
-  call: CallContext,
-  router: Router,
-  waitMs = leaderWaitMs,
-): RequestContext {
+function buildRoutingOptions(call: Call, router: Router, waitMs = leaderWaitMs): RequestContext {
   const mapVersion = router.mapVersion();
   return {
     call,

@@ -8,10 +8,10 @@
 import { jobBudget } from '../../config/job-budget.js';
 import { KvError, notAppliedError, type Outcome } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
+import { Call } from '../../shard/base/call.js';
 import { findGiveUpMs } from '../../wire/give-up-time.js';
 import type { Deadlines, DeadlineWaiter } from './deadlines.js';
 import { retryDelayMs } from './retry-window.js';
-import type { CallContext } from './unary.js';
 
 /**
  * The timeout is long enough to execute and apply the longest job, and short enough to look up the
@@ -44,7 +44,7 @@ interface Timers {
 }
 
 export class CommandDeadline implements DeadlineWaiter {
-  readonly call: CallContext & { ended: boolean };
+  readonly call: Call;
   /** The time of the next check. The command's own deadline is that of `call`. */
   deadlineMs = 0;
   waiterIndex = 0;
@@ -61,13 +61,7 @@ export class CommandDeadline implements DeadlineWaiter {
     this.wait = wait;
     this.reject = reject;
     this.startMs = timers.clock.monotonicMs();
-    this.call = {
-      deadlineMs: this.startMs + timeoutMs,
-      forwarded: false,
-      ended: false,
-      mayHaveApplied: false,
-      isMerged: false,
-    };
+    this.call = new Call(this.startMs + timeoutMs);
     this.nextLeaderCheckMs = this.startMs + Math.min(timeoutMs, blockingMs + leaderCheckMs);
     this.scheduleCheck(this.startMs);
   }
@@ -79,7 +73,7 @@ export class CommandDeadline implements DeadlineWaiter {
   }
 
   end(): void {
-    this.call.ended = true;
+    this.call.end();
     this.timers.deadlines.remove(this);
   }
 

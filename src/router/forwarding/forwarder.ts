@@ -14,12 +14,13 @@ import {
   type KvError,
 } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
+import { Call } from '../../shard/base/call.js';
 import { GrpcCall, type CallEnd } from '../../wire/grpc-call.js';
 import { NodeConnections } from '../../wire/node-connections.js';
 import { statusToError } from '../../wire/status.js';
 import { clusterHeader } from '../admission/cluster-guard.js';
 import { formatTimeout } from '../../wire/grpc-frame.js';
-import { forwardedHeader, type CallContext, type UnaryDone } from '../calls/unary.js';
+import { forwardedHeader, type UnaryDone } from '../calls/unary.js';
 
 export interface ForwardRequest {
   /** The leader's client address, as host:port. */
@@ -29,7 +30,7 @@ export interface ForwardRequest {
   readonly request: Uint8Array;
   /** The rest of a large request. It stays separate, because joining the two would block the event loop. */
   readonly tail?: Uint8Array | undefined;
-  readonly call: CallContext;
+  readonly call: Call;
   /**
    * True if the request originates on this node, so that the receiver may still forward it once.
    */
@@ -149,7 +150,7 @@ export class Forwarder implements RpcForwarder {
         },
         onEnd: (end) => {
           const error = toForwardingError(end, address, reply);
-          if (error?.outcome === 'notApplied') call.mayHaveApplied = false;
+          if (error?.outcome === 'notApplied') call.markNotApplied();
           done(error, error === undefined ? reply : undefined);
         },
       });
@@ -160,7 +161,7 @@ export class Forwarder implements RpcForwarder {
     if (!asOrigin) this.forwarded++;
     // Set this even while still connecting: the request may be sent at any moment, so a later
     // timeout must not report `notApplied`.
-    call.mayHaveApplied = true;
+    call.markMayHaveApplied();
     if (tail === undefined) sent.finish(request);
     else sent.finishInParts([request, tail]);
   }
@@ -186,7 +187,7 @@ export function sendUnblockOnAbort(
   if (blocking === undefined) return done;
   const unblock = (): void => {
     const { deadlineMs } = request.call;
-    const call = { deadlineMs, forwarded: false, ended: false, mayHaveApplied: false };
+    const call = new Call(deadlineMs);
     // Ignore errors of the unblock request, which a leader on version 0.2.0 rejects. The blocked
     // RPC then times out and reports the outcome.
     send(

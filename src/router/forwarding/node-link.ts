@@ -10,6 +10,7 @@ import type {
 import type { RpcMethod } from '../../../proto/rpc-method.js';
 import { KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
+import { runTimedCall } from '../calls/timed-call.js';
 import type { RpcForwarder } from './forwarder.js';
 import { toKvError } from '../../wire/status.js';
 import { rpc, type RpcOptions } from '../../wire/rpc.js';
@@ -54,29 +55,19 @@ export class NodeLink {
     { withinMs = method.timeoutMs ?? defaultTimeoutMs }: { readonly withinMs?: number } = {},
   ): Promise<R> {
     const { path, request, reply, asOrigin = false } = method;
-    return new Promise((resolve, reject) => {
-      const call = {
-        deadlineMs: this.clock.monotonicMs() + withinMs,
-        forwarded: false,
-        ended: false,
-        mayHaveApplied: false,
-      };
-      const bytes = request.encode(message);
-      // Use a local timer, because a connection to a partitioned node can take minutes to fail.
-      const cancel = this.clock.after(withinMs, () => {
-        const text = `node at ${address}: no answer within ${Math.round(withinMs)} ms`;
-        reject(new KvError(text, { code: 'KV_DEADLINE', outcome: 'unknown' }));
-      });
-      const forwardRequest = { address, path, request: bytes, call, asOrigin };
-      this.forwarder.forward(forwardRequest, (error, answer) => {
-        cancel();
-        if (error !== undefined) reject(error);
-        else
-          try {
-            resolve(reply.decode(answer ?? new Uint8Array()));
-          } catch (malformed) {
-            reject(toKvError(malformed));
-          }
+    // The call needs a local timer, because a connection to a partitioned node can take minutes to fail.
+    const createError = (): KvError => {
+      const text = `node at ${address}: no answer within ${Math.round(withinMs)} ms`;
+      return new KvError(text, { code: 'KV_DEADLINE', outcome: 'unknown' });
+    };
+    return runTimedCall(this.clock, { timeoutMs: withinMs, createError }, (call, done) => {
+      const sent = { address, path, request: request.encode(message), call, asOrigin };
+      this.forwarder.forward(sent, (error, answer) => {
+        try {
+          done(error, error ? undefined : reply.decode(answer ?? new Uint8Array()));
+        } catch (malformed) {
+          done(toKvError(malformed), undefined);
+        }
       });
     });
   }

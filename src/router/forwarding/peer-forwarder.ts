@@ -182,7 +182,7 @@ class ChannelCaller implements ChannelHandler {
     const { call, request: body } = request;
     const id = this.freeIds.pop() ?? this.pending.length;
     this.pending[id] = { request, done };
-    call.mayHaveApplied = true;
+    call.markMayHaveApplied();
     const timeoutMs = Math.max(0, Math.floor(call.deadlineMs - this.options.clock.monotonicMs()));
     this.queue({ kind: RecordKind.request, id, method, timeoutMs, body });
   }
@@ -207,7 +207,7 @@ class ChannelCaller implements ChannelHandler {
     if (pending === undefined) return;
     this.pending[id] = undefined;
     this.freeIds.push(id);
-    if (error?.outcome === 'notApplied') pending.request.call.mayHaveApplied = false;
+    if (error?.outcome === 'notApplied') pending.request.call.markNotApplied();
     pending.done(error, reply);
   }
 

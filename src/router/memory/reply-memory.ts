@@ -14,6 +14,9 @@ import { MiB } from '../../runtime/bytes.js';
 import { KvError } from '../../runtime/errors.js';
 import type { Cancel, Clock } from '../../runtime/clock.js';
 import { redisFlowCounts } from '../../observe/keyspace-counts.js';
+import type { EndSignal } from '../../runtime/lifetime.js';
+import { oncePerTick, PeriodicTask } from '../../runtime/tasks.js';
+import type { Call } from '../../shard/base/call.js';
 
 /** A job may read and return this much without a reservation, so small commands never wait. */
 export const unreservedBytesMax = MiB;
@@ -40,16 +43,11 @@ export class ReplyMemoryError extends KvError {
   }
 }
 
-/** The part of `CallContext` that a wait needs. */
-interface SuspendableCall {
-  mayHaveApplied: boolean;
-  suspend?(): (resume: () => void) => void;
-}
-
 interface Waiter {
   readonly reservation: ReplyReservation;
   readonly bytes: number;
   readonly resume: () => void;
+  stopListening?: Cancel | undefined;
 }
 
 export class ReplyMemory {
@@ -60,13 +58,15 @@ export class ReplyMemory {
   private reservedBytes = 0;
   private unsentBytes = 0;
   private readonly holders = new Set<ReplyReservation>();
-  private waiters: Waiter[] = [];
-  private isGrantScheduled = false;
-  private stopReclaiming: Cancel | undefined;
+  private readonly waiters: Waiter[] = [];
+  private readonly grantAtEndOfTick: () => void;
+  private readonly reclaiming: PeriodicTask;
 
   constructor(bytesMax: number, clock: Clock) {
     this.bytesMax = bytesMax;
     this.clock = clock;
+    this.grantAtEndOfTick = oncePerTick(clock, () => this.grant());
+    this.reclaiming = new PeriodicTask(clock, reclaimIntervalMs, () => this.reclaim());
   }
 
   get bytes(): number {
@@ -111,16 +111,24 @@ export class ReplyMemory {
     else this.holders.delete(reservation);
   }
 
-  /** Queues a job until its memory is free. A job that has waited before goes to the front. */
+  /** Queues a job until its memory is free or its call ends. A job that has waited before goes to the front. */
   enqueue(waiter: Waiter, hasWaitedBefore: boolean): void {
     if (hasWaitedBefore) this.waiters.unshift(waiter);
     else this.waiters.push(waiter);
     redisFlowCounts.memory_waits++;
-    this.stopReclaiming ??= this.clock.every(reclaimIntervalMs, () => {
-      this.reclaim();
+    waiter.stopListening = waiter.reservation.call?.onEnded(() => {
+      this.dequeue(waiter);
+      this.scheduleGrants();
     });
+    this.reclaiming.start();
     this.scheduleGrants();
     this.onWait?.();
+  }
+
+  private dequeue(waiter: Waiter): void {
+    waiter.stopListening?.();
+    const index = this.waiters.indexOf(waiter);
+    if (index >= 0) this.waiters.splice(index, 1);
   }
 
   /** A reply always fits if it is the only one, so any legal command succeeds on an idle node. */
@@ -133,34 +141,29 @@ export class ReplyMemory {
    * finished job releases its reservation just before its reply is counted as unsent.
    */
   private scheduleGrants(): void {
-    if (this.isGrantScheduled || !this.hasWaiters) return;
-    this.isGrantScheduled = true;
-    this.clock.atEndOfTick(() => {
-      this.isGrantScheduled = false;
-      for (let next = this.waiters[0]; next !== undefined; next = this.waiters[0]) {
-        const { reservation, bytes, resume } = next;
-        if (!this.fits(bytes, this.bytes)) return;
-        this.waiters.shift();
-        if (reservation.isEnded) continue;
-        this.resize(reservation, bytes);
-        reservation.grantedAtMs = this.clock.monotonicMs();
-        resume();
-      }
-    });
+    if (this.hasWaiters) this.grantAtEndOfTick();
+  }
+
+  private grant(): void {
+    for (let next = this.waiters[0]; next !== undefined; next = this.waiters[0]) {
+      const { reservation, bytes, resume } = next;
+      if (!this.fits(bytes, this.bytes)) return;
+      this.dequeue(next);
+      this.resize(reservation, bytes);
+      reservation.grantedAtMs = this.clock.monotonicMs();
+      resume();
+    }
   }
 
   private reclaim(): void {
     const nowMs = this.clock.monotonicMs();
     for (const holder of this.holders)
       if (holder.isEnded || holder.isGrantOverdue(nowMs)) holder.release();
-    const waiters = this.waiters.filter(({ reservation }) => !reservation.isEnded);
-    const cancelled = waiters.filter(({ reservation }) => reservation.isCancelled);
-    this.waiters = waiters.filter(({ reservation }) => !reservation.isCancelled);
+    const cancelled = this.waiters.filter(({ reservation }) => reservation.isCancelled);
+    for (const waiter of cancelled) this.dequeue(waiter);
     for (const { resume } of cancelled) resume();
     this.scheduleGrants();
-    if (this.hasWaiters) return;
-    this.stopReclaiming?.();
-    this.stopReclaiming = undefined;
+    if (!this.hasWaiters) this.reclaiming.stop();
   }
 }
 
@@ -174,9 +177,9 @@ export class ReplyReservation {
   grantedAtMs: number | undefined;
   /**
    * The job's request. An executor silently drops a job whose request has ended, so `ReplyMemory`
-   * polls this to reclaim the job's memory.
+   * must itself remove the job from the queue, or reclaim its memory.
    */
-  call: { readonly ended: boolean } | undefined;
+  call: EndSignal | undefined;
   private readonly memory: ReplyMemory;
   private readonly replyBytesMax: number;
   private readonly signal: AbortSignal | undefined;
@@ -228,10 +231,10 @@ export class ReplyReservation {
   }
 
   /** Works like `wait`. A forwarded call also gives up its place in its connection's flow control. */
-  suspendCall(call: SuspendableCall, resume: () => void): void {
-    call.mayHaveApplied = false;
-    const requeue = call.suspend?.();
-    this.wait(requeue === undefined ? resume : () => requeue(resume));
+  suspendCall(call: Call, resume: () => void): void {
+    call.markNotApplied();
+    const requeue = call.suspend();
+    this.wait(() => requeue(resume));
   }
 
   /** Frees the memory. The job may reserve it again if it runs once more. */

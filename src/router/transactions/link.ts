@@ -7,6 +7,7 @@ import type { RemoteReplicas } from '../../cluster/cluster-view.js';
 import { KvError } from '../../runtime/errors.js';
 import { findShard } from '../../meta/topology/topology.js';
 import type { Clock } from '../../runtime/clock.js';
+import { Call } from '../../shard/base/call.js';
 import {
   groupId,
   type GroupId,
@@ -27,7 +28,7 @@ export interface TransactionLinkOptions extends TransactionServiceOptions {
 }
 
 /** One call on its way to a shard. */
-interface Call<Q, R> {
+interface RemoteMethod<Q, R> {
   readonly shard: GroupId;
   readonly definition: CallDefinition<Q, R>;
   readonly request: Q;
@@ -100,7 +101,13 @@ export class NodeTransactionLink implements TransactionLink {
     const timeoutMs = definition.timeoutMs(request);
     const deadlineMs = this.options.clock.monotonicMs() + timeoutMs;
     return new Promise((resolve, reject) => {
-      const call: Call<Q, R> = { shard, definition, request, deadlineMs, onTimeout: undefined };
+      const call: RemoteMethod<Q, R> = {
+        shard,
+        definition,
+        request,
+        deadlineMs,
+        onTimeout: undefined,
+      };
       const expire = (): void => {
         call.onTimeout?.();
         reject(timeoutError(shard, timeoutMs));
@@ -113,7 +120,7 @@ export class NodeTransactionLink implements TransactionLink {
     });
   }
 
-  private async route<Q, R>(call: Call<Q, R>, to: Replica): Promise<R> {
+  private async route<Q, R>(call: RemoteMethod<Q, R>, to: Replica): Promise<R> {
     const { view, findReplica } = this.options;
     const local = findReplica(call.shard);
     if (local !== undefined && (local.isLeader || to === 'nearest'))
@@ -134,7 +141,7 @@ export class NodeTransactionLink implements TransactionLink {
 
   /** Sends a call to one node, and learns from its answer where leaders and slots are. */
   private async send<Q, R>(
-    call: Call<Q, R>,
+    call: RemoteMethod<Q, R>,
     node: number,
     replicas: RemoteReplicas | undefined,
   ): Promise<R> {
@@ -157,7 +164,7 @@ export class NodeTransactionLink implements TransactionLink {
   }
 
   private exchange<Q, R>(
-    { shard, definition, request, deadlineMs }: Call<Q, R>,
+    { shard, definition, request, deadlineMs }: RemoteMethod<Q, R>,
     node: number,
   ): Promise<Outcome<R>> {
     const { forwarder } = this.options;
@@ -167,7 +174,7 @@ export class NodeTransactionLink implements TransactionLink {
         address: `node ${node}`,
         path: definition.path,
         request: encodeRequest(definition.request, shard, request),
-        call: { deadlineMs, forwarded: false, ended: false, mayHaveApplied: false },
+        call: new Call(deadlineMs),
       };
       forwarder.callPeer(sent, (error, reply) => {
         try {

@@ -27,7 +27,7 @@ export function createTransactionMethods(options: TransactionServiceOptions): Un
     const definition = callDefinitions[name];
     const method: UnaryMethod = (request, call, done) => {
       // A prepare or finish may still be applied after its deadline.
-      call.mayHaveApplied = true;
+      call.markMayHaveApplied();
       serve(options, definition, request).then(
         (reply) => done(undefined, reply),
         (error: unknown) => done(toKvError(error), undefined),

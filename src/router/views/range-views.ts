@@ -17,6 +17,7 @@ import { toPinRule } from '../../meta/topology/pins.js';
 import { findShard, type ShardRecord } from '../../meta/topology/topology.js';
 import type { Clock } from '../../runtime/clock.js';
 import type { QueueSample } from '../../observe/metrics.js';
+import type { EndSignal } from '../../runtime/lifetime.js';
 import { isSlotInUse } from '../../shard/base/shard-errors.js';
 import type { ShardView, ShardViews, ViewQuery } from '../../shard/reads/views/shard-view.js';
 import { hasOneOwnerPerSlot, type ViewPosition } from '../../shard/reads/views/view-position.js';
@@ -32,7 +33,7 @@ import type { NodeLink } from '../forwarding/node-link.js';
 import { PageGuard, type ViewOpener } from './page-guard.js';
 import { RangeView } from './range-view.js';
 import { openRemoteView, servedViewsMax, ViewServer } from './remote-views.js';
-import { permitsMax, waitingCallsMax, ViewPermits, type ViewCall } from './view-permits.js';
+import { permitsMax, waitingCallsMax, ViewPermits } from './view-permits.js';
 
 /** An interval within one hash tag, such as the queue of a lock, needs no permit up to this size. */
 const smallRangeBytesMax = 64 * KiB;
@@ -85,7 +86,7 @@ export class RangeViews {
   }
 
   /** Returns the positions that `open` would have with `everyShard`. Never waits for a permit. */
-  async locate(range: KeyInterval, call: ViewCall): Promise<readonly ViewPosition[]> {
+  async locate(range: KeyInterval, call: EndSignal): Promise<readonly ViewPosition[]> {
     const query = { range, limit: 0, everyShard: true, shardSnapshots: true };
     const view = await this.openMerged(query, call);
     view.close();
@@ -93,7 +94,7 @@ export class RangeViews {
   }
 
   /** Opens a view of a non-empty interval, which the caller must close. Rejects with KvError. */
-  async open(query: RangeQuery, call: ViewCall): Promise<RangeView> {
+  async open(query: RangeQuery, call: EndSignal): Promise<RangeView> {
     const { permits } = this;
     if (findIntervalSlot(query.range) !== undefined) {
       const view = await this.openMerged(query, call);
@@ -126,7 +127,7 @@ export class RangeViews {
   }
 
   /** Reads the first page, and returns whether it is small and holds all keys. */
-  private async isSmall(view: RangeView, call: ViewCall): Promise<boolean> {
+  private async isSmall(view: RangeView, call: EndSignal): Promise<boolean> {
     const probe = await this.probes.acquire(call).catch((error: unknown) => {
       view.close();
       throw error;
@@ -138,7 +139,7 @@ export class RangeViews {
     }
   }
 
-  private async openMerged(query: RangeQuery, call: ViewCall): Promise<RangeView> {
+  private async openMerged(query: RangeQuery, call: EndSignal): Promise<RangeView> {
     const { clock } = this.options;
     if (query.shardSnapshots === true)
       return new RangeView(await this.openConsistent(query, call, []), query, clock);
@@ -155,7 +156,7 @@ export class RangeViews {
 
   private async openConsistent(
     query: RangeQuery,
-    call: ViewCall,
+    call: EndSignal,
     since: readonly ViewPosition[],
   ): Promise<readonly ShardView[]> {
     const { clock } = this.options;

@@ -8,7 +8,10 @@
  * larger page allows more idle time, which limits the rate at which unread pages can pile up.
  */
 import { callEndedError, overloadedError, type KvError } from '../../runtime/errors.js';
-import type { Cancel, Clock } from '../../runtime/clock.js';
+import type { Clock } from '../../runtime/clock.js';
+import type { EndSignal } from '../../runtime/lifetime.js';
+import { Semaphore } from '../../runtime/semaphore.js';
+import { PeriodicTask } from '../../runtime/tasks.js';
 
 export const permitsMax = 64;
 export const viewIdleMsMax = 30_000;
@@ -16,11 +19,6 @@ const contendedIdleMsMax = 1000;
 const contendedHoldMsMax = 30_000;
 export const waitingCallsMax = 10_000;
 const checkIntervalMs = 250;
-
-export interface ViewCall {
-  /** True once the client has cancelled the call or disconnected. */
-  readonly ended: boolean;
-}
 
 export interface Permit {
   /** The time since which the holder has waited for its client, or undefined while it works. */
@@ -32,20 +30,15 @@ export interface Permit {
   readonly grantedAtMs: number;
 }
 
-interface WaitingCall {
-  readonly call: ViewCall;
-  readonly resolve: (permit: Permit) => void;
-  readonly reject: (error: KvError) => void;
-}
-
 export class ViewPermits {
   private readonly clock: Clock;
   private readonly granted = new Set<Permit>();
-  private waiting: WaitingCall[] = [];
-  private cancelChecks: Cancel | undefined;
+  private readonly semaphore = new Semaphore(permitsMax);
+  private readonly checks: PeriodicTask;
 
   constructor(clock: Clock) {
     this.clock = clock;
+    this.checks = new PeriodicTask(clock, checkIntervalMs, () => this.revokeIdle());
   }
 
   get grantedCount(): number {
@@ -53,11 +46,36 @@ export class ViewPermits {
   }
 
   get waitingCount(): number {
-    return this.waiting.length;
+    return this.semaphore.waitingCount;
   }
 
   tryAcquire(): Permit | undefined {
-    if (this.granted.size >= permitsMax) return undefined;
+    return this.semaphore.tryAcquire() ? this.createPermit() : undefined;
+  }
+
+  /** Grants permits in order of arrival. Rejects with KvError if the call ends or too many wait. */
+  acquire(call: EndSignal): Promise<Permit> {
+    return new Promise((resolve, reject) => {
+      const permit = this.tryAcquire();
+      if (permit !== undefined) return resolve(permit);
+      if (this.waitingCount >= waitingCallsMax) return reject(tooManyWaitingError());
+      const cancelWait = this.semaphore.enqueue(() => {
+        stopListening();
+        resolve(this.createPermit());
+      });
+      const stopListening = call.onEnded(() => {
+        cancelWait();
+        reject(callEndedError());
+      });
+    });
+  }
+
+  release(permit: Permit): void {
+    if (this.granted.delete(permit)) this.semaphore.release();
+    if (this.granted.size === 0) this.checks.stop();
+  }
+
+  private createPermit(): Permit {
     const grantedAtMs = this.clock.monotonicMs();
     const permit: Permit = {
       idleSinceMs: undefined,
@@ -66,42 +84,18 @@ export class ViewPermits {
       grantedAtMs,
     };
     this.granted.add(permit);
-    this.cancelChecks ??= this.clock.every(checkIntervalMs, () => {
-      this.check();
-    });
+    this.checks.start();
     return permit;
   }
 
-  /** Grants permits in order of arrival. Rejects with KvError if the call ends or too many wait. */
-  acquire(call: ViewCall): Promise<Permit> {
-    return new Promise((resolve, reject) => {
-      const permit = this.tryAcquire();
-      if (permit !== undefined) resolve(permit);
-      else if (this.waiting.length >= waitingCallsMax) reject(tooManyWaitingError());
-      else this.waiting.push({ call, resolve, reject });
-    });
-  }
-
-  release(permit: Permit): void {
-    if (!this.granted.delete(permit)) return;
-    const next = this.waiting.shift();
-    const handedOver = next && this.tryAcquire();
-    if (handedOver !== undefined) next?.resolve(handedOver);
-    if (this.granted.size > 0) return;
-    this.cancelChecks?.();
-    this.cancelChecks = undefined;
-  }
-
-  private check(): void {
-    for (const { call, reject } of this.waiting) if (call.ended) reject(callEndedError());
-    this.waiting = this.waiting.filter(({ call }) => !call.ended);
+  private revokeIdle(): void {
     const nowMs = this.clock.monotonicMs();
     for (const permit of this.granted) {
       if (permit.idleSinceMs === undefined) continue;
       const [idleMs, heldMs] = [nowMs - permit.idleSinceMs, nowMs - permit.grantedAtMs];
       const isSlow =
         idleMs >= contendedIdleMsMax * permit.pageFactor || heldMs >= contendedHoldMsMax;
-      if (idleMs < viewIdleMsMax && !(isSlow && this.waiting.length > 0)) continue;
+      if (idleMs < viewIdleMsMax && !(isSlow && this.waitingCount > 0)) continue;
       permit.onRevoked();
       this.release(permit);
     }

@@ -5,6 +5,8 @@ export interface MemoryReservation {
   /** True while the node has no memory for more of this request. */
   readonly isRefused: boolean;
   grow(bytes: number): void;
+  /** Throws KvError if the memory is full. */
+  requireRoom(): void;
   /** Returns the error that tells the client why it is refused. */
   createError(): KvError;
 }

@@ -60,13 +60,3 @@ export interface JobSession<T> {
   /** Throws KvError if the result was not stored in full. */
   decodeResult(bytes: Uint8Array): T;
 }
-
-/** The state of the request that submitted a job. */
-export interface JobCall {
-  /** The monotonic time by which the request must be answered. */
-  readonly deadlineMs?: number;
-  /** True once the request was cancelled or has timed out. */
-  readonly ended?: boolean;
-  /** True while the job's writes may take effect, so that a timeout has an unknown outcome. */
-  mayHaveApplied: boolean;
-}

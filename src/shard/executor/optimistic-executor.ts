@@ -18,6 +18,7 @@ import { resolveKeysSlot } from '../apply/commands/write-slot.js';
 import type { CommitResult } from '../apply/command.js';
 import type { OptimisticCommit } from '../apply/commands/optimistic-commit.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
+import { Call } from '../base/call.js';
 import { KeySnapshot, type KeysToRead } from './key-snapshot.js';
 import {
   abandonedError,
@@ -33,7 +34,7 @@ import { OutsideSlotError } from '../values/key-source.js';
 import type { ValueThresholds } from '../values/thresholds.js';
 import { checkOwnershipAfterRead } from '../reads/shard-reads.js';
 import { waitCancelledError, BlockedJobs } from './blocked-jobs.js';
-import type { CommitPosition, Job, JobCall } from './job.js';
+import type { CommitPosition, Job } from './job.js';
 import { createSessionReader, JobReceipts } from './job-receipts.js';
 import type { SlotTurns } from '../slot-waits/slot-turns.js';
 import { oneEntryLimits, upgradeRemedy } from '../../config/job-budget.js';
@@ -42,14 +43,14 @@ import { BatchSize, HeavyJobError, lightJob } from './job-size.js';
 import { readTooMuchError } from './snapshot-loader.js';
 import { sizeChecks, type SizeCheck } from './write-set.js';
 
-export type { Job, JobCall } from './job.js';
+export type { Job } from './job.js';
 
 interface QueuedJob extends Job<unknown> {
   readonly startedAtMs: number;
   /** The executor's `routingVersion` when the job was submitted. */
   readonly routingVersion: number;
   /** The state of the request that submitted the job. */
-  readonly call: JobCall;
+  readonly call: Call;
   /** True for a job that only wakes the jobs blocked on its key, which a round has changed. */
   readonly isWakeup?: boolean;
   readonly resolve: (result: unknown) => void;
@@ -158,7 +159,7 @@ export class OptimisticExecutor {
    * Queues a job and resolves with its result. Rejects with KvError, or with the error of
    * `job.execute`.
    */
-  submit<T>(job: Job<T>, call: JobCall): Promise<T> {
+  submit<T>(job: Job<T>, call: Call): Promise<T> {
     return new Promise<unknown>((resolve, reject) => {
       const startedAtMs = this.options.clock.monotonicMs();
       const { routingVersion, lockedReadCount } = this;
@@ -168,8 +169,7 @@ export class OptimisticExecutor {
         routingVersion,
         resolve,
         reject: (error) => {
-          if (error instanceof KvError && error.outcome === 'notApplied')
-            call.mayHaveApplied = false;
+          if (error instanceof KvError && error.outcome === 'notApplied') call.markNotApplied();
           // No commit validates an error. A job that has read while a pin moved the records, or a staged
           // round wrote them, has seen no damage, and must run again.
           const mayBeFalse =
@@ -188,7 +188,7 @@ export class OptimisticExecutor {
    */
   private wake(key: Uint8Array): void {
     const job = { keys: [key], execute: () => Promise.resolve(), isWakeup: true };
-    this.submit(job, { mayHaveApplied: false }).catch(() => undefined);
+    this.submit(job, new Call()).catch(() => undefined);
   }
 
   private enqueue(job: QueuedJob): void {
@@ -319,7 +319,7 @@ export class OptimisticExecutor {
     for (const job of served) if (!inSlot.includes(job)) this.enqueue(job);
     if (inSlot.length === 0) return [];
     // From here on a timeout has an unknown outcome, so the batch need not run again for it (D240).
-    for (const { call, blocking } of inSlot) if (blocking === undefined) call.mayHaveApplied = true;
+    for (const { call, blocking } of inSlot) if (blocking === undefined) call.markMayHaveApplied();
     let executed: ExecutedBatch | undefined;
     try {
       executed = await this.executeBatch(slot, inSlot);
@@ -330,7 +330,7 @@ export class OptimisticExecutor {
     }
     if (executed === undefined) return [];
     const { blocked, deferredWakeups, postponed } = executed;
-    for (const { call } of postponed) call.mayHaveApplied = false;
+    for (const { call } of postponed) call.markNotApplied();
     const remaining = await this.commitBatch(slot, executed);
     if (remaining !== 'done') return [...remaining, ...this.unblock(blocked), ...postponed];
     this.blockedJobs.startTimeouts(blocked);
@@ -351,19 +351,19 @@ export class OptimisticExecutor {
     { commit, results, isOutdated }: ExecutedBatch,
   ): Promise<readonly QueuedJob[] | 'done'> {
     const remaining = [...results.keys()].filter(
-      ({ call, blocking }) => blocking === undefined || call.ended !== true,
+      ({ call, blocking }) => blocking === undefined || !call.ended,
     );
     // An element that is popped for a client that has stopped waiting would be lost (D66).
     if (remaining.length < results.size) return remaining;
     if (isOutdated()) return this.settleJobs(results, 'changed');
-    for (const { call } of results.keys()) call.mayHaveApplied = true;
+    for (const { call } of results.keys()) call.markMayHaveApplied();
     let outcome: ProposeOutcome<CommitResult>;
     try {
       if (commit instanceof Error) throw commit;
       const run = { ...commit, receipts: this.receipts.build(results) };
       outcome = await this.options.commit(run);
     } catch (error) {
-      for (const { call } of results.keys()) call.mayHaveApplied = false;
+      for (const { call } of results.keys()) call.markNotApplied();
       if (results.size > 1) return this.retryInHalves(slot, results.keys());
       for (const { reject } of results.keys()) reject(asError(error));
       return [];
@@ -373,7 +373,7 @@ export class OptimisticExecutor {
       return this.settleJobs(results, outcome.result, position);
     }
     if (outcome.kind === 'notApplied') {
-      for (const { call } of results.keys()) call.mayHaveApplied = false;
+      for (const { call } of results.keys()) call.markNotApplied();
       // A smaller batch may fit in a log entry.
       if (outcome.reason === 'tooLarge' && results.size > 1)
         return this.retryInHalves(slot, results.keys());
@@ -395,7 +395,7 @@ export class OptimisticExecutor {
       return 'done';
     }
     for (const job of results.keys()) {
-      job.call.mayHaveApplied = false;
+      job.call.markNotApplied();
       this.receipts.lookUpFirst(job);
     }
     // Retry all jobs. If the slot is no longer served here, `admitJob` rejects each of them.
@@ -420,7 +420,7 @@ export class OptimisticExecutor {
   private admitJob(job: QueuedJob): boolean {
     const { keys, call, reject } = job;
     // The request was cancelled or has timed out, so it needs no reply.
-    if (call.ended === true) return false;
+    if (call.ended) return false;
     const error =
       findRoutingError(this.options.machine, keys) ??
       (job.isHeavy === true && this.canRestartInRound(job) ? new HeavyJobError() : undefined);
@@ -459,7 +459,7 @@ export class OptimisticExecutor {
       now,
       yieldToLoop: async () => {
         await pause();
-        if (batch?.running?.call.ended === true) throw abandonedError();
+        if (batch?.running?.call.ended) throw abandonedError();
       },
       checkLookups: (count) => this.checkLookups(batch?.running, count),
     });
@@ -536,7 +536,7 @@ export class OptimisticExecutor {
       for (const [job, result] of woken) {
         if (job === failed || rejected.has(job) || (blocked.has(job) && !unblocked.has(job)))
           continue;
-        job.call.mayHaveApplied = false;
+        job.call.markNotApplied();
         this.blockedJobs.add(job, result);
         this.blockedJobs.startTimeouts([job]);
       }
@@ -562,7 +562,7 @@ export class OptimisticExecutor {
           const value = batch.keyspace.get(key);
           if (value === undefined && next.blocking?.isReady === undefined) continue;
           const isReady = await this.blockedJobs.shouldWake(next, key, value);
-          if (!isReady || next.call.ended === true || !this.isInSlot(slot, next)) continue;
+          if (!isReady || next.call.ended || !this.isInSlot(slot, next)) continue;
           if (!batch.keyspace.hasAll(next.keys) && !(await tryLoad(batch.keyspace, next))) {
             batch.deferredWakeups.add(next);
             continue;
@@ -599,7 +599,8 @@ export class OptimisticExecutor {
       const result = await this.receipts.execute(job, keyspace);
       const mustBlock = job.blocking?.isEmpty(result) === true;
       // Once the job has consumed a value, its client must not be told that nothing happened.
-      if (job.blocking !== undefined) job.call.mayHaveApplied = !mustBlock;
+      if (job.blocking !== undefined && mustBlock) job.call.markNotApplied();
+      else if (job.blocking !== undefined) job.call.markMayHaveApplied();
       if (!mustBlock) {
         results.set(job, result);
         // The job may have blocked earlier in this batch, and must run again if the batch does.

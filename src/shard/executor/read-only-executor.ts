@@ -7,9 +7,9 @@
  */
 import { notAppliedError, type KvError } from '../../runtime/errors.js';
 import { noKey, type Slot } from '../../slots/slot.js';
+import type { Call } from '../base/call.js';
 import type { SlotState } from '../migration/slot-state.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
-import type { JobCall } from './job.js';
 import { KeySnapshot, type KeysToRead } from './key-snapshot.js';
 import { yieldIfManyKeys, findRoutingError, type Job } from './optimistic-executor.js';
 import type { ReadGate, ReadLease } from '../reads/read-gate.js';
@@ -55,7 +55,7 @@ export class ReadOnlyExecutor {
    * Executes a read-only job. Rejects with KvError, or with the error of `job.execute`. On a
    * follower, a job that uses the current time fails with KV_NOT_LEADER (rule D72).
    */
-  async execute<T>(job: Job<T>, call?: JobCall): Promise<T> {
+  async execute<T>(job: Job<T>, call?: Call): Promise<T> {
     const { machine, gate, random, now, wallMs, commitLogTime } = this.options;
     const { keys, execute } = job;
     const lane = machine.runQueue.reads;

@@ -10,6 +10,7 @@ import { asError, type KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
 import type { Slot } from '../../slots/slot.js';
 import type { KeyValue } from '../apply/command.js';
+import type { Call } from '../base/call.js';
 import {
   decodeVisibleValue,
   type ReadLease,
@@ -34,7 +35,6 @@ import type { SlotPosition } from './slot-position.js';
 import type { ReplyBudget } from '../base/reply-budget.js';
 import { isServing, type SlotState } from '../migration/slot-state.js';
 import { readJoinedValue } from './joined-reads.js';
-import type { ShardCall } from '../base/call.js';
 import { recordValueBytesMax } from '../../config/limits.js';
 import { readStringLength } from '../values/string/chunk-codec.js';
 
@@ -74,7 +74,7 @@ interface PendingRead {
   /** True if the keys have independent callers, who must not wait long for each other's locks. */
   readonly isMerged: boolean;
   /** The chunks of expanded strings are not read if this request has ended or ignores values. */
-  readonly call: Pick<ShardCall, 'ended' | 'ignoresValues' | 'reservation'>;
+  readonly call: Call;
   readonly done: ReadCallback;
 }
 
@@ -212,7 +212,7 @@ export class ShardReads {
           else if (!this.machine.isInitialized) failRead(read, notBootstrappedError());
           else if (hasMetLocks && read.lookups.some(isWaitingForLock))
             void this.resumeAfterLocks(read, loadCount);
-          else if (read.call.ignoresValues !== true && read.lookups.some(isUnjoined))
+          else if (!read.call.ignoresValues && read.lookups.some(isUnjoined))
             this.queueJoin(read, loadCount);
           else this.answerRead(read, logTimeMs);
         }
@@ -252,7 +252,7 @@ export class ShardReads {
     const pause = (): Promise<void> => new Promise(dependencies.atEndOfTick);
     try {
       for (const lookup of read.lookups.filter(isUnjoined)) {
-        if (read.call.ended === true) return failRead(read, abandonedError());
+        if (read.call.ended) return failRead(read, abandonedError());
         // Many calls start before the size of any value is known, so the memory is checked again (D261).
         const { reservation } = read.call;
         if (reservation?.isRefused === true) return failRead(read, reservation.createError());

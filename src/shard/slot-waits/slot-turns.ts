@@ -15,9 +15,9 @@ import { TransientMap } from '../../runtime/transient-map.js';
 import { findGiveUpMs } from '../../wire/give-up-time.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { isHeavyRound, type RoundId } from '../apply/transactions/part.js';
+import type { Call } from '../base/call.js';
 import { slotInUseError, slotLockedError, writeError } from '../base/shard-errors.js';
 import { mergedWaitMsMax } from './lock-waits.js';
-import type { ShardCall } from '../base/call.js';
 
 /**
  * The longest wait of a request for its slot, which is the same as during a migration. Behind a heavy
@@ -111,7 +111,7 @@ export class SlotTurns {
   /** Calls `done` at the slot's next turn, or with KV_MOVING if a round keeps the slot for too long. */
   waitForTurn(
     slot: Slot,
-    { deadlineMs = Infinity, isMerged = false }: Partial<ShardCall>,
+    { deadlineMs = Infinity, isMerged = false }: Partial<Call>,
     done: TurnCallback,
   ): void {
     const { clock, isLeading } = this.options;

@@ -5,7 +5,7 @@
 import type { LogIndex } from '../../../raft/index.js';
 import { noKey } from '../../slots/slot.js';
 import type { Part } from '../apply/transactions/part.js';
-import type { JobCall } from '../executor/job.js';
+import type { Call } from '../base/call.js';
 import type { ShardTime } from '../base/time-scale.js';
 import type { ReservedSlot, SlotAnswer, SlotQuery } from './calls.js';
 
@@ -13,7 +13,7 @@ import type { ReservedSlot, SlotAnswer, SlotQuery } from './calls.js';
 export interface RoundJob {
   /** The declared keys, which the round loads before it executes the job. */
   readonly keys: readonly Uint8Array[];
-  readonly call: JobCall;
+  readonly call: Call;
   /** True if the job cannot write. The receiving node then tries it once without reservations (T8). */
   readonly isReadOnly: boolean;
   /**
@@ -40,7 +40,7 @@ export function listDeclaredKeys({ keys }: RoundJob): readonly Uint8Array[] {
 
 /** Returns whether this is a blocking command whose client has stopped waiting. */
 export function isAbandonedWait({ isBlocking = false, call }: RoundJob): boolean {
-  return isBlocking && call.ended === true;
+  return isBlocking && call.ended;
 }
 
 /** A slot that a round has reserved. All its reads show the state with the change number `change`. */

@@ -17,6 +17,7 @@ import {
   spansSlots,
   readsLeaseMembers,
 } from '../apply/commands/write-slot.js';
+import type { Call } from '../base/call.js';
 import type { ReadGate } from '../reads/read-gate.js';
 import { fillSessionDeadlines } from './session-deadlines.js';
 import { notBootstrappedError, writeError } from '../base/shard-errors.js';
@@ -25,7 +26,6 @@ import type { ShardTime } from '../base/time-scale.js';
 import type { WriteBatcher } from './write-batcher.js';
 import type { SlotTurns } from '../slot-waits/slot-turns.js';
 import { convertTtls } from './wall-clock-ttl.js';
-import type { ShardCall } from '../base/call.js';
 import {
   splitWrites,
   type AppliedWrites,
@@ -72,7 +72,7 @@ export class ShardWrites {
   }
 
   /** Proposes the writes in one command. Each write gets its own result. */
-  write(writes: readonly Write[], call: ShardCall, done: WriteCallback): void {
+  write(writes: readonly Write[], call: Call, done: WriteCallback): void {
     if (!this.options.isLeading()) {
       // A new leader also rejects writes until it has set its log time, which may be years behind.
       done(writeError({ kind: 'notApplied', reason: 'notLeader' }), undefined);
@@ -103,7 +103,7 @@ export class ShardWrites {
       return;
     }
     this.maybeEnableJournal(writes.length);
-    call.mayHaveApplied = true;
+    call.markMayHaveApplied();
     const { replyBudget: replyBudget = { bytesMax: Infinity, bytes: 0 } } = call;
     const converted = convertTtls(stamped, this.options.now(), this.options.features);
     const marked = this.markLargeResult(this.markBusyClient(this.markLeasedPuts(converted)));
@@ -113,7 +113,7 @@ export class ShardWrites {
         done(undefined, this.toAppliedWrites(outcome));
         return;
       }
-      if (outcome.kind === 'notApplied') call.mayHaveApplied = false;
+      if (outcome.kind === 'notApplied') call.markNotApplied();
       done(writeError(outcome), undefined);
     });
     this.turns.onWriteProposed();
@@ -191,7 +191,7 @@ export class ShardWrites {
 
   private resume({ writes, call, done }: WriteRequest, error: KvError | undefined): void {
     // The caller was already told that nothing was applied.
-    if (call.ended === true) return;
+    if (call.ended) return;
     if (error !== undefined) {
       done(error, undefined);
       return;

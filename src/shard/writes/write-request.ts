@@ -3,7 +3,7 @@ import { toMapKey } from '../../runtime/bytes.js';
 import type { KvError } from '../../runtime/errors.js';
 import type { CommandResult, Write, WriteResult } from '../apply/command.js';
 import { listWriteKeys, refused } from '../apply/commands/write-slot.js';
-import type { ShardCall } from '../base/call.js';
+import type { Call } from '../base/call.js';
 import type { SlotPosition } from '../reads/slot-position.js';
 
 /** A command's results, with the slot positions that it reached. */
@@ -19,7 +19,7 @@ export type WriteCallback = (error: KvError | undefined, result: AppliedWrites |
 
 export interface WriteRequest {
   readonly writes: readonly Write[];
-  readonly call: ShardCall;
+  readonly call: Call;
   readonly done: WriteCallback;
 }
 
@@ -42,12 +42,14 @@ export function splitWrites(
     const error = unknown ?? (errors.length === groups.length ? errors[0] : undefined);
     const getPositions = (key: Uint8Array): readonly SlotPosition[] =>
       positions.get(toMapKey(key)) ?? [];
-    if (error?.outcome === 'notApplied') call.mayHaveApplied = false;
+    if (error?.outcome === 'notApplied') call.markNotApplied();
     done(error, error === undefined ? { logTimeMs, results, getPositions } : undefined);
   };
   return groups.map((indexes) => {
     const own = indexes.flatMap((n) => writes[n] ?? []);
+    const groupCall = call.createChild();
     const onAnswer: WriteCallback = (error, applied) => {
+      if (error?.outcome === 'notApplied') groupCall.markNotApplied();
       if (error !== undefined) errors.push(error);
       if (applied !== undefined) {
         logTimeMs = Math.max(logTimeMs, applied.logTimeMs);
@@ -58,24 +60,6 @@ export function splitWrites(
       }
       if (--unanswered === 0) answer();
     };
-    return { writes: own, call: createGroupCall(call), done: onAnswer };
+    return { writes: own, call: groupCall, done: onAnswer };
   });
-}
-
-/** One group's failure says nothing about the others, so it never resets `mayHaveApplied`. */
-function createGroupCall(call: ShardCall): ShardCall {
-  return {
-    deadlineMs: call.deadlineMs,
-    isMerged: call.isMerged === true,
-    ...(call.replyBudget && { replyBudget: call.replyBudget }),
-    get ended(): boolean {
-      return call.ended === true;
-    },
-    get mayHaveApplied(): boolean {
-      return call.mayHaveApplied;
-    },
-    set mayHaveApplied(value: boolean) {
-      call.mayHaveApplied ||= value;
-    },
-  };
 }

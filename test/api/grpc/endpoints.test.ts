@@ -6,7 +6,8 @@ import { expect } from 'chai';
 import { listen } from '../../../src/api/grpc/listener.js';
 import type { StreamMethods } from '../../../src/api/grpc/stream-methods.js';
 import { defaultLimits, type ApiLimits } from '../../../src/config/limits.js';
-import type { CallContext, UnaryMethod } from '../../../src/router/calls/unary.js';
+import type { UnaryMethod } from '../../../src/router/calls/unary.js';
+import type { Call } from '../../../src/shard/base/call.js';
 import { decodeRequest } from '../../../src/wire/decode-request.js';
 import { KvError } from '../../../src/runtime/errors.js';
 import { createCodec } from '../../../proto/definitions.js';
@@ -32,7 +33,7 @@ const limits: ApiLimits = { ...defaultLimits, requestBytesMax: 64 * 1024 };
 class FakeService {
   readonly clock = new ManualClock();
   readonly seen: { deadlineInMs: number; forwarded: boolean }[] = [];
-  readonly hanging: CallContext[] = [];
+  readonly hanging: Call[] = [];
 
   readonly get: UnaryMethod = (bytes, call, done) => {
     this.seen.push({
@@ -57,7 +58,7 @@ class FakeService {
     } else if (key === 'hang') {
       this.hanging.push(call);
     } else if (key === 'hang-applied') {
-      call.mayHaveApplied = true;
+      call.markMayHaveApplied();
       this.hanging.push(call);
     } else if (key === 'big') {
       const value = Buffer.alloc(60 * 1024, 'v');

@@ -3,6 +3,7 @@ import fc from 'fast-check';
 import { MiB } from '../../../src/runtime/bytes.js';
 import type { KeyValue, Write } from '../../../src/shard/apply/command.js';
 import { decodeValue, type StoredValue } from '../../../src/shard/apply/codecs/value-codec.js';
+import { Call } from '../../../src/shard/base/call.js';
 import type { ViewQuery } from '../../../src/shard/reads/views/shard-view.js';
 import { writeInRound } from '../../../src/shard/transactions/grpc/txn-executor.js';
 import { chunkBytes } from '../../../src/shard/values/string/chunk-codec.js';
@@ -25,7 +26,7 @@ import {
   transaction,
   write,
 } from '../../shard/support/command-texts.js';
-import { Call, type ServedShard } from '../../shard/support/served-shard.js';
+import type { ServedShard } from '../../shard/support/served-shard.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { isInstalled, RealRedis } from '../support/real-redis.js';
 import { ShardRedis } from '../support/shard-redis.js';
@@ -216,7 +217,7 @@ describe('gRPC calls on an expanded string', () => {
 
   it("D261: fail instead of reading it while the node's memory is full", async () => {
     const memory = new CallMemory(MiB, served.clock, () => undefined);
-    const call = { deadlineMs: Infinity, mayHaveApplied: false, reservation: memory.reserve(0) };
+    const call = Object.assign(new Call(), { reservation: memory.reserve(0) });
     memory.reserve(2 * MiB);
     const error = await new Promise<KvError | undefined>((resolve) => {
       served.shard.read([bytes('k')], { kind: 'linearizable' }, call, resolve);

@@ -4,7 +4,8 @@ import { defaultLimits } from '../../../src/config/limits.js';
 import { KvError } from '../../../src/runtime/errors.js';
 import { commands } from '../../../src/resp/commands/command-table.js';
 import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
-import { Call, ServedShard } from '../../shard/support/served-shard.js';
+import { Call } from '../../../src/shard/base/call.js';
+import { ServedShard } from '../../shard/support/served-shard.js';
 import { cases } from '../../support/cases.js';
 
 const keys = ['{1}k', '{1}l', '{1}m'];

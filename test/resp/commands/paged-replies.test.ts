@@ -12,11 +12,12 @@ import {
   type AggregateReply,
   type Reply,
 } from '../../../src/resp/protocol/reply.js';
+import { Call } from '../../../src/shard/base/call.js';
 import { readBytesPerJobMax } from '../../../src/shard/values/stored-elements.js';
 import { nonYieldingMeter } from '../../../src/shard/values/work-meter.js';
 import { countPagePairs } from '../../shard/support/page-counter.js';
 import { run } from '../../shard/support/redis-commands.js';
-import { Call, ServedShard } from '../../shard/support/served-shard.js';
+import { ServedShard } from '../../shard/support/served-shard.js';
 import { parse, type RedisValue } from '../../support/redis-client.js';
 
 const listMembers = (from: number, length: number): string[] =>

@@ -1,6 +1,7 @@
 import { expect } from 'chai';
 import { removalsMax } from '../../../src/shard/apply/state/recent-removals.js';
 import type { ShardMachine } from '../../../src/shard/apply/shard-machine.js';
+import { Call } from '../../../src/shard/base/call.js';
 import { createSlotHistory } from '../../../src/shard/executor/slot-history.js';
 import type { SlotHistory } from '../../../src/shard/values/keyspace.js';
 import { toSlotOrPin, slotOf } from '../../../src/slots/slot.js';
@@ -102,7 +103,7 @@ describe('Redis WATCH of a missing key', () => {
       });
     };
     const work = { keys: [bytes(lock)], execute: act, isExclusive: true };
-    await served.shard.execute(work, { mayHaveApplied: false });
+    await served.shard.execute(work, new Call());
     await served.until('the writes', () => historyOf(served.replica).position().endsWith('@2'));
   });
 
@@ -117,7 +118,7 @@ describe('Redis WATCH of a missing key', () => {
       return Promise.resolve(plans);
     };
     const work = { keys: [bytes(lock)], execute: act, isExclusive: true };
-    expect(await shard.execute(work, { mayHaveApplied: false })).to.equal(2);
+    expect(await shard.execute(work, new Call())).to.equal(2);
   });
 });
 

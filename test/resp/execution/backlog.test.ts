@@ -1,9 +1,10 @@
 import { expect } from 'chai';
+import { Call } from '../../../src/shard/base/call.js';
 import { batchDelayMsMax } from '../../../src/shard/base/proposal-batcher.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { bytes, put, write } from '../../shard/support/command-texts.js';
-import { Call, ServedShard } from '../../shard/support/served-shard.js';
+import { ServedShard } from '../../shard/support/served-shard.js';
 
 describe('a leader with entries in flight', () => {
   let served: ServedShard;

@@ -3,7 +3,8 @@ import { defaultLimits } from '../../../src/config/limits.js';
 import { KvError } from '../../../src/runtime/errors.js';
 import { buildJobRequest, type WaitOptions } from '../../../src/resp/execution/slot-job.js';
 import { encodeReply } from '../../../src/resp/protocol/reply.js';
-import type { Job, JobCall } from '../../../src/shard/executor/job.js';
+import { Call } from '../../../src/shard/base/call.js';
+import type { Job } from '../../../src/shard/executor/job.js';
 import { BlockedRoundJobs } from '../../../src/shard/transactions/redis/blocked-round-jobs.js';
 import type { AwaitRequest } from '../../../src/shard/transactions/calls.js';
 import { decodeCollection } from '../../../src/shard/values/collections.js';
@@ -52,7 +53,7 @@ class MemoryRounds {
     const wait = { ms: 5000, waitedMs: 0, ...options };
     const { job } = buildJobRequest({ commands, version: 2, wait }, defaultLimits);
     try {
-      const replies = await this.blocked.execute(job, { mayHaveApplied: false }, this.runInRound);
+      const replies = await this.blocked.execute(job, new Call(), this.runInRound);
       const text = replies.map((reply) => encodeReply(reply, 2).toString()).join('');
       return parse(text, 0)?.value ?? null;
     } catch (error) {
@@ -69,21 +70,20 @@ class MemoryRounds {
     }
   }
 
-  private readonly runInRound = <T>(job: Job<T>, call: JobCall): Promise<T> => {
+  private readonly runInRound = <T>(job: Job<T>, call: Call): Promise<T> => {
     this.runs++;
     const result = this.queue.then(() => this.executeAndCommit(job, call));
     this.queue = result.catch(() => undefined);
     return result;
   };
 
-  private async executeAndCommit<T>(job: Job<T>, call: JobCall): Promise<T> {
+  private async executeAndCommit<T>(job: Job<T>, call: Call): Promise<T> {
     if (job.keys.some((key) => toName(key) === this.deadKey)) throw unavailable;
     const found = job.keys.map((key) => [key, this.copyEntry(key)] as const);
     const keyspace = new TransactionKeyspace({ nowMs: 1, found, random: () => 0 });
     const result = await job.execute(keyspace);
     await this.beforeCommit();
-    if (call.ended === true)
-      throw new KvError('ended', { code: 'KV_CANCELLED', outcome: 'notApplied' });
+    if (call.ended) throw new KvError('ended', { code: 'KV_CANCELLED', outcome: 'notApplied' });
     for (const change of keyspace.changes())
       if (change.kind !== 'store') this.entries.delete(toName(change.key));
       else this.entries.set(toName(change.key), { ...change.entry, revision: ++this.revision });
@@ -131,7 +131,7 @@ describe('a blocking command over several slots', () => {
       onCommitted: () => void sends++,
       blocking: { keys, type: 'list', timeoutMs: 1000, waitedMs: 0, isEmpty: () => true },
     };
-    void blocked.execute(job, { mayHaveApplied: false }, async ({ execute, onCommitted }) => {
+    void blocked.execute(job, new Call(), async ({ execute, onCommitted }) => {
       runs++;
       const found = keys.map((key) => [key, undefined] as const);
       const result = await execute(new TransactionKeyspace({ nowMs: 1, found, random: () => 0 }));

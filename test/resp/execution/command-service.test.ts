@@ -9,14 +9,14 @@ import {
 } from '../../../src/resp/execution/command-service.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import { CallMemory } from '../../../src/router/memory/call-memory.js';
-import type { CallContext, UnaryMethod } from '../../../src/router/calls/unary.js';
+import type { UnaryMethod } from '../../../src/router/calls/unary.js';
+import { Call } from '../../../src/shard/base/call.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { ShardRedis } from '../support/shard-redis.js';
 
 const own = [Buffer.from('{a}own')];
 const grant = { user: 'ann', read: own, write: own };
 const access = UserPermissions.fromGrant(grant, () => undefined);
-const openCall = { deadlineMs: Infinity, ended: false, mayHaveApplied: false };
 
 function createMethod(server: ShardRedis, onDenied: CommandMethodOptions['onDenied']): UnaryMethod {
   return createCommandMethod({
@@ -41,15 +41,11 @@ describe('D111: the permissions of a script that arrives through the Command RPC
   after(() => server.close());
 
   /** Lets a script that declares `{a}own` call a command. Returns its reply or error code. */
-  function call(
-    line: string,
-    caller: Pick<CallContext, 'forwarded' | 'access'>,
-    fields: CommandRequest = {},
-  ): Promise<string> {
+  function call(line: string, caller: Partial<Call>, fields: CommandRequest = {}): Promise<string> {
     const method = createMethod(server, (user, reason) => denials.push(`${user}: ${reason}`));
     const argv = ['eval', 'return redis.pcall(unpack(ARGV))', '1', '{a}own', ...line.split(' ')];
     const commands = [{ words: argv.map((word) => Buffer.from(word)) }];
-    const context = { ...openCall, ...caller };
+    const context = Object.assign(new Call(), caller);
     return new Promise((resolve) => {
       method(rpc.command.request.encode({ commands, ...fields }), context, (error, reply) => {
         const replies = reply && rpc.command.reply.decode(reply).replies;
@@ -114,7 +110,7 @@ describe('the replies of the Command RPC', () => {
     const isReadOnly = (...names: string[]): Promise<boolean | undefined> =>
       new Promise((resolve) => {
         const commands = names.map((name) => ({ words: [Buffer.from(name), Buffer.from('key')] }));
-        const call: CallContext = { ...openCall, forwarded: true };
+        const call: Call = Object.assign(new Call(), { forwarded: true });
         method(rpc.command.request.encode({ commands }), call, () => resolve(call.isReadOnly));
       });
     expect(await isReadOnly('get', 'smembers')).to.equal(true);
@@ -128,7 +124,10 @@ describe('the replies of the Command RPC', () => {
     const call = (line: string): Promise<string> =>
       new Promise((resolve) => {
         const commands = [{ words: line.split(' ').map((word) => Buffer.from(word)) }];
-        const context = { ...openCall, forwarded: false, reservation: memory.reserve(0) };
+        const context = Object.assign(new Call(), {
+          forwarded: false,
+          reservation: memory.reserve(0),
+        });
         method(rpc.command.request.encode({ commands }), context, (error) => {
           resolve(error?.code ?? 'answered');
         });

@@ -1,6 +1,7 @@
 import { expect } from 'chai';
 import { jobBudget } from '../../../src/config/job-budget.js';
 import { transactionCounts } from '../../../src/observe/transaction-counts.js';
+import { Call } from '../../../src/shard/base/call.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { RedisClient, type RedisValue } from '../../support/redis-client.js';
 import {
@@ -81,19 +82,19 @@ describe('a heavy Redis job', () => {
       clock.jump(1);
       return Promise.resolve(++runs);
     };
-    const running = shard.execute(
-      { keys, execute, canRestartInRound: true },
-      { mayHaveApplied: false },
-    );
+    const running = shard.execute({ keys, execute, canRestartInRound: true }, new Call());
     expect(await running.catch((error: unknown) => error)).to.be.instanceOf(HeavyJobError);
     expect([runs, await direct.ask('PTTL {a}19')]).to.deep.equal([5, 15]);
   });
 
   it('stops executing once its caller has gone', async () => {
-    const call = { mayHaveApplied: false, ended: false };
+    const call = new Call();
     let pauses = 0;
     const execute = async ({ work }: TransactionKeyspace): Promise<void> => {
-      for (; pauses < 100; call.ended = ++pauses === 3) await work.pause();
+      while (pauses < 100) {
+        await work.pause();
+        if (++pauses === 3) call.end();
+      }
     };
     const running = redis.leader.served.shard.execute({ keys: [Buffer.from('a')], execute }, call);
     expect(await running.catch((error: unknown) => error)).to.include({ outcome: 'notApplied' });

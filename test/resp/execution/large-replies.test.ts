@@ -9,6 +9,7 @@ import {
   sweepIntervalMs,
 } from '../../../src/resp/connection/buffers/buffer-budget.js';
 import { ReplyMemory, ReplyReservation } from '../../../src/router/memory/reply-memory.js';
+import { Call } from '../../../src/shard/base/call.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { waitUntil } from '../../api/client-port.js';
 import { ServedShard } from '../../shard/support/served-shard.js';
@@ -161,7 +162,7 @@ for (const entry of ['the leader', 'a follower'])
         session: { clientId: Buffer.alloc(16, 1), sequence: 1 },
         then: ['string', 'absent'].map((key) => ({ get: { key: Buffer.from(key) } })),
       });
-      const call = { deadlineMs: Infinity, forwarded: true, ended: false, mayHaveApplied: false };
+      const call = Object.assign(new Call(), { forwarded: true });
       const other = fillMemory();
       const reply = new Promise<Uint8Array>((resolve, reject) => {
         txn?.(request, call, (error, bytes) =>
@@ -254,7 +255,7 @@ describe('a request that has reserved reply memory and is then forwarded', () =>
     const request = rpc.txn.request.encode({
       then: ['string', 'absent'].map((key) => ({ get: { key: Buffer.from(key) } })),
     });
-    const call = { deadlineMs: Infinity, forwarded: false, ended: false, mayHaveApplied: false };
+    const call = new Call();
     expect(await measureAtForwarding(() => txn?.(request, call, () => undefined))).to.equal(0);
   });
 });

@@ -9,11 +9,12 @@ import { nilArray } from '../../../src/resp/protocol/reply.js';
 import { Router } from '../../../src/router/router.js';
 import { notLeaderError } from '../../../src/router/forwarding/delivery-errors.js';
 import { connectionLostError } from '../../../src/router/forwarding/forwarder.js';
+import { Call } from '../../../src/shard/base/call.js';
 import { slotLockedError } from '../../../src/shard/base/shard-errors.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { bytes, put, write } from '../../shard/support/command-texts.js';
 import { lock, store } from '../../shard/support/planted-locks.js';
-import { Call, ServedShard } from '../../shard/support/served-shard.js';
+import { RecordedCall, ServedShard } from '../../shard/support/served-shard.js';
 import { ManualClock } from '../../support/manual-clock.js';
 import { ShardRedis } from '../support/shard-redis.js';
 
@@ -48,10 +49,10 @@ function writeRemotely(refusal: KvError, deadlineMs: number): [KvError, number] 
     onMapVersion: () => undefined,
     isDiskFull: () => false,
   });
-  const call = { deadlineMs, forwarded: false, ended: false, mayHaveApplied: false };
+  const call = new Call(deadlineMs);
   const context = { call, redirect: false, mapVersion: 0, wantPositions: false };
   const destination = router.findDestination(key);
-  const answer = new Call<unknown>();
+  const answer = new RecordedCall<unknown>();
   router.write({ ...context, destination, writes: [write(put('k', 'v'))] }, answer.done);
   while (answer.answers.length === 0) clock.jump(5);
   return [answer.error, clock.monotonicMs()];
@@ -79,11 +80,13 @@ describe('a request for a slot that stays unavailable', () => {
   });
 
   /** Starts a Redis command at the leader, which must be answered within `withinMs`. */
-  function start(served: ServedShard, line: string, withinMs: number): Call<unknown> {
+  function start(served: ServedShard, line: string, withinMs: number): RecordedCall<unknown> {
     const commands = [line.split(' ').map((word) => Buffer.from(word))];
     const wait = line.startsWith('blpop') ? { ms: 5000, waitedMs: 0 } : undefined;
     const { job } = buildJobRequest({ commands, version: 2, wait }, defaultLimits);
-    const call = Object.assign(new Call(), { deadlineMs: served.clock.monotonicMs() + withinMs });
+    const call = Object.assign(new RecordedCall(), {
+      deadlineMs: served.clock.monotonicMs() + withinMs,
+    });
     served.shard.execute(job, call).then(
       (replies) => call.done(undefined, replies),
       (error: KvError) => call.done(error, undefined),

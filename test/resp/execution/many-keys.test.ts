@@ -2,6 +2,7 @@ import { expect } from 'chai';
 import { UserPermissions } from '../../../src/auth/access.js';
 import { MiB } from '../../../src/runtime/bytes.js';
 import { createKeyLister, ListingStalled } from '../../../src/resp/execution/round-listing.js';
+import { Call } from '../../../src/shard/base/call.js';
 import { bytes, put, write } from '../../shard/support/command-texts.js';
 import { keyOn, World } from '../../shard/transactions/world.js';
 import type { RedisValue } from '../../support/redis-client.js';
@@ -116,7 +117,7 @@ describe('jobs that list or visit many keys of three shards', function () {
   it('D190: stop waiting for a page before their deadline', async () => {
     const { clock } = world;
     const listKeys = createKeyLister({ scan: () => undefined, mapVersion: () => 1 }, clock);
-    const call = { deadlineMs: clock.monotonicMs() + 3000, mayHaveApplied: false };
+    const call = new Call(clock.monotonicMs() + 3000);
     const range = { prefix: bytes(''), after: undefined, lengthMax: 1 };
     const waiting = listKeys(range, call).catch((stalled: unknown) =>
       (stalled as ListingStalled).waitForPage(),

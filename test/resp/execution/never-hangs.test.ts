@@ -5,12 +5,13 @@ import { KvError } from '../../../src/runtime/errors.js';
 import type { Reply } from '../../../src/resp/protocol/reply.js';
 import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { isTransientError } from '../../../src/router/router.js';
+import { Call } from '../../../src/shard/base/call.js';
 import type { Job } from '../../../src/shard/shard.js';
 import { type SlotStepKind } from '../../../src/shard/migration/migration-step.js';
 import { toSlotOrPin, slotOf } from '../../../src/slots/slot.js';
 import { bytes, put, write } from '../../shard/support/command-texts.js';
 import { pinAt, unpinAt } from '../../shard/support/pinning.js';
-import { Call, ServedShard } from '../../shard/support/served-shard.js';
+import { ServedShard } from '../../shard/support/served-shard.js';
 import { emptyStepArgs } from '../../shard/support/step-args.js';
 import { reportOf } from '../../shard/support/two-shards.js';
 import { cases } from '../../support/cases.js';
@@ -19,10 +20,6 @@ const keys = ['{t}a', '{t}b', '{t}c'];
 /** Other clients write this key constantly, so jobs that read it conflict and are retried. */
 const busyKey = '{t}busy';
 const pin = { slot: toSlotOrPin(16_384), key: bytes('{t}a'), isPrefix: false };
-
-class EndingCall extends Call<unknown> {
-  ended = false;
-}
 
 type Replies = readonly Reply[];
 
@@ -118,11 +115,11 @@ class Run {
     const work = workOf(
       this.random.nextInt(2) === 0 ? ['RPUSH', this.one(), 'never'] : ['LPOP', this.one()],
     );
-    const call = new EndingCall();
+    const call = new Call();
     const act: Job<Replies>['execute'] = async (keyspace) => {
       await work.execute(keyspace);
       if (!isGone) throw new Error('fails');
-      call.ended = true;
+      call.end();
       return [];
     };
     const blocking = isGone ? workOf(['BLPOP', String(work.keys[0]), '0']).blocking : undefined;
@@ -203,13 +200,13 @@ describe('Redis clients in a blocking pop', () => {
     group.atOnce = false;
     void shard.execute(workOf(['RPUSH', 'l', 'x']), new Call());
     await served.settle();
-    const call = new EndingCall();
+    const call = new Call();
     const { keys: names, execute: act, blocking } = workOf(['BLPOP', 'l', '0']);
     const leaving: Job<Replies> = {
       keys: names,
       blocking,
       execute: (keyspace) => {
-        call.ended = true;
+        call.end();
         return act(keyspace);
       },
     };

@@ -2,9 +2,10 @@ import { once } from 'node:events';
 import { expect } from 'chai';
 import type { KvError } from '../../../src/runtime/errors.js';
 import { ForwardedBlockingCommands } from '../../../src/resp/execution/forwarded-waits.js';
+import { Lifetime } from '../../../src/runtime/lifetime.js';
+import { Call } from '../../../src/shard/base/call.js';
 import type { TransactionKeyspace } from '../../../src/shard/values/keyspace.js';
 import { bytes, put, write } from '../../shard/support/command-texts.js';
-import { Call } from '../../shard/support/served-shard.js';
 import type { RedisClient } from '../../support/redis-client.js';
 import { ShardRedis } from '../support/shard-redis.js';
 
@@ -131,7 +132,7 @@ describe('a blocking Redis command such as BLPOP', () => {
     const controllers = ['early', 'late', 'never'].map((id) => {
       const controller = new AbortController();
       if (id === 'early') waits.abortWait(bytes(id));
-      waits.add(bytes(id), controller, { ended: false });
+      waits.add(bytes(id), controller, new Lifetime());
       return controller;
     });
     waits.abortWait(bytes('late'));
@@ -141,8 +142,10 @@ describe('a blocking Redis command such as BLPOP', () => {
   it('that was forwarded from another node is no longer tracked after its RPC ended without a reply', () => {
     const waits = new ForwardedBlockingCommands();
     const forgotten = new AbortController();
-    waits.add(bytes('old'), forgotten, { ended: true });
-    waits.add(bytes('new'), new AbortController(), { ended: false });
+    const call = new Lifetime();
+    waits.add(bytes('old'), forgotten, call);
+    call.end();
+    waits.add(bytes('new'), new AbortController(), new Lifetime());
     waits.abortWait(bytes('old'));
     expect(forgotten.signal.aborted).to.equal(false);
   });

@@ -4,6 +4,7 @@ import { keyspaceCounts } from '../../../src/observe/keyspace-counts.js';
 import { hashExpiryCommands } from '../../../src/resp/commands/hash-expiry/hash-expiry.js';
 import { decodeValue } from '../../../src/shard/apply/codecs/value-codec.js';
 import { readEarliestExpiries } from '../../../src/shard/apply/state/expiry-index.js';
+import { Call } from '../../../src/shard/base/call.js';
 import { readExpirySummary } from '../../../src/shard/values/field-expiry/field-codec.js';
 import type { ServedShard } from '../../shard/support/served-shard.js';
 import type { RedisClient, RedisValue } from '../../support/redis-client.js';
@@ -131,7 +132,7 @@ describe('the expiry of hash fields', () => {
         execute: (keyspace) =>
           keyspace.getOrCreate(key, 'hash').setExpiry(Buffer.from('late'), keyspace.nowMs - 15),
       },
-      { mayHaveApplied: false },
+      new Call(),
     );
     await served.pass(1);
     await client.ask('HSETEX h PX 1000 FIELDS 1 kept 1');
@@ -206,7 +207,7 @@ describe('the expiry of hash fields', () => {
             retainedBytes.push(...page.map(({ content }) => content.buffer.byteLength));
         },
       },
-      { mayHaveApplied: false },
+      new Call(),
     );
     expect(retainedBytes).to.deep.equal([value.length]);
   });

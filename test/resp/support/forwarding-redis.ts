@@ -9,6 +9,7 @@ import { Deadlines } from '../../../src/router/calls/deadlines.js';
 import { connectionLostError } from '../../../src/router/forwarding/forwarder.js';
 import type { ReplyMemory } from '../../../src/router/memory/reply-memory.js';
 import type { UnaryDone, UnaryMethods } from '../../../src/router/calls/unary.js';
+import { Call } from '../../../src/shard/base/call.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { ShardRedis } from './shard-redis.js';
 
@@ -83,9 +84,8 @@ export async function openForwardingRedis(
         forward: ({ path, request: head, tail }, done) => {
           const request = tail === undefined ? head : Buffer.concat([head, tail]);
           requests.push(request);
-          const call = { deadlineMs: Infinity, forwarded: true, ended: false };
           (links.shift() ?? deliver)((onReply, sent = request) => {
-            methods.get(path)?.(sent, { ...call, mayHaveApplied: false }, onReply);
+            methods.get(path)?.(sent, Object.assign(new Call(), { forwarded: true }), onReply);
           }, done);
         },
       },

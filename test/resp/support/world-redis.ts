@@ -8,6 +8,7 @@ import { encodeReply, type Reply } from '../../../src/resp/protocol/reply.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import { KeyspaceNotifier } from '../../../src/resp/pubsub/keyspace-notifier.js';
 import { stopwatch } from '../../../src/resp/scripts/lua-interpreter.js';
+import { Call } from '../../../src/shard/base/call.js';
 import {
   RedisRoundExecutor,
   type RedisRoundJob,
@@ -81,7 +82,7 @@ export class WorldRedis {
         valueKeys: job.listValueKeys?.(),
         loadsKeys: job.loadsKeys === true,
         isReadOnly: isRead,
-        call: { mayHaveApplied: false },
+        call: new Call(),
         resolve: (replies) => resolve((replies as Reply[]).map(decode)),
         reject,
       };

@@ -98,7 +98,7 @@ describe('a Redis command that gets no answer', () => {
       { hasLeader: () => hasLeaderAt(clock.monotonicMs()) },
       (error) => errors.push(error),
     );
-    call.mayHaveApplied = mayHaveApplied;
+    if (mayHaveApplied) call.markMayHaveApplied();
     while (!call.ended) clock.jump(1000);
     return `${errors[0]?.code} ${errors[0]?.outcome} ${clock.monotonicMs()}`;
   }

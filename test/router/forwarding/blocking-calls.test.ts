@@ -3,6 +3,7 @@ import { createServer } from 'node:http2';
 import type { AddressInfo } from 'node:net';
 import { expect } from 'chai';
 import { Forwarder, type BlockingControl } from '../../../src/router/forwarding/forwarder.js';
+import { Call } from '../../../src/shard/base/call.js';
 import { waitUntil } from '../../api/client-port.js';
 import { ManualClock } from '../../support/manual-clock.js';
 
@@ -22,7 +23,7 @@ describe('blocking Redis commands (such as BLPOP) that are forwarded to another 
     const forwarder = new Forwarder(new ManualClock());
     let answered = 0;
     const forward = (body: string, blocking?: BlockingControl): void => {
-      const call = { deadlineMs: 60_000, forwarded: false, ended: false, mayHaveApplied: false };
+      const call = new Call(60_000);
       const request = { address, path: '/test', request: Buffer.from(body), call, blocking };
       forwarder.forward(request, () => answered++);
     };

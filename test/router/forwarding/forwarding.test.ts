@@ -6,7 +6,7 @@ import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/leve
 import { KvError, type ErrorCode } from '../../../src/runtime/errors.js';
 import { Router } from '../../../src/router/router.js';
 import { Forwarder, type ForwardRequest } from '../../../src/router/forwarding/forwarder.js';
-import type { CallContext } from '../../../src/router/calls/unary.js';
+import { Call } from '../../../src/shard/base/call.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { ManualClock } from '../../support/manual-clock.js';
@@ -14,15 +14,10 @@ import { ManualClock } from '../../support/manual-clock.js';
 const key = Buffer.from('k');
 const path = '/quorate.v1.KV/Get';
 
-const callOf = (forwarded: boolean): CallContext => ({
-  deadlineMs: 1000,
-  forwarded,
-  ended: false,
-  mayHaveApplied: false,
-});
+const callOf = (forwarded: boolean): Call => Object.assign(new Call(1000), { forwarded });
 
 /** Sends a read to node 1 while node 2 leads the shard. */
-function readAtAnotherNode(clock: ManualClock, call: CallContext, retryTimeoutMs = 5000) {
+function readAtAnotherNode(clock: ManualClock, call: Call, retryTimeoutMs = 5000) {
   const sent: ForwardRequest[] = [];
   const unanswered: ((error: KvError, reply: undefined) => void)[] = [];
   const errors: (KvError | undefined)[] = [];
@@ -72,7 +67,7 @@ describe('the retries of a request whose first attempt is slow', () => {
   ): number {
     const clock = new ManualClock();
     const startMs = clock.monotonicMs();
-    const call = { ...callOf(false), deadlineMs: startMs + deadlineMs };
+    const call = Object.assign(callOf(false), { deadlineMs: startMs + deadlineMs });
     const { unanswered, errors } = readAtAnotherNode(clock, call, retryTimeoutMs);
     clock.jump(slowMs);
     for (let ms = slowMs; ms < deadlineMs; ms++) {
@@ -113,7 +108,7 @@ describe('a request for a shard on another node', () => {
   });
 
   it('asks for as large a reply as its client accepts, in a way that nodes before 0.5.0 understand too', () => {
-    const call = { ...callOf(false), replyBudget: { bytes: 0, bytesMax: 5_000_000 } };
+    const call = Object.assign(callOf(false), { replyBudget: { bytes: 0, bytesMax: 5_000_000 } });
     const { sent } = readAtAnotherNode(new ManualClock(), call);
     const headers = sent.map(({ request }) => rpc.get.request.decode(request).header);
     expect(headers[0]).to.include({ replyBytesMax: 5_000_000, mapVersion: 1 });

@@ -8,7 +8,8 @@ import { Deadlines } from '../../../src/router/calls/deadlines.js';
 import type { BlockingControl } from '../../../src/router/forwarding/forwarder.js';
 import { PeerForwarder, unsentBytesMax } from '../../../src/router/forwarding/peer-forwarder.js';
 import { ReplyMemory } from '../../../src/router/memory/reply-memory.js';
-import type { CallContext, UnaryDone, UnaryMethod } from '../../../src/router/calls/unary.js';
+import type { UnaryDone, UnaryMethod } from '../../../src/router/calls/unary.js';
+import { Call } from '../../../src/shard/base/call.js';
 import { CallChannel, type CallHandlers } from '../../../src/transport/call-channel.js';
 import { FrameKind } from '../../../src/transport/frame.js';
 import { rpc } from '../../../src/wire/rpc.js';
@@ -26,13 +27,13 @@ import { ManualClock } from '../../support/manual-clock.js';
 
 interface ServedRequest {
   readonly text: string;
-  readonly call: CallContext;
+  readonly call: Call;
   readonly done: UnaryDone;
 }
 
 /** A forwarded request, with every answer that its callback has received. */
 interface SentRequest {
-  readonly call: CallContext;
+  readonly call: Call;
   readonly answers: (KvError | Uint8Array | undefined)[];
 }
 
@@ -99,7 +100,7 @@ describe('requests that a node forwards on its peer connection to the leader', (
     const send = (body: string | Buffer, options: SendOptions = {}): SentRequest => {
       const { timeoutMs = 60_000, path = rpc.put.path, blocking } = options;
       const deadlineMs = clock.monotonicMs() + timeoutMs;
-      const call = { deadlineMs, forwarded: false, ended: false, mayHaveApplied: false };
+      const call = new Call(deadlineMs);
       const answers: SentRequest['answers'] = [];
       const request = { node: 2, address: host, path, request: Buffer.from(body), call, blocking };
       forwarder.forward(request, (error, reply) => answers.push(error ?? reply));
@@ -140,7 +141,7 @@ describe('requests that a node forwards on its peer connection to the leader', (
     const { send, served, arrived } = await connectNodes();
     const [late, patient] = [send('late', { timeoutMs: 300 }), send('patient')];
     await arrived(2);
-    for (const { call } of served) call.mayHaveApplied = true;
+    for (const { call } of served) call.markMayHaveApplied();
     await advanceUntil(manualClock, 'the deadline passes', () => late.answers.length > 0);
     const [next, expired] = [send('next'), send('expired', { timeoutMs: -1 })];
     await arrived(3);
@@ -341,7 +342,7 @@ describe('requests that a node forwards on its peer connection to the leader', (
       const expiresAtMs = clock.wallMs() + minutes * 60_000;
       const socket = { write: () => undefined, scheduleFlush: () => undefined, expiresAtMs };
       const channel = new CallChannel(socket, (own) => forwarder.attach(2, own));
-      const call = { deadlineMs: minutes, forwarded: false, ended: false, mayHaveApplied: false };
+      const call = new Call(minutes);
       const request = { node: 2, address: host, path: rpc.put.path, request: Buffer.of(1), call };
       forwarder.forward(request, () => undefined);
       expect(channel.hasQueuedRecords).to.equal(minutes === 60);

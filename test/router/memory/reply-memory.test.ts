@@ -8,6 +8,7 @@ import {
   unreservedBytesMax,
   unusedGrantMsMax,
 } from '../../../src/router/memory/reply-memory.js';
+import { Lifetime } from '../../../src/runtime/lifetime.js';
 import { ManualClock } from '../../support/manual-clock.js';
 
 const replyBytesMax = 40 * MiB;
@@ -30,8 +31,14 @@ describe('the memory for large replies', () => {
   }
 
   /** Starts a job that finds no memory, and queues it. */
-  function queue(name: string, mib: number, signal?: AbortSignal): ReplyReservation {
+  function queue(
+    name: string,
+    mib: number,
+    signal?: AbortSignal,
+    call?: Lifetime,
+  ): ReplyReservation {
     const reservation = new ReplyReservation(memory, replyBytesMax, signal);
+    reservation.call = call;
     expect(() => reservation.require(mib * MiB)).to.throw(ReplyMemoryError);
     reservation.wait(() => resumed.push(name));
     return reservation;
@@ -86,8 +93,11 @@ describe('the memory for large replies', () => {
   });
 
   it('is reclaimed from ended requests, whose jobs never run again', async () => {
-    reserve(30).call = { ended: true };
-    queue('ended', 30).call = { ended: true };
+    const call = new Lifetime();
+    reserve(30).call = call;
+    queue('ended', 30, undefined, call);
+    call.end();
+    expect(memory.hasWaiters).to.equal(false);
     queue('next', 30);
     await pass(reclaimIntervalMs);
     expect(resumed).to.deep.equal(['next']);

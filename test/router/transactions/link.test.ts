@@ -1,5 +1,6 @@
 import { expect } from 'chai';
 import { groupId, nodeId, replicaId } from '../../../raft/index.js';
+import { Call } from '../../../src/shard/base/call.js';
 import { KeyKind } from '../../../storage/index.js';
 import { PeerEndpoint } from '../../../src/api/grpc/peer-endpoint.js';
 import { MiB } from '../../../src/runtime/bytes.js';
@@ -255,7 +256,7 @@ describe('the link between the shards of a transaction', () => {
     const codes = new Set<string | undefined>();
     for (let length = 0; length <= whole.length + 1; length++) {
       if (length === whole.length) continue;
-      const call = { deadlineMs: 1e6, forwarded: false, ended: false, mayHaveApplied: false };
+      const call = new Call(1e6);
       const request = Buffer.concat([whole], length);
       getNode(2).forwarder.callPeer({ node: 4, address: '', path, request, call }, (error) =>
         codes.add(error?.code),

@@ -1,6 +1,8 @@
 import { expect } from 'chai';
 import { Caller } from '../../../src/auth/access.js';
 import { permitsMax } from '../../../src/router/views/view-permits.js';
+import { Lifetime } from '../../../src/runtime/lifetime.js';
+import { Call } from '../../../src/shard/base/call.js';
 import {
   hasOneOwnerPerSlot,
   type ViewOwnership,
@@ -9,7 +11,6 @@ import { prefixInterval } from '../../../src/slots/key-interval.js';
 import { pinsOverlap, type PinRule } from '../../../src/slots/pins.js';
 import { slotOf, type Slot } from '../../../src/slots/slot.js';
 import { isServing } from '../../../src/shard/migration/slot-state.js';
-import type { CallContext } from '../../../src/router/calls/unary.js';
 import { GrpcStatus, toKvError, toStatusTrailers } from '../../../src/wire/status.js';
 import { rightsOf, TestControl, tokenOf } from '../../auth/sample-permissions.js';
 import { errorOf } from '../../client/support/fake-cluster.js';
@@ -235,7 +236,7 @@ describe('a range over two nodes', () => {
   it('locates a tag on its one shard, and on all shards once a pin divides it', async () => {
     await fillBoth();
     const countSlots = async (prefix: string): Promise<readonly number[]> => {
-      const locating = nodes.entry.locate(prefixInterval(bytes(prefix)), { ended: false });
+      const locating = nodes.entry.locate(prefixInterval(bytes(prefix)), new Lifetime());
       return (await nodes.finish(locating)).map(({ slots }) => slots.length);
     };
     expect([await countSlots('{a}'), await countSlots('{b}')]).to.eql([[1], [1]]);
@@ -287,7 +288,7 @@ describe('the client of a range', () => {
     await retryOpenings();
     const [waiting, gone] = [nodes.range(braces), new Reader()];
     const cancelled = errorOf(nodes.range(braces, gone));
-    gone.ended = true;
+    gone.end();
     expect(await nodes.range({ prefix: bytes('~{small}') })).to.eql(['~{small}']);
     await nodes.local.pass(500);
     expect(nodes.countOpen()).to.eql([permitsMax, 1, permitsMax]);
@@ -295,7 +296,7 @@ describe('the client of a range', () => {
     await nodes.local.pass(600);
     expect(await nodes.finish(waiting)).to.eql(keys);
     expect(nodes.countOpen()).to.eql([permitsMax - 1, 0, permitsMax - 1]);
-    for (const { reader } of stalled.slice(2)) reader.ended = true;
+    for (const { reader } of stalled.slice(2)) reader.end();
     for (const { resume, reader } of stalled)
       expect(await resume()).to.eql(reader.ended ? keys.slice(0, 2) : keys);
     expect(nodes.countOpen()).to.eql([0, 0, 0]);
@@ -355,12 +356,7 @@ describe('the client of a range', () => {
 describe('the RPC ShardView', () => {
   it('rejects malformed protobuf with the status INTERNAL, like the other RPCs', async () => {
     const { handle } = new TwoNodes().peer.server;
-    const call: CallContext = {
-      deadlineMs: Infinity,
-      forwarded: true,
-      mayHaveApplied: false,
-      ended: false,
-    };
+    const call: Call = Object.assign(new Call(), { forwarded: true });
     const error = toKvError(
       await new Promise((resolve) => handle(Buffer.from([0xff, 0xff]), call, resolve)),
     );

@@ -10,6 +10,7 @@ import { defaultLimits } from '../../../src/config/limits.js';
 import { emptyTopology, type ShardRecord } from '../../../src/meta/topology/topology.js';
 import { NodeLink } from '../../../src/router/forwarding/node-link.js';
 import { RangeViews } from '../../../src/router/views/range-views.js';
+import { Lifetime } from '../../../src/runtime/lifetime.js';
 import { HistoryRing } from '../../../src/shard/history/history-ring.js';
 import type { Slot } from '../../../src/slots/slot.js';
 import { text } from '../../shard/support/command-texts.js';
@@ -18,8 +19,7 @@ import { TwoShards } from '../../shard/support/two-shards.js';
 import { ManualClock } from '../../support/manual-clock.js';
 
 /** The client of one Range call. */
-export class Reader {
-  ended = false;
+export class Reader extends Lifetime {
   readonly keys: string[] = [];
   readonly values: string[] = [];
   /** The number of keys that had arrived when each set of views began. */
@@ -58,6 +58,7 @@ export class TwoNodes {
       },
       onNewViews: () => void reader.viewStarts.push(reader.keys.length),
       access: () => reader.permissions,
+      onEnded: (listener) => reader.onEnded(listener),
       get ended(): boolean {
         return reader.ended;
       },

@@ -1,5 +1,6 @@
 /** A shard with a Redis port, whose collections a test damages with log entries that no job would build. */
 import { expect } from 'chai';
+import { Call } from '../../../src/shard/base/call.js';
 import { decodeSlotKey, KeyKind, kindRange } from '../../../storage/index.js';
 import type { Mutation } from '../../../src/shard/apply/commands/optimistic-commit.js';
 import { decodeValue, type StoredValue } from '../../../src/shard/apply/codecs/value-codec.js';
@@ -24,7 +25,7 @@ import { ShardRedis } from '../../resp/support/shard-redis.js';
 import type { RedisClient, RedisValue } from '../../support/redis-client.js';
 import { bytes } from '../support/command-texts.js';
 import { perform } from '../support/expanded.js';
-import { Call, type ServedShard } from '../support/served-shard.js';
+import type { ServedShard } from '../support/served-shard.js';
 
 export const range = (count: number): number[] => Array.from({ length: count }, (_, n) => n + 1);
 export const words = (count: number, toWords: (n: number) => string): string =>

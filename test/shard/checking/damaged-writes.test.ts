@@ -1,11 +1,11 @@
 import { expect } from 'chai';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
+import { Call } from '../../../src/shard/base/call.js';
 import { slotCount } from '../../../src/slots/slot.js';
 import { freezeScriptTime } from '../../resp/support/world-redis.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { lock, persist } from '../support/planted-locks.js';
-import { Call } from '../support/served-shard.js';
 import { damageCases, fillSortedSet, fillStream } from './damage-cases.js';
 import { DamagedShard, words } from './damaged-shard.js';
 

@@ -1,8 +1,9 @@
 import { expect } from 'chai';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
+import { Call } from '../../../src/shard/base/call.js';
 import { run } from '../support/redis-commands.js';
-import { Call, ServedShard } from '../support/served-shard.js';
+import { ServedShard } from '../support/served-shard.js';
 
 function blockingPop(served: ServedShard): Promise<unknown> {
   const commands = [['blpop', 'q', '1'].map((word) => Buffer.from(word))];

@@ -1,9 +1,10 @@
 import { expect } from 'chai';
 import type { KvError } from '../../../src/runtime/errors.js';
+import { Call } from '../../../src/shard/base/call.js';
 import type { TransactionKeyspace } from '../../../src/shard/values/keyspace.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { bytes, put, text, write } from '../support/command-texts.js';
-import { Call, ServedShard } from '../support/served-shard.js';
+import { RecordedCall, ServedShard } from '../support/served-shard.js';
 import { itAtFullSize } from '../../support/cases.js';
 
 type Act<T> = (keyspace: TransactionKeyspace) => T | Promise<T>;
@@ -13,7 +14,7 @@ function perform<T>(served: ServedShard, keys: readonly string[], act: Act<T>): 
     keys: keys.map(bytes),
     execute: (keyspace: TransactionKeyspace) => Promise.resolve(act(keyspace)),
   };
-  return served.shard.execute(work, new Call<T>());
+  return served.shard.execute(work, new Call());
 }
 
 const stringOf = (keyspace: TransactionKeyspace, key: string): string =>
@@ -35,11 +36,6 @@ async function errorOf(promise: Promise<unknown>): Promise<KvError> {
     },
     (error: unknown) => error as KvError,
   );
-}
-
-/** A request that its endpoint can cancel at any time. */
-class EndedCall extends Call<string> {
-  ended = false;
 }
 
 describe('the optimistic executor of jobs (Redis commands that run on the leader, which then logs their writes)', () => {
@@ -118,13 +114,13 @@ describe('the optimistic executor of jobs (Redis commands that run on the leader
 
   it('D240: gives a job that times out while it runs an unknown outcome, and does not repeat its batch', async () => {
     const served = ServedShard.leading();
-    const call = new EndedCall();
+    const call = new Call();
     const late = served.shard.execute(
       {
         keys: [bytes('k')],
         execute: (keyspace) => {
           expect(call.mayHaveApplied).to.equal(true);
-          call.ended = true;
+          call.end();
           return Promise.resolve(append('k', 'late')(keyspace));
         },
       },
@@ -224,7 +220,7 @@ describe('the optimistic executor of jobs (Redis commands that run on the leader
 
   it('marks a blocking pop as possibly applied once it has an element, before its commit reaches the log', async () => {
     const served = ServedShard.leading();
-    const call = new Call<Buffer | undefined>();
+    const call = new RecordedCall<Buffer | undefined>();
     const list = (keyspace: TransactionKeyspace) => keyspace.getOrCreate(bytes('l'), 'list');
     const taken = served.shard.execute(
       {

@@ -2,12 +2,13 @@
 import { expect } from 'chai';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
+import { Call } from '../../../src/shard/base/call.js';
 import type { PinStep } from '../../../src/shard/migration/pin-step.js';
 import { slotCount, slotOf, toSlotOrPin } from '../../../src/slots/slot.js';
 import { bytes } from '../support/command-texts.js';
 import { carryOf, pinAt } from '../support/pinning.js';
 import { run } from '../support/redis-commands.js';
-import { Call, ServedShard } from '../support/served-shard.js';
+import { ServedShard } from '../support/served-shard.js';
 
 const key = bytes('{s}hash');
 const pin = { slot: toSlotOrPin(slotCount), key, isPrefix: false };

@@ -4,6 +4,7 @@ import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { encodeReply, type Reply } from '../../../src/resp/protocol/reply.js';
 import type { Part } from '../../../src/shard/apply/transactions/part.js';
 import { encodeValue } from '../../../src/shard/apply/codecs/value-codec.js';
+import { Call } from '../../../src/shard/base/call.js';
 import {
   RedisRoundExecutor,
   type RedisRoundJob,
@@ -80,7 +81,7 @@ async function execute(
       growsData,
       keys: job.keys,
       isReadOnly: isRead,
-      call: { mayHaveApplied: false },
+      call: new Call(),
       resolve: (replies) => outcomes.push((replies as Reply[]).map(decode)),
       reject: (error) => outcomes.push(error.message),
     };

@@ -4,6 +4,7 @@ import { JobRouter } from '../../../src/resp/execution/job-router.js';
 import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { encodeReply, type Reply } from '../../../src/resp/protocol/reply.js';
 import type { Router, Done, JobRequest, RoundRequest } from '../../../src/router/router.js';
+import { Call } from '../../../src/shard/base/call.js';
 import type { Shard } from '../../../src/shard/shard.js';
 import { noKey, slotOf } from '../../../src/slots/slot.js';
 import { toKvError } from '../../../src/wire/status.js';
@@ -52,7 +53,7 @@ describe('blocked Redis clients on three shards', () => {
     const plainPort = { allowsAnyKeys: true, defaultDatabase: 0 };
     const wait = { ms: 60_000, waitedMs: 0 };
     const request = buildJobRequest({ commands, version: 2, plainPort, wait }, defaultLimits);
-    const call = { mayHaveApplied: false, deadlineMs: Infinity };
+    const call = new Call();
     const received: string[] = [];
     jobs.execute({ ...request, call } as never, (error, replies = []) => {
       const values = replies.map((reply) => parse(encodeReply(reply, 2).toString(), 0)?.value);

@@ -1,8 +1,9 @@
 import { expect } from 'chai';
 import { MiB } from '../../../src/runtime/bytes.js';
+import { Call } from '../../../src/shard/base/call.js';
 import type { TransactionKeyspace } from '../../../src/shard/values/keyspace.js';
 import { bytes } from '../support/command-texts.js';
-import { Call, ServedShard } from '../support/served-shard.js';
+import { ServedShard } from '../support/served-shard.js';
 
 const large = Buffer.alloc(MiB);
 

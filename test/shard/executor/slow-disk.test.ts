@@ -1,4 +1,5 @@
 import { expect } from 'chai';
+import { Call } from '../../../src/shard/base/call.js';
 import { MemoryEngine, type SnapshotPageOptions } from '../../../storage/index.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
@@ -79,8 +80,8 @@ describe('Redis commands whose reads wait for the disk', () => {
     await run(served, `rpush list ${Array.from({ length: 5000 }, (_, n) => n).join(' ')}`);
     const commands = ['lrange list 0 -1'.split(' ').map((word) => Buffer.from(word))];
     const { job } = buildJobRequest({ commands, version: 2 }, defaultLimits);
-    const call = { mayHaveApplied: false, ended: false };
-    engine.duringPrefetch = () => Promise.resolve((call.ended = true));
+    const call = new Call();
+    engine.duringPrefetch = () => Promise.resolve(call.end());
     const outcome = await served.shard.executeReadOnly(job, call).catch((error: unknown) => error);
     expect(outcome).to.have.property('code', 'KV_DEADLINE');
   });

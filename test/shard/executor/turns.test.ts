@@ -1,8 +1,9 @@
 import { expect } from 'chai';
+import { Call } from '../../../src/shard/base/call.js';
 import type { TransactionKeyspace } from '../../../src/shard/values/keyspace.js';
 import { bytes } from '../support/command-texts.js';
 import { Replica, WholeShard, entryOf } from '../support/replica.js';
-import { Call, ServedShard } from '../support/served-shard.js';
+import { ServedShard } from '../support/served-shard.js';
 
 describe('a Redis command on ten thousand keys', () => {
   it('yields to the event loop while it is executed, applied and read', async () => {

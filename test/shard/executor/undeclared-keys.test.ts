@@ -1,4 +1,5 @@
 import { expect } from 'chai';
+import { Call } from '../../../src/shard/base/call.js';
 import type { Job } from '../../../src/shard/shard.js';
 import { oneEntryLimits } from '../../../src/config/job-budget.js';
 import { OutsideSlotError } from '../../../src/shard/values/key-source.js';
@@ -7,7 +8,7 @@ import { slotCount, slotOf, toSlotOrPin } from '../../../src/slots/slot.js';
 import { bytes, put, text, write } from '../support/command-texts.js';
 import { pinAt } from '../support/pinning.js';
 import { run } from '../support/redis-commands.js';
-import { Call, ServedShard } from '../support/served-shard.js';
+import { ServedShard } from '../support/served-shard.js';
 
 /** Builds a job that declares one key of the slot `{s}`, and may load all others. */
 function createJob<T>(execute: Job<T>['execute'], onCommitted?: () => void): Job<T> {
@@ -44,7 +45,7 @@ const catchError = (promise: Promise<unknown>): Promise<unknown> =>
 
 describe('jobs that load undeclared keys', () => {
   let served: ServedShard;
-  const execute = <T>(job: Job<T>): Promise<T> => served.shard.execute(job, new Call<T>());
+  const execute = <T>(job: Job<T>): Promise<T> => served.shard.execute(job, new Call());
 
   beforeEach(async () => {
     served = ServedShard.leading();

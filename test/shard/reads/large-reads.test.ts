@@ -12,7 +12,7 @@ import { keysAwaitingEngineMax } from '../../../src/shard/reads/shard-reads.js';
 import { readChangesPart } from '../../../src/shard/export/slot-export.js';
 import { bytes, put, text, write } from '../support/command-texts.js';
 import { Replica } from '../support/replica.js';
-import { Call, linearizable, ServedShard } from '../support/served-shard.js';
+import { linearizable, RecordedCall, ServedShard } from '../support/served-shard.js';
 import { TwoShards } from '../support/two-shards.js';
 
 const valueBytes = 256 * 1024;
@@ -71,8 +71,8 @@ async function filled(): Promise<{ served: ServedShard; engine: CountingEngine }
 describe('a read while many keys wait for a slow disk', () => {
   it('is rejected as overloaded, until the engine has caught up', async () => {
     const { served, engine } = await filled();
-    const read = async (count: number): Promise<Call<ReadResult>> => {
-      const call = new Call<ReadResult>();
+    const read = async (count: number): Promise<RecordedCall<ReadResult>> => {
+      const call = new RecordedCall<ReadResult>();
       served.shard.read(
         new Array<Uint8Array>(count).fill(bytes('absent')),
         linearizable,
@@ -100,7 +100,7 @@ describe('a read of many large values', () => {
   it('reads only what fits into the reply, and reports the other keys as not read', async () => {
     const { served, engine } = await filled();
     const replyBudget = { bytesMax: 2 * MiB, bytes: 0 };
-    const call = Object.assign(new Call<ReadResult>(), { replyBudget });
+    const call = Object.assign(new RecordedCall<ReadResult>(), { replyBudget });
     served.shard.read(keys.map(bytes), linearizable, call, call.done);
     await served.settle();
     expect(engine.bytes).to.be.within(2 * MiB, 4 * MiB);
@@ -111,7 +111,7 @@ describe('a read of many large values', () => {
     for (const error of refused.values())
       expect(error).to.include({ code: 'KV_TOO_LARGE', outcome: 'notApplied' });
     // A second read of the same request finds the reply budget exhausted.
-    const next = Object.assign(new Call<ReadResult>(), { replyBudget });
+    const next = Object.assign(new RecordedCall<ReadResult>(), { replyBudget });
     const before = engine.bytes;
     served.shard.read(keys.map(bytes), linearizable, next, next.done);
     await served.settle();
@@ -124,7 +124,7 @@ describe('a read of many large values', () => {
     const memory = new CallMemory(8 * MiB, new ManualClock(), () => undefined);
     memory.reserve(8 * MiB);
     const replyBudget = { bytesMax: 40 * MiB, bytes: 0, reservation: memory.reserve(0) };
-    const call = Object.assign(new Call<ReadResult>(), { replyBudget });
+    const call = Object.assign(new RecordedCall<ReadResult>(), { replyBudget });
     served.shard.read(keys.map(bytes), linearizable, call, call.done);
     await served.settle();
     expect(engine.bytes).to.be.within(valueBytes, 2 * MiB);
@@ -135,7 +135,7 @@ describe('a read of many large values', () => {
     const { served } = await filled();
     const replyBudget = { bytesMax: 2 * MiB, bytes: 0 };
     served.group.leaseValid = false;
-    const call = Object.assign(new Call<ReadResult>(), { replyBudget });
+    const call = Object.assign(new RecordedCall<ReadResult>(), { replyBudget });
     served.shard.read(keys.slice(0, 4).map(bytes), { kind: 'lease' }, call, call.done);
     await served.settle();
     expect(call.error.code).to.equal('KV_UNAVAILABLE');

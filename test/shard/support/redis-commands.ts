@@ -3,7 +3,8 @@ import { defaultLimits } from '../../../src/config/limits.js';
 import { KvError } from '../../../src/runtime/errors.js';
 import { encodeReply } from '../../../src/resp/protocol/reply.js';
 import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
-import { Call, type ServedShard } from './served-shard.js';
+import { Call } from '../../../src/shard/base/call.js';
+import type { ServedShard } from './served-shard.js';
 
 /** Runs a Redis command on the shard, and returns the last line of its reply, or the code of its error. */
 export async function run(served: ServedShard, line: string): Promise<string> {

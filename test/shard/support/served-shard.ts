@@ -2,6 +2,7 @@
 import type { KvError } from '../../../src/runtime/errors.js';
 import type { Log } from '../../../src/observe/log.js';
 import type { Write } from '../../../src/shard/apply/command.js';
+import { Call } from '../../../src/shard/base/call.js';
 import {
   Shard,
   type ReadLevel,
@@ -25,9 +26,7 @@ export interface Answer<T> {
 }
 
 /** A request that records its replies. */
-export class Call<T> {
-  readonly deadlineMs = Number.POSITIVE_INFINITY;
-  mayHaveApplied = false;
+export class RecordedCall<T> extends Call {
   answers: Answer<T>[] = [];
 
   readonly done = (error: KvError | undefined, result: T | undefined): void => {
@@ -101,8 +100,8 @@ export class ServedShard {
     return served;
   }
 
-  write(...writes: readonly Write[]): Call<AppliedWrites> {
-    const call = new Call<AppliedWrites>();
+  write(...writes: readonly Write[]): RecordedCall<AppliedWrites> {
+    const call = new RecordedCall<AppliedWrites>();
     this.shard.write(writes, call, call.done);
     return call;
   }
@@ -115,8 +114,8 @@ export class ServedShard {
     return call.result;
   }
 
-  read(keys: readonly string[], level: ReadLevel = linearizable): Call<ReadResult> {
-    const call = new Call<ReadResult>();
+  read(keys: readonly string[], level: ReadLevel = linearizable): RecordedCall<ReadResult> {
+    const call = new RecordedCall<ReadResult>();
     this.shard.read(keys.map(bytes), level, call, call.done);
     return call;
   }
@@ -128,8 +127,8 @@ export class ServedShard {
     return call.result.values.map((kv) => (kv === undefined ? undefined : text(kv.value)));
   }
 
-  scan(request: Partial<ScanPageRequest> = {}): Call<ScanPage> {
-    const call = new Call<ScanPage>();
+  scan(request: Partial<ScanPageRequest> = {}): RecordedCall<ScanPage> {
+    const call = new RecordedCall<ScanPage>();
     const page: ScanPageRequest = {
       prefix: bytes(''),
       slot: undefined,

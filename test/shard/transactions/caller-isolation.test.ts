@@ -40,7 +40,7 @@ describe('the callers of one round', () => {
     let wasUnknown = false;
     conflicts = () => {
       wasUnknown = hurried.call.mayHaveApplied;
-      hurried.call.ended = true;
+      hurried.call.end();
       return false;
     };
     await world.outcome(other);
@@ -51,7 +51,7 @@ describe('the callers of one round', () => {
   it('D04: a job that times out in the queue never runs', async () => {
     const [hurried, other] = [submit(), submit()];
     conflicts = () => false;
-    hurried.call.ended = true;
+    hurried.call.end();
     await world.outcome(other);
     expect([hurried.call.mayHaveApplied, hurried.executions]).to.deep.equal([false, 0]);
   });
@@ -61,7 +61,7 @@ describe('the callers of one round', () => {
     const other = submit();
     conflicts = (jobs) => {
       const pop = jobs.find(({ isBlocking }) => isBlocking);
-      if (pop !== undefined) pop.call.ended = true;
+      if (pop !== undefined) pop.call.end();
       return false;
     };
     for (const job of [other, ...pops]) await world.outcome(job);
@@ -74,7 +74,7 @@ describe('the callers of one round', () => {
     const others = Array.from({ length: 7 }, () => submit());
     conflicts = (jobs) => {
       if (lengths.length <= 3) others.push(submit());
-      culprit.call.ended = culprit.executions === 6;
+      if (culprit.executions === 6) culprit.call.end();
       return jobs.includes(culprit);
     };
     await world.outcome(culprit);

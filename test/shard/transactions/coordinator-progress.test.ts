@@ -245,7 +245,7 @@ describe('the progress of transactions', () => {
     const jobs = Array.from({ length: 10_001 }, () => world.submit(TextJob.getAll([a, b])));
     for (const job of jobs.slice(-1)) expectError(job, 'KV_OVERLOADED', '10000 waiting');
     expect(jobs.filter(({ outcome }) => outcome !== undefined)).to.have.length(1);
-    for (const { call } of jobs) call.ended = true;
+    for (const { call } of jobs) call.end();
   });
 
   it('limits the decision records, and takes jobs again once a participant has finished', async () => {

@@ -261,7 +261,10 @@ describe('the coordinator of transactions', () => {
     const job: TextJob = new TextJob([a, b], async (store) => {
       for (; queries < 10; queries++) {
         if (queries === 1) for (let n = 0; n < 100; n++) void startShortJob();
-        if (queries === 3) [job.call.ended, shortJobsBeforeEnd] = [true, shortJobs];
+        if (queries === 3) {
+          job.call.end();
+          shortJobsBeforeEnd = shortJobs;
+        }
         await store.reader.find(bytes(a))?.slot.query(query);
       }
     });
@@ -331,7 +334,7 @@ describe('the coordinator of transactions', () => {
     ended.isBlocking = true;
     const other = world.submit(TextJob.appendAll([a, b], 'y'));
     await world.settle();
-    ended.call.ended = true;
+    ended.call.end();
     prepares.release();
     await world.outcome(other);
     expect([ended.error.outcome, ended.call.mayHaveApplied]).to.deep.equal(['notApplied', false]);

@@ -1,4 +1,5 @@
 import { expect } from 'chai';
+import { Call } from '../../../src/shard/base/call.js';
 import { bytes } from '../support/command-texts.js';
 import { track } from './direct-round.js';
 import { smallRounds } from './small-rounds.js';
@@ -109,7 +110,7 @@ describe('the two lanes of a coordinator', () => {
         .leader(2)
         .shard.execute(
           { keys: [bytes(b)], execute: () => compute(900).then(() => done++) },
-          { mayHaveApplied: false },
+          new Call(),
         );
     const first = runSlow();
     await world.pass(150);

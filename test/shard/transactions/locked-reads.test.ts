@@ -4,6 +4,7 @@ import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/leve
 import type { KvError } from '../../../src/runtime/errors.js';
 import { Router } from '../../../src/router/router.js';
 import { encodeTimeCommand } from '../../../src/shard/apply/codecs/command-codec.js';
+import { Call } from '../../../src/shard/base/call.js';
 import type { ReadLevel } from '../../../src/shard/shard.js';
 import { lockWaitMsMax } from '../../../src/shard/slot-waits/lock-waits.js';
 import type { ShardView } from '../../../src/shard/reads/views/shard-view.js';
@@ -16,7 +17,7 @@ import { pinAt } from '../support/pinning.js';
 import { lock, persist, store } from '../support/planted-locks.js';
 import { run } from '../support/redis-commands.js';
 import { Replica } from '../support/replica.js';
-import { linearizable, ServedShard, type Call } from '../support/served-shard.js';
+import { linearizable, RecordedCall, ServedShard } from '../support/served-shard.js';
 
 const stale: ReadLevel = { kind: 'stale', maxStalenessMs: 5000 };
 
@@ -35,7 +36,10 @@ async function lead(engine = new HookedEngine()): Promise<ServedShard> {
   return served;
 }
 
-async function awaitAnswer<T>(served: ServedShard, call: Call<T>): Promise<Call<T>> {
+async function awaitAnswer<T>(
+  served: ServedShard,
+  call: RecordedCall<T>,
+): Promise<RecordedCall<T>> {
   await served.until('an answer', () => call.answers.length > 0);
   return call;
 }
@@ -317,7 +321,7 @@ describe('reads of a slot that a transaction has locked', () => {
       onMapVersion: () => undefined,
       isDiskFull: () => false,
     });
-    const call = { deadlineMs: Infinity, forwarded: false, ended: false, mayHaveApplied: false };
+    const call = new Call();
     const context = { call, redirect: false, mapVersion: 0, wantPositions: false };
     const answers: (KvError | undefined)[] = [];
     for (const key of ['a', 'b']) {

@@ -1,12 +1,13 @@
 import { expect } from 'chai';
 import { decodeCommand } from '../../../src/shard/apply/codecs/command-codec.js';
+import { Call } from '../../../src/shard/base/call.js';
 import type { Job } from '../../../src/shard/shard.js';
 import { slotWaitMsMax } from '../../../src/shard/slot-waits/slot-turns.js';
 import { bytes, increment, put, write } from '../support/command-texts.js';
 import { grant, numberKeys } from '../support/leases.js';
 import { lock, store } from '../support/planted-locks.js';
 import { run } from '../support/redis-commands.js';
-import { Call, ServedShard } from '../support/served-shard.js';
+import { RecordedCall, ServedShard } from '../support/served-shard.js';
 import { DirectRound, listValues, track } from './direct-round.js';
 
 describe('single-slot work between rounds', () => {
@@ -143,7 +144,7 @@ describe('single-slot work between rounds', () => {
 
   it('D04: drops a waiting write whose request has ended', async () => {
     const holder = await round(5).lock('a', 'new');
-    Object.assign(served.write(write(put('a', 'ended'))), { ended: true });
+    served.write(write(put('a', 'ended'))).end();
     await holder.finish();
     await served.pass(10);
     expect(await served.values(['a'])).to.deep.equal(['new']);
@@ -153,7 +154,9 @@ describe('single-slot work between rounds', () => {
     await round(5).lock('a', 'new');
     const { length } = served.group.proposed;
     const patient = served.write(write(put('a', '2')));
-    const hurried = Object.assign(new Call(), { deadlineMs: served.clock.monotonicMs() + 1000 });
+    const hurried = Object.assign(new RecordedCall(), {
+      deadlineMs: served.clock.monotonicMs() + 1000,
+    });
     served.shard.write([write(put('a', '3'))], hurried, hurried.done);
     const job = run(served, 'append a x');
     await served.settle();

@@ -208,7 +208,7 @@ describe('staged rounds', () => {
     };
     const left = world.submit(TextJob.setAll(keys, 'x'));
     await world.pass(100);
-    left.call.ended = true;
+    left.call.end();
     expect((await world.outcome(left)).error.code).to.equal('KV_CANCELLED');
     const slow = world.submit(TextJob.setAll(keys, 'x'));
     await world.pass(jobBudget.milliseconds);

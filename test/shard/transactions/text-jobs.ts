@@ -4,6 +4,7 @@ import type { Mutation } from '../../../src/shard/apply/commands/optimistic-comm
 import { isExpired } from '../../../src/shard/apply/state/stored-values.js';
 import type { Part } from '../../../src/shard/apply/transactions/part.js';
 import { decodeValue, type StoredValue } from '../../../src/shard/apply/codecs/value-codec.js';
+import { Call } from '../../../src/shard/base/call.js';
 import type {
   Execution,
   LoadedKey,
@@ -26,7 +27,7 @@ export type TextProgram = (store: TextStore) => Promise<unknown>;
 /** A job that records its outcome. */
 export class TextJob implements RoundJob {
   readonly keys: readonly Uint8Array[];
-  readonly call = { ended: false, mayHaveApplied: false };
+  readonly call = new Call();
   readonly program: TextProgram;
   isReadOnly = false;
   isBlocking = false;

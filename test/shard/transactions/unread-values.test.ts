@@ -2,6 +2,7 @@
 import { expect } from 'chai';
 import { KiB } from '../../../src/runtime/bytes.js';
 import type { Transaction, WriteResult } from '../../../src/shard/apply/command.js';
+import { Call } from '../../../src/shard/base/call.js';
 import type { ReserveRequest } from '../../../src/shard/transactions/calls.js';
 import { writeInRound } from '../../../src/shard/transactions/grpc/txn-executor.js';
 import { freezeScriptTime, WorldRedis } from '../../resp/support/world-redis.js';
@@ -16,7 +17,6 @@ import {
   write,
 } from '../support/command-texts.js';
 import { grant, numberKeys, renew, toLeaseId } from '../support/leases.js';
-import { Call } from '../support/served-shard.js';
 import { keyOn, World } from './world.js';
 import { itAtFullSize } from '../../support/cases.js';
 

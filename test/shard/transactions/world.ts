@@ -20,7 +20,7 @@ import { quickRaft, smallLimits, tickMs } from '../../group/cluster.js';
 import { SimulatedDisk } from '../../storage/raft-log/simulated-disk.js';
 import { ManualClock } from '../../support/manual-clock.js';
 import { bytes, text } from '../support/command-texts.js';
-import { Call, linearizable } from '../support/served-shard.js';
+import { linearizable, RecordedCall } from '../support/served-shard.js';
 import { MemoryLink } from './memory-link.js';
 import { textExecutor, type TextJob } from './text-jobs.js';
 
@@ -144,15 +144,15 @@ export class World {
   }
 
   /** Starts a write of a single slot. */
-  write(shard: number, ...writes: readonly Write[]): Call<AppliedWrites> {
-    const call = new Call<AppliedWrites>();
+  write(shard: number, ...writes: readonly Write[]): RecordedCall<AppliedWrites> {
+    const call = new RecordedCall<AppliedWrites>();
     this.leader(shard).shard.write(writes, call, call.done);
     return call;
   }
 
   /** Starts a linearizable read of a single key. */
-  read(key: string): Call<ReadResult> {
-    const call = new Call<ReadResult>();
+  read(key: string): RecordedCall<ReadResult> {
+    const call = new RecordedCall<ReadResult>();
     const { shard } = this.leader(this.findOwner(bytes(key)));
     shard.read([bytes(key)], linearizable, call, call.done);
     return call;

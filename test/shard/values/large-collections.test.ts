@@ -3,12 +3,13 @@
  */
 import { expect } from 'chai';
 import fc from 'fast-check';
+import { Call } from '../../../src/shard/base/call.js';
 import { KeyKind, kindRange } from '../../../storage/index.js';
 import type { TransactionKeyspace } from '../../../src/shard/values/keyspace.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { cases } from '../../support/cases.js';
 import { bytes, put, remove, write } from '../support/command-texts.js';
-import { Call, ServedShard } from '../support/served-shard.js';
+import { ServedShard } from '../support/served-shard.js';
 import { readAllPairs } from '../../support/engine-pairs.js';
 
 /** These keys share one slot. */
@@ -112,7 +113,7 @@ function perform<T>(
   served: ServedShard,
   work: (keyspace: TransactionKeyspace) => Promise<T>,
 ): Promise<T> {
-  return served.shard.execute({ keys: names.map(bytes), execute: work }, new Call<T>());
+  return served.shard.execute({ keys: names.map(bytes), execute: work }, new Call());
 }
 
 const membersIn = (served: ServedShard): Promise<unknown> =>

@@ -5,13 +5,14 @@
  */
 import type { WatchEvent } from '../../../proto/messages.js';
 import { createCodec, serviceDefinition } from '../../../proto/definitions.js';
+import { Call } from '../../../src/shard/base/call.js';
 import type { TopologyWatchOptions } from '../../../src/wire/topology-watch.js';
 import type { Deadlines, DeadlineWaiter } from '../../../src/router/calls/deadlines.js';
 import type { ForwardRequest, RpcForwarder } from '../../../src/router/forwarding/forwarder.js';
 import type { ReplySink } from '../../../src/api/grpc/stream-methods.js';
 import { toKvError } from '../../../src/wire/status.js';
 import { deadlineError, computeDeadline } from '../../../src/api/grpc/unary-call.js';
-import type { CallContext, UnaryDone } from '../../../src/router/calls/unary.js';
+import type { UnaryDone } from '../../../src/router/calls/unary.js';
 import type { ClientPortOptions } from '../../../src/node/client-port.js';
 import { KvError } from '../../../src/runtime/errors.js';
 import type { SimRandom } from '../random.js';
@@ -77,10 +78,10 @@ export class Calls {
       ) => {
         if (!asOrigin) calls.forwarded++;
         const timeoutMs = call.deadlineMs - life.monotonicMs();
-        call.mayHaveApplied = true;
+        call.markMayHaveApplied();
         const forwarded = !asOrigin;
         this.call({ place, life, address, path, request, timeoutMs, forwarded }, (error, reply) => {
-          if (error?.outcome === 'notApplied') call.mayHaveApplied = false;
+          if (error?.outcome === 'notApplied') call.markNotApplied();
           done(error, reply);
         });
       },
@@ -321,17 +322,12 @@ function serve(
   );
 }
 
-class ServedCall implements CallContext, DeadlineWaiter {
-  ended = false;
-  mayHaveApplied = false;
-  onEnded: CallContext['onEnded'];
-  readonly deadlineMs: number;
-  readonly forwarded: boolean;
+class ServedCall extends Call implements DeadlineWaiter {
   private readonly deadlines: Deadlines;
   private readonly done: UnaryDone;
 
   constructor(deadlineMs: number, forwarded: boolean, deadlines: Deadlines, done: UnaryDone) {
-    this.deadlineMs = deadlineMs;
+    super(deadlineMs);
     this.forwarded = forwarded;
     this.deadlines = deadlines;
     this.done = done;
@@ -343,9 +339,8 @@ class ServedCall implements CallContext, DeadlineWaiter {
 
   answer(error: KvError | undefined, reply: Uint8Array | undefined): void {
     if (this.ended) return;
-    this.ended = true;
     this.deadlines.remove(this);
-    this.onEnded?.();
+    this.end();
     this.done(error, reply);
   }
 }

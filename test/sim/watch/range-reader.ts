@@ -5,6 +5,7 @@
 import type { KeyValueMessage } from '../../../proto/messages.js';
 import { KvError } from '../../../src/runtime/errors.js';
 import type { RangeQuery, RangeViews } from '../../../src/router/views/range-views.js';
+import { Lifetime } from '../../../src/runtime/lifetime.js';
 import { prefixInterval } from '../../../src/slots/key-interval.js';
 import type { SimRandom } from '../random.js';
 import { toText } from './change-log.js';
@@ -92,7 +93,7 @@ async function readPages(
   const kvs: KeyValueMessage[] = [];
   let view: Awaited<ReturnType<RangeViews['open']>> | undefined;
   try {
-    view = await views.open({ ...query, collections: true }, { ended: false });
+    view = await views.open({ ...query, collections: true }, new Lifetime());
     for (;;) {
       const page = await view.read();
       kvs.push(...page.kvs);

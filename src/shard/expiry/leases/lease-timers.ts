@@ -22,6 +22,7 @@ import type { CommandResult, LeaseId, Write, WriteResult } from '../../apply/com
 import type { ShardMachine } from '../../apply/shard-machine.js';
 import type { LeaseChange } from '../../apply/state/working-state.js';
 import { spansSlots } from '../../apply/commands/write-slot.js';
+import { Call } from '../../base/call.js';
 import { isServing } from '../../migration/slot-state.js';
 import { writeError } from '../../base/shard-errors.js';
 import type { RoundRunner } from '../../transactions/job.js';
@@ -57,7 +58,7 @@ export interface LeaseTimersOptions {
     readonly transactions: RoundRunner;
     write(
       writes: readonly Write[],
-      call: { readonly deadlineMs: number; mayHaveApplied: boolean },
+      call: Call,
       done: (error: KvError | undefined, applied: CommandResult | undefined) => void,
     ): void;
   };
@@ -358,7 +359,7 @@ export class LeaseTimers {
     const { keyCount } = timer;
     this.keysInFlight += keyCount;
     this.countSubmittedExpiry(timer, 1);
-    const call = { deadlineMs: Infinity, mayHaveApplied: false };
+    const call = new Call();
     // Any error is transient: a full queue, or a change of leader that will stop this timer.
     this.options.shard.write([buildExpiry(timer)], call, (_error, applied) => {
       this.keysInFlight -= keyCount;
@@ -369,7 +370,7 @@ export class LeaseTimers {
 
   private async expireInRound(timer: LeaseTimer): Promise<void> {
     const { shard, log } = this.options;
-    const call = { deadlineMs: Infinity, mayHaveApplied: false };
+    const call = new Call();
     this.expiriesInRounds++;
     this.countSubmittedExpiry(timer, 1);
     const applied = await writeInRound(shard.transactions, buildExpiry(timer), call).catch(

@@ -63,7 +63,7 @@ export class UnloggedRenewals {
         getPositions: (key) => gate.getPositions(machine.findSlot(key), 0),
       });
     // In all other cases, fall back to a logged renewal, which also produces the right error.
-    else if (call.ended !== true) this.options.writes.write(writes, call, done);
+    else if (!call.ended) this.options.writes.write(writes, call, done);
   }
 
   /** Returns the lease's TTL if the lease certainly exists, has no checkpoint, and this replica still leads in its term. */

@@ -130,7 +130,7 @@ export class JobQueue {
   rejectLate(neededMs: number, createError: () => Error): void {
     const nowMs = this.clock.monotonicMs();
     for (const entry of this.entries) {
-      const remainingMs = (entry.job.call.deadlineMs ?? Infinity) - nowMs;
+      const remainingMs = entry.job.call.deadlineMs - nowMs;
       if (remainingMs < Math.min(neededMs, nowMs - entry.queuedAtMs))
         this.reject(entry, createError());
     }
@@ -243,10 +243,9 @@ export class JobQueue {
     const { job } = entry;
     if (entry.obstacle === undefined || !this.obstacles.has(entry.obstacle))
       entry.obstacle = this.findObstacle(listDeclaredKeys(job), []);
-    const error =
-      job.call.ended === true
-        ? endedBeforeCommitError()
-        : (this.options.checkOwnership(job) ?? this.wait(entry));
+    const error = job.call.ended
+      ? endedBeforeCommitError()
+      : (this.options.checkOwnership(job) ?? this.wait(entry));
     if (error !== undefined) this.reject(entry, error);
     return error === undefined && entry.obstacle === undefined;
   }

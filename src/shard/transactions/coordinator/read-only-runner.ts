@@ -58,7 +58,7 @@ export class ReadOnlyRunner implements RoundRunner {
     const pause = lane.createPause(job);
     const waitForTurn = async (queriedBytes: number): Promise<void> => {
       await (queriedBytes < longJobBytesMin ? lane.wait() : pause());
-      if (job.call.ended === true) throw abandonedError();
+      if (job.call.ended) throw abandonedError();
     };
     const reader = new CoordinatorReader({
       clock,
@@ -69,7 +69,7 @@ export class ReadOnlyRunner implements RoundRunner {
       reach: (shard) => link.nearestOf(shard),
       now: () => readWallTime(clock),
       waitToQuery: waitForTurn,
-      isAbandoned: () => job.call.ended === true,
+      isAbandoned: () => job.call.ended,
     });
     await reader.loadDeclared([job]);
     await waitForTurn(0);

@@ -155,12 +155,12 @@ export class Round {
     const { jobs } = this.batch;
     // From here on a timeout has an unknown outcome, so the round need not abort for it (D240).
     for (const { call, isReadOnly, isBlocking = false } of jobs)
-      if (!isReadOnly && !isBlocking) call.mayHaveApplied = true;
+      if (!isReadOnly && !isBlocking) call.markMayHaveApplied();
     const outcome = await this.attempt();
     const mayHaveCommitted =
       this.isProposed && (outcome.kind === 'validated' || outcome.kind === 'unknown');
     for (const job of jobs)
-      if (!mayHaveCommitted || !outcome.finished.has(job)) job.call.mayHaveApplied = false;
+      if (!mayHaveCommitted || !outcome.finished.has(job)) job.call.markNotApplied();
     return outcome;
   }
 
@@ -275,7 +275,7 @@ export class Round {
     this.calls.throwIfInterrupted();
     // An element that is popped for a client that has stopped waiting would be lost (D66).
     if (writers.some(isAbandonedWait)) this.calls.fail({ kind: 'conflict' });
-    for (const { call } of writers) call.mayHaveApplied = true;
+    for (const { call } of writers) call.markMayHaveApplied();
     this.isProposed = true;
     const abort = (setback: Setback): Setback => {
       this.releaseExcept([], 'aborted');
@@ -329,8 +329,7 @@ export class Round {
   private limitHeavyJob(): void {
     if (this.elapsedMs > jobBudget.milliseconds)
       this.abort(overBudgetError('milliseconds', Math.ceil(this.elapsedMs)));
-    else if (this.batch.jobs.every(({ call }) => call.ended === true))
-      this.abort(endedBeforeCommitError());
+    else if (this.batch.jobs.every(({ call }) => call.ended)) this.abort(endedBeforeCommitError());
   }
 }
 

@@ -141,7 +141,7 @@ export class Settlement {
       const nextAnswerMs = clock.monotonicMs() + reserveWaitMsMax;
       for (const entry of entries) {
         const { ended, deadlineMs } = entry.job.call;
-        if (ended === true) queue.reject(entry, endedBeforeCommitError());
+        if (ended) queue.reject(entry, endedBeforeCommitError());
         else if (nextAnswerMs >= findGiveUpMs(startMs, deadlineMs))
           queue.reject(entry, slotInUseError());
       }

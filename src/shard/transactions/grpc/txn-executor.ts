@@ -33,10 +33,10 @@ import {
   listWriteKeys,
   refused,
 } from '../../apply/commands/write-slot.js';
+import type { Call } from '../../base/call.js';
 import { tryReserve } from '../../base/reply-budget.js';
 import { fillSessionDeadlines } from '../../writes/session-deadlines.js';
 import { diskFullError } from '../../base/shard-errors.js';
-import type { ShardCall } from '../../base/call.js';
 import type { AppliedWrites } from '../../writes/write-request.js';
 import type { RoundExecutor, RoundJob, RoundPosition, RoundRunner } from '../job.js';
 import {
@@ -91,7 +91,7 @@ const txnExecutor: RoundExecutor<TxnJob> = {
 export function writeInRound(
   runner: RoundRunner,
   { operation, session: given, keepsLargeResult = false, namesLeases }: Write,
-  call: ShardCall,
+  call: Call,
 ): Promise<AppliedWrites> {
   const keys = listWriteKeys(operation);
   const isReadOnly = listChangedKeys(operation).length === 0;
@@ -145,7 +145,7 @@ export function writeInRound(
 export function readLeaseInRound(
   runner: RoundRunner,
   lease: LeaseId,
-  call: ShardCall,
+  call: Call,
 ): Promise<LeaseContents | undefined> {
   return new Promise((resolve, reject) => {
     const load = (records: WorkingSet): Promise<LeaseContents | undefined> =>

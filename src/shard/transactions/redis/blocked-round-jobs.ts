@@ -11,6 +11,7 @@
 import { toMapKey } from '../../../runtime/bytes.js';
 import type { Clock } from '../../../runtime/clock.js';
 import { asError } from '../../../runtime/errors.js';
+import { Call } from '../../base/call.js';
 import type { AwaitRequest, TransactionCalls, TransactionLink } from '../calls.js';
 import type { TransactionKeyspace } from '../../values/keyspace.js';
 import { type Value, isString } from '../../values/value.js';
@@ -20,15 +21,15 @@ import {
   waitCancelledError,
   type BlockingOptions,
 } from '../../executor/blocked-jobs.js';
-import type { Job, JobCall } from '../../executor/job.js';
+import type { Job } from '../../executor/job.js';
 
 /** Executes a job in a round, and settles once the round is validated. */
-export type RunInRound = <T>(job: Job<T>, call: JobCall) => Promise<T>;
+export type RunInRound = <T>(job: Job<T>, call: Call) => Promise<T>;
 
 interface Waiter extends Job<unknown> {
   readonly blocking: BlockingOptions<unknown>;
   readonly startedAtMs: number;
-  readonly call: JobCall;
+  readonly call: Call;
   readonly runInRound: RunInRound;
   readonly resolve: (result: unknown) => void;
   readonly reject: (error: Error) => void;
@@ -69,7 +70,7 @@ export class BlockedRoundJobs {
   }
 
   /** Runs a job and, if it is a blocking one, repeats it until it has a result or times out. */
-  execute<T>(job: Job<T>, call: JobCall, runInRound: RunInRound): Promise<T> {
+  execute<T>(job: Job<T>, call: Call, runInRound: RunInRound): Promise<T> {
     const { blocking } = job;
     if (blocking === undefined) return runInRound(job, call);
     return new Promise<unknown>((resolve, reject) => {
@@ -97,7 +98,7 @@ export class BlockedRoundJobs {
     let mustRunAgain = false;
     try {
       const job = { ...waiter, execute, onCommitted, blocking: { ...blocking, isEmpty } };
-      const result = await waiter.runInRound(job, endWithWait(call, blocking.signal));
+      const result = await waiter.runInRound(job, new BlockingCall(call, blocking.signal));
       if (isEmpty(result)) mustRunAgain = !this.block(waiter, result);
       else waiter.resolve(result);
     } catch (error) {
@@ -113,7 +114,7 @@ export class BlockedRoundJobs {
 
   /** Blocks a waiter whose run had no result. Returns false if it has only let others go first. */
   private block(waiter: Waiter, result: unknown): boolean {
-    waiter.call.mayHaveApplied = false;
+    waiter.call.markNotApplied();
     waiter.emptyResult ??= result;
     if (waiter.blocking.signal?.aborted === true) waiter.reject(waitCancelledError());
     else if (waiter.emptyResult === undefined) {
@@ -232,18 +233,27 @@ function findValue(keyspace: TransactionKeyspace, key: Uint8Array): Value | unde
   return keyspace.getType(key) === 'lease' ? undefined : keyspace.get(key);
 }
 
-/** Makes a call end when its client stops waiting, so that its round does not commit it (D66). */
-function endWithWait(call: JobCall, signal: AbortSignal | undefined): JobCall {
-  return {
-    deadlineMs: call.deadlineMs ?? Infinity,
-    get ended(): boolean {
-      return call.ended === true || signal?.aborted === true;
-    },
-    get mayHaveApplied(): boolean {
-      return call.mayHaveApplied;
-    },
-    set mayHaveApplied(value: boolean) {
-      call.mayHaveApplied = value;
-    },
-  };
+/** A call that also counts as ended when its client stops waiting, so that its round does not commit it (D66). */
+class BlockingCall extends Call {
+  private readonly call: Call;
+  private readonly signal: AbortSignal | undefined;
+
+  constructor(call: Call, signal: AbortSignal | undefined) {
+    super(call.deadlineMs, call);
+    this.call = call;
+    this.signal = signal;
+  }
+
+  override get ended(): boolean {
+    return super.ended || this.signal?.aborted === true;
+  }
+
+  /** All runs of a command share the mark of its call. */
+  override markMayHaveApplied(): void {
+    this.call.markMayHaveApplied();
+  }
+
+  override markNotApplied(): void {
+    this.call.markNotApplied();
+  }
 }

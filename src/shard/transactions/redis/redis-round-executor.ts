@@ -120,7 +120,7 @@ export class RedisRoundExecutor implements RoundExecutor<RedisRoundJob> {
       await new Promise<void>(atEndOfTick);
       if (reader.signal.aborted) throw new RoundInterrupted('the round was interrupted');
       // One caller's timeout must not make the other jobs run again (D240).
-      if (jobs.every(({ call }) => call.ended === true)) throw abandonedError();
+      if (jobs.every(({ call }) => call.ended)) throw abandonedError();
     };
     const source = new RoundSource({
       reader,

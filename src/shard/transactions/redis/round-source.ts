@@ -9,6 +9,7 @@ import { toMapKey } from '../../../runtime/bytes.js';
 import { keySuccessor } from '../../../slots/pins.js';
 import { isExpired } from '../../apply/state/stored-values.js';
 import { decodeValue, type StoredValue } from '../../apply/codecs/value-codec.js';
+import type { Call } from '../../base/call.js';
 import type { LoadedKey, RoundJob, RoundReader, SlotSnapshot } from '../job.js';
 import type { Awaitable } from '../../../runtime/awaitable.js';
 import { readAverageElementBytes } from '../../values/collections.js';
@@ -17,7 +18,6 @@ import type { FoundKey, KeyPage, KeyPageRange, KeySource } from '../../values/ke
 import type { ReadBudget } from '../../values/keyspace.js';
 import { ElementBudget, type OpenOptions } from '../../values/stored-elements.js';
 import { toKeyEntry, type SnapshotEntry } from '../../executor/key-snapshot.js';
-import type { JobCall } from '../../executor/job.js';
 import { LoadedKeys, readTooMuchError, scannedKeysMax } from '../../executor/snapshot-loader.js';
 import { PredictionDue } from './reconnaissance.js';
 import { RoundElements } from './round-elements.js';
@@ -29,7 +29,7 @@ export interface RoundEntry extends SnapshotEntry {
 }
 
 /** Lists a page of database 0 on all shards, without reserving or validating anything. */
-export type KeyLister = (range: KeyPageRange, call: JobCall) => Promise<KeyPage>;
+export type KeyLister = (range: KeyPageRange, call: Call) => Promise<KeyPage>;
 
 export interface ConfinedJob extends RoundJob {
   /** Set for a job that must stay in its slot, and runs in a round only because it is heavy. */

@@ -5,6 +5,7 @@ import { KvError } from '../../../../src/runtime/errors.js';
 import { encodeTimeCommand } from '../../../../src/shard/apply/codecs/command-codec.js';
 import type { LeaseId, Write, WriteResult } from '../../../../src/shard/apply/command.js';
 import { listWriteKeys } from '../../../../src/shard/apply/commands/write-slot.js';
+import { Call } from '../../../../src/shard/base/call.js';
 import { expiriesInRoundsMax } from '../../../../src/shard/expiry/leases/lease-timers.js';
 import type { AppliedWrites } from '../../../../src/shard/shard.js';
 import type { RoundRunner } from '../../../../src/shard/transactions/job.js';
@@ -28,10 +29,7 @@ import { keyOn, World } from '../world.js';
 import { itAtFullSize } from '../../../support/cases.js';
 
 const [a, b, c] = [keyOn(1), keyOn(2), keyOn(3)];
-const createCall = (): { deadlineMs: number; mayHaveApplied: boolean } => ({
-  deadlineMs: Infinity,
-  mayHaveApplied: false,
-});
+const createCall = (): Call => new Call();
 
 let world: World;
 
@@ -124,7 +122,7 @@ describe('gRPC transactions across shards', () => {
   it('use up the reply budget only in their last attempt', async () => {
     await onSlot(2, write(put(b, 'x'.repeat(6000))));
     const prepares = world.link.hold('prepare', 2);
-    const call = { ...createCall(), replyBudget: { bytesMax: 5000, bytes: 0 } };
+    const call = Object.assign(createCall(), { replyBudget: { bytesMax: 5000, bytes: 0 } });
     const txn = write(transaction([], [put(a, 'v'), get(b), get(b)]));
     const reply = writeInRound(world.leader(1).shard.transactions, txn, call);
     await world.until('the prepare', () => prepares.calls.length > 0);

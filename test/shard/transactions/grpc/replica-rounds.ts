@@ -1,5 +1,6 @@
 /** Runs rounds directly on state machines, without reservations or two-phase commit. */
 import { groupId } from '../../../../raft/index.js';
+import { Call } from '../../../../src/shard/base/call.js';
 import { slotKey } from '../../../../storage/index.js';
 import type { Write, WriteResult } from '../../../../src/shard/apply/command.js';
 import { encodeCommitCommand } from '../../../../src/shard/apply/transactions/commands.js';
@@ -38,9 +39,7 @@ export class ReplicaRounds implements RoundRunner {
 
   /** Executes the writes as the jobs of one round. */
   async write(writes: readonly Write[], logTimeMs = 1000): Promise<readonly WriteResult[]> {
-    const replies = writes.map((write) =>
-      writeInRound(this, write, { deadlineMs: Infinity, mayHaveApplied: false }),
-    );
+    const replies = writes.map((write) => writeInRound(this, write, new Call()));
     const { jobs, executor } = this;
     this.jobs = [];
     if (executor === undefined) return [];
