@@ -11,6 +11,7 @@
 import { KeyEventKind, type KeyEvent } from '../../proto/messages.js';
 import { copyBytes, toMapKey } from '../runtime/bytes.js';
 import type { Clock } from '../runtime/clock.js';
+import { nextTick } from '../runtime/waits.js';
 import type { KeyValue } from '../shard/apply/command.js';
 import { isPermanentHolder } from './holder-check.js';
 import type { LockStore, Ticket } from './lock-store.js';
@@ -148,7 +149,7 @@ export class QueueMirror {
   }
 
   private async readHolderAtEndOfTick(): Promise<KeyValue | undefined> {
-    await new Promise<void>((resolve) => this.clock.atEndOfTick(resolve));
+    await nextTick(this.clock);
     this.scheduledHolderRead = undefined;
     for (let ticket = this.first; ticket !== undefined && this.hasWaiters; ticket = this.first) {
       const stored = await this.store.readTicket(ticket.key, { withoutValue: false });

@@ -26,7 +26,10 @@ import type { Waiter } from './waiter.js';
 
 /** A node serves at most this many calls of Lock, TryLock and GetLeader at once. */
 export const lockWaitersMax = 10_000;
-const [waiterMemoryShare, mirrorMemoryShare] = [1 / 4, 1 / 8];
+/** The waiting calls may use this share of the memory for gRPC calls. */
+const waiterMemoryShare = 1 / 4;
+/** The mirrors of all queues may use this share of the memory for gRPC calls. */
+const mirrorMemoryShare = 1 / 8;
 /**
  * Each kind of call is admitted until this fraction of the limits is in use. New waiters thus leave
  * room for the retries of contenders that are already queued, and both leave room for calls that do

@@ -1,6 +1,7 @@
 /** Lets a call of Lock, TryLock or GetLeader sleep until its queue changes, like a condition variable. */
 import { callEndedError, notAppliedError, type KvError } from '../runtime/errors.js';
 import type { Clock } from '../runtime/clock.js';
+import { withTimeout } from '../runtime/waits.js';
 import type { Call } from '../shard/base/call.js';
 import { findGiveUpMs } from '../wire/give-up-time.js';
 
@@ -47,14 +48,9 @@ export class Waiter {
     if (!this.wasWoken) {
       const nowMs = clock.monotonicMs();
       if (nowMs >= giveUpMs) throw waitTimeoutError;
-      await new Promise<void>((resolve) => {
-        const delayMs = Math.max(1, Math.ceil(Math.min(untilMs, giveUpMs) - nowMs));
-        const cancelTimer = clock.after(delayMs, resolve);
-        this.endSleep = () => {
-          cancelTimer();
-          resolve();
-        };
-      });
+      const delayMs = Math.max(1, Math.ceil(Math.min(untilMs, giveUpMs) - nowMs));
+      const woken = new Promise<void>((resolve) => (this.endSleep = resolve));
+      await withTimeout(clock, delayMs, woken, () => undefined);
     }
     this.wasWoken = false;
     if (this.error !== undefined) throw this.error;

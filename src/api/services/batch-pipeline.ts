@@ -13,6 +13,7 @@ import {
 import type { Cohort } from '../../router/admission/concurrency-limit.js';
 import type { CallReservation } from '../../router/memory/call-memory.js';
 import type { DeadlineWaiter } from '../../router/calls/deadlines.js';
+import { nextTick } from '../../runtime/waits.js';
 import { Call } from '../../shard/base/call.js';
 import type { ExactId } from '../../wire/exact-ids.js';
 import { sumValueBytes, unwrapOperation } from '../../wire/operations.js';
@@ -83,7 +84,7 @@ export class BatchPipeline {
     for await (const request of requests) {
       // One read from the socket can bring many batches, and awaiting those does not yield.
       if (operationCount >= batchWaves.length) {
-        await new Promise<void>((resolve) => this.environment.clock.atEndOfTick(resolve));
+        await nextTick(this.environment.clock);
         operationCount = 0;
       }
       operationCount += request.operations?.length ?? 0;

@@ -12,7 +12,8 @@ import type { ShardLeader, WatchEvent, WatchRequest } from '../../../proto/messa
 import { overloadedError, type KvError } from '../../runtime/errors.js';
 import { digestTopology } from '../../meta/topology/patch.js';
 import type { Topology } from '../../meta/topology/topology.js';
-import type { Cancel, Clock } from '../../runtime/clock.js';
+import type { Clock } from '../../runtime/clock.js';
+import { PeriodicTask } from '../../runtime/tasks.js';
 import { buildRoutingReply, buildTopologyReply } from './admin-service.js';
 import type { ReplySink } from '../grpc/stream-methods.js';
 import { TopologyHistory } from './topology-history.js';
@@ -67,8 +68,8 @@ export class TopologyService {
   /** A counter that increases with every observed leader change. */
   private leaderChangeCount = 0;
   private sinceHeartbeatMs = 0;
-  /** Cancels the leader check timer, which runs only while there are watchers. */
-  private stopLeaderCheck: Cancel | undefined;
+  /** This check runs only while there are watchers. */
+  private readonly leaderCheck: PeriodicTask;
   /**
    * The current topology, encoded once for all watchers. Index 0 is without the JSON document, and
    * index 1 with it.
@@ -84,6 +85,9 @@ export class TopologyService {
 
   constructor(options: TopologyServiceOptions) {
     this.options = options;
+    this.leaderCheck = new PeriodicTask(options.clock, leaderCheckIntervalMs, () =>
+      this.checkLeaders(),
+    );
     this.history.record(options.topology());
   }
 
@@ -109,7 +113,7 @@ export class TopologyService {
    * watchers.
    */
   async watch(request: WatchRequest, sink: ReplySink<Uint8Array>): Promise<void> {
-    const { watchersMax, onMapVersion, clock } = this.options;
+    const { watchersMax, onMapVersion } = this.options;
     if (this.watchers.size >= watchersMax) throw tooManyWatchersError(watchersMax);
     const version = request.fromVersion ?? 0;
     onMapVersion(version);
@@ -125,9 +129,7 @@ export class TopologyService {
     };
     this.refreshLeaders();
     this.watchers.add(watcher);
-    this.stopLeaderCheck ??= clock.every(leaderCheckIntervalMs, () => {
-      this.checkLeaders();
-    });
+    this.leaderCheck.start();
     try {
       while (!sink.ended && !this.closed) {
         // Authenticate again before each event. This throws if the user has been removed.
@@ -142,10 +144,7 @@ export class TopologyService {
       }
     } finally {
       this.watchers.delete(watcher);
-      if (this.watchers.size === 0) {
-        this.stopLeaderCheck?.();
-        this.stopLeaderCheck = undefined;
-      }
+      if (this.watchers.size === 0) this.leaderCheck.stop();
     }
   }
 

@@ -5,6 +5,8 @@
  */
 import { KiB } from '../../runtime/bytes.js';
 import type { Clock } from '../../runtime/clock.js';
+import { Lifetime } from '../../runtime/lifetime.js';
+import { Semaphore } from '../../runtime/semaphore.js';
 
 /** A quarter of the default limit on a value. Assuming the limit would delay ordinary loads. */
 export const assumedValueBytes = 256 * KiB;
@@ -15,45 +17,22 @@ export const turnMsMax = 500;
 type Start = (endTurn: () => void) => void;
 
 export class TxnAdmission {
-  private bytes = 0;
-  private readonly bytesMax: number;
   private readonly clock: Clock;
-  /** The calls in arrival order. `CallMemory` limits their number. */
-  private readonly waiting: { readonly bytes: number; readonly start: Start }[] = [];
-  private isStarting = false;
+  /** `CallMemory` limits the number of transactions that wait here. */
+  private readonly semaphore: Semaphore;
 
   constructor(bytesMax: number, clock: Clock) {
-    this.bytesMax = bytesMax;
+    this.semaphore = new Semaphore(bytesMax);
     this.clock = clock;
   }
 
   add(bytes: number, start: Start): void {
-    this.waiting.push({ bytes, start });
-    this.startWaiting();
-  }
-
-  private startWaiting(): void {
-    // A refused transaction ends its turn at once, and thousands of them would overflow the stack.
-    if (this.isStarting) return;
-    this.isStarting = true;
-    while (this.bytes < this.bytesMax) {
-      const next = this.waiting.shift();
-      if (next === undefined) break;
-      next.start(this.beginTurn(next.bytes));
-    }
-    this.isStarting = false;
-  }
-
-  private beginTurn(bytes: number): () => void {
-    let heldBytes = bytes;
-    const endTurn = (): void => {
-      cancelTimer();
-      this.bytes -= heldBytes;
-      heldBytes = 0;
-      this.startWaiting();
-    };
-    const cancelTimer = this.clock.after(turnMsMax, endTurn);
-    this.bytes += bytes;
-    return endTurn;
+    this.semaphore.enqueue(() => {
+      const turn = new Lifetime();
+      const endTurn = (): void => turn.end();
+      turn.onEnded(this.clock.after(turnMsMax, endTurn));
+      turn.onEnded(() => this.semaphore.release(bytes));
+      start(endTurn);
+    }, bytes);
   }
 }

@@ -9,6 +9,7 @@ import { invalid, messageOf, unavailableError, type KvError } from '../../runtim
 import { ZodError } from 'zod';
 import { parseMetaCommand, type MetaCommand } from '../../meta/meta-machine.js';
 import type { Clock } from '../../runtime/clock.js';
+import { pollUntil } from '../../runtime/retry.js';
 import type { NodeLink } from '../forwarding/node-link.js';
 import { runAtLeader } from './run-at-leader.js';
 
@@ -59,12 +60,8 @@ export class MetadataCalls {
    */
   private async waitForVersion(version: number): Promise<void> {
     const { clock, view } = this.options;
-    const deadline = clock.monotonicMs() + propagationTimeoutMs;
-    while (view.version < version && clock.monotonicMs() < deadline) {
-      await new Promise<void>((resolve) => {
-        clock.after(pollIntervalMs, resolve);
-      });
-    }
+    const times = { intervalMs: pollIntervalMs, timeoutMs: propagationTimeoutMs };
+    await pollUntil(clock, times, () => view.version >= version);
   }
 
   private submitCommand(

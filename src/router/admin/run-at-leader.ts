@@ -1,6 +1,7 @@
 /** Runs a leader-only request on the current leader of a group, from any node. */
 import type { KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
+import { retry } from '../../runtime/retry.js';
 import { toKvError } from '../../wire/status.js';
 
 /** The delay between two attempts to reach a leader. */
@@ -28,25 +29,22 @@ export interface LeaderRequest<T> {
  * Executes the request locally if this node leads, and otherwise forwards it one hop. Retries while
  * there is no leader, provided that the attempt certainly had no effect. Rejects with KvError.
  */
-export async function runAtLeader<T>(clock: Clock, call: LeaderRequest<T>): Promise<T> {
+export function runAtLeader<T>(clock: Clock, call: LeaderRequest<T>): Promise<T> {
   const { forwarded, timeoutMs = defaultTimeoutMs } = call;
   const deadline = clock.monotonicMs() + timeoutMs;
-  for (let attempt = 0; ; attempt++) {
-    try {
-      const localResult = call.executeLocally();
-      if (localResult !== undefined) return await localResult;
-      const addresses = forwarded ? [] : call.addresses();
-      const address = addresses[attempt % Math.max(1, addresses.length)];
-      if (address === undefined) throw call.notLeaderError();
-      return await call.forwardTo(address, Math.max(1, deadline - clock.monotonicMs()));
-    } catch (error) {
-      const problem = toKvError(error);
-      if (forwarded || !isRetryable(problem) || clock.monotonicMs() > deadline) throw problem;
-      await new Promise<void>((resolve) => {
-        clock.after(retryDelayMs, resolve);
-      });
-    }
-  }
+  const send = async (attempt: number): Promise<T> => {
+    const localResult = call.executeLocally();
+    if (localResult !== undefined) return localResult;
+    const addresses = forwarded ? [] : call.addresses();
+    const address = addresses[attempt % Math.max(1, addresses.length)];
+    if (address === undefined) throw call.notLeaderError();
+    return call.forwardTo(address, Math.max(1, deadline - clock.monotonicMs()));
+  };
+  return retry(clock, send, (error) => {
+    const problem = toKvError(error);
+    if (forwarded || !isRetryable(problem) || clock.monotonicMs() > deadline) throw problem;
+    return retryDelayMs;
+  });
 }
 
 /**

@@ -16,6 +16,7 @@ import { KiB } from '../../runtime/bytes.js';
 import type { Clock } from '../../runtime/clock.js';
 import { admissionCounts } from '../../observe/keyspace-counts.js';
 import { overloadedError } from '../../runtime/errors.js';
+import { oncePerTick } from '../../runtime/tasks.js';
 import { TransientMap, TransientSet } from '../../runtime/transient-map.js';
 import { ConcurrencyLimit, intervalMs, type Cohort } from './concurrency-limit.js';
 
@@ -67,12 +68,13 @@ export class AdmissionQueue {
   private readonly heavy = new TransientSet<ConnectionQueue>();
   private tickCost = 0;
   private standingSinceMs = 0;
-  private isTickScheduled = false;
+  private readonly scheduleTick: () => void;
   private isTimerSet = false;
 
   constructor(clock: Clock, measureIdleMs: () => number) {
     this.clock = clock;
     this.limit = new ConcurrencyLimit(clock, measureIdleMs);
+    this.scheduleTick = oncePerTick(clock, () => this.serveQueue());
   }
 
   /** The wait of the oldest request in the queue. */
@@ -135,20 +137,15 @@ export class AdmissionQueue {
     if (!this.light.delete(connection)) this.heavy.delete(connection);
   }
 
-  private scheduleTick(): void {
-    if (this.isTickScheduled) return;
-    this.isTickScheduled = true;
-    this.clock.atEndOfTick(() => {
-      this.isTickScheduled = false;
-      this.tickCost = 0;
-      this.limit.adjust();
-      // The lanes alternate, so that neither starves. Each pass serves a waiter or pays off a deficit.
-      for (let hasServed = true; hasServed && this.tickCost < tickCostMax;) {
-        hasServed = this.serveNext(this.light);
-        if (this.limit.hasRoom && this.serveNext(this.heavy)) hasServed = true;
-      }
-      this.wake();
-    });
+  private serveQueue(): void {
+    this.tickCost = 0;
+    this.limit.adjust();
+    // The lanes alternate, so that neither starves. Each pass serves a waiter or pays off a deficit.
+    for (let hasServed = true; hasServed && this.tickCost < tickCostMax;) {
+      hasServed = this.serveNext(this.light);
+      if (this.limit.hasRoom && this.serveNext(this.heavy)) hasServed = true;
+    }
+    this.wake();
   }
 
   private serveNext(lane: TransientSet<ConnectionQueue>): boolean {

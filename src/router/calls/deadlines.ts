@@ -5,7 +5,8 @@
  * Invariant: a deadline never fires early, and is checked every 10 ms. For example, a deadline at
  * 103 ms fires by 113 ms.
  */
-import type { Cancel, Clock } from '../../runtime/clock.js';
+import type { Clock } from '../../runtime/clock.js';
+import { PeriodicTask } from '../../runtime/tasks.js';
 
 const checkIntervalMs = 10;
 
@@ -29,7 +30,7 @@ export class Deadlines {
    * finished RPCs, alive until a full garbage collection.
    */
   private readonly waiters: DeadlineWaiter[] = [];
-  private stopTimer: Cancel | undefined;
+  private readonly checks: PeriodicTask;
   private closed = false;
   /** A lower bound on the deadlines of all waiters. */
   private earliestDeadlineMs = Number.POSITIVE_INFINITY;
@@ -37,16 +38,14 @@ export class Deadlines {
 
   constructor(clock: Clock) {
     this.clock = clock;
+    this.checks = new PeriodicTask(clock, checkIntervalMs, () => this.expireDue());
   }
 
   /** Starts watching a deadline. The caller must call `remove` when the request finishes. */
   add(waiter: DeadlineWaiter): void {
     if (!this.has(waiter)) waiter.waiterIndex = this.waiters.push(waiter) - 1;
     this.earliestDeadlineMs = Math.min(this.earliestDeadlineMs, waiter.deadlineMs);
-    if (this.closed) return;
-    this.stopTimer ??= this.clock.every(checkIntervalMs, () => {
-      this.expireDue();
-    });
+    if (!this.closed) this.checks.start();
   }
 
   remove(waiter: DeadlineWaiter): void {
@@ -72,16 +71,12 @@ export class Deadlines {
 
   close(): void {
     this.closed = true;
-    this.stopTimer?.();
+    this.checks.stop();
     this.waiters.length = 0;
   }
 
   private expireDue(): void {
-    if (this.waiters.length === 0) {
-      this.stopTimer?.();
-      this.stopTimer = undefined;
-      return;
-    }
+    if (this.waiters.length === 0) return this.checks.stop();
     const now = this.clock.monotonicMs();
     if (now < this.earliestDeadlineMs) return;
     this.earliestDeadlineMs = Number.POSITIVE_INFINITY;

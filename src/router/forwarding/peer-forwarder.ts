@@ -71,7 +71,9 @@ export const unsentPeerCallBytesMax = 16 * MiB;
  * Small calls may exceed that limit by a reserve, so that `finish`, `status` and reservation renewals
  * pass a congested connection (D304).
  */
-const [smallCallBytesMax, smallCallReserveBytes] = [KiB, 16 * MiB];
+const smallCallReserveBytes = 16 * MiB;
+/** A call of up to this size may use the reserve for small calls. */
+const smallCallBytesMax = KiB;
 
 /**
  * A connection takes no requests this long before its certificate expires, which would leave their

@@ -16,6 +16,7 @@ import type { ClusterView } from '../../cluster/cluster-view.js';
 import { toPinRule } from '../../meta/topology/pins.js';
 import { findShard, type ShardRecord } from '../../meta/topology/topology.js';
 import type { Clock } from '../../runtime/clock.js';
+import { sleep } from '../../runtime/waits.js';
 import type { QueueSample } from '../../observe/metrics.js';
 import type { EndSignal } from '../../runtime/lifetime.js';
 import { isSlotInUse } from '../../shard/base/shard-errors.js';
@@ -177,7 +178,7 @@ export class RangeViews {
       // A node that is cut off must leave the client time for another, so no slow attempt starts late.
       const attemptMs = clock.monotonicMs() - startMs;
       if (clock.monotonicMs() + attemptMs >= untilMs) throw result;
-      await new Promise<void>((resolve) => clock.after(retryDelayMs, resolve));
+      await sleep(clock, retryDelayMs);
     }
   }
 

@@ -6,6 +6,7 @@ import { randomUUID } from 'node:crypto';
 import type { ShardViewReply, ShardViewRequest } from '../../../proto/messages.js';
 import { invalid, messageOf, overloadedError } from '../../runtime/errors.js';
 import type { Cancel, Clock } from '../../runtime/clock.js';
+import { PeriodicTask } from '../../runtime/tasks.js';
 import type { ShardView, ViewPage, ViewQuery } from '../../shard/reads/views/shard-view.js';
 import { isEmptyInterval } from '../../slots/key-interval.js';
 import { decodeRequest } from '../../wire/decode-request.js';
@@ -58,15 +59,8 @@ export async function openRemoteView(
   if (!position) throw viewLostError(`the node at ${address} sent no position`);
   let unread = readsAhead || first.done ? first : undefined;
   // Keep-alives stop this view from timing out while the caller reads other shards.
-  let cancelKeepAlive = first.done
-    ? undefined
-    : clock.every(viewIdleMsMax / 3, () => {
-        notify(false);
-      });
-  const stop = (): void => {
-    cancelKeepAlive?.();
-    cancelKeepAlive = undefined;
-  };
+  const keepAlive = new PeriodicTask(clock, viewIdleMsMax / 3, () => notify(false));
+  if (!first.done) keepAlive.start();
   const { generation, index, hasLocks, slots, pins, isComplete, successors } = position;
   return {
     position: { shard, generation, index, hasLocks, slots, pins, isComplete, successors },
@@ -78,12 +72,12 @@ export async function openRemoteView(
           throw viewLostError(`reading it failed (${messageOf(error)})`);
         }));
       unread = undefined;
-      if (done) stop();
+      if (done) keepAlive.stop();
       return { kvs, done };
     },
     close: () => {
-      if (cancelKeepAlive !== undefined) notify(true);
-      stop();
+      if (keepAlive.isStarted) notify(true);
+      keepAlive.stop();
     },
   };
 }
