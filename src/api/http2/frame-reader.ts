@@ -4,11 +4,11 @@
  * size, which is at most 16 KiB per connection.
  */
 import {
-  ConnectionError,
-  ErrorCode,
   frameBytesMax,
   frameHeaderBytes,
+  frameSizeError,
   preface,
+  protocolError,
   streamIdMax,
   type FrameHeader,
 } from './frames.js';
@@ -54,7 +54,7 @@ export class FrameReader {
     let at = 0;
     while (this.prefaceBytesRead < preface.length && at < chunk.length) {
       if (chunk[at] !== preface[this.prefaceBytesRead]) {
-        throw new ConnectionError(ErrorCode.PROTOCOL_ERROR, 'this port speaks HTTP/2 only');
+        throw protocolError('this port speaks HTTP/2 only');
       }
       at += 1;
       this.prefaceBytesRead += 1;
@@ -98,10 +98,7 @@ export class FrameReader {
 function readFrameHeader(bytes: Buffer, at: number): FrameHeader {
   const length = bytes.readUIntBE(at, 3);
   if (length > frameBytesMax) {
-    throw new ConnectionError(
-      ErrorCode.FRAME_SIZE_ERROR,
-      `frame of ${length} bytes, the limit is ${frameBytesMax}`,
-    );
+    throw frameSizeError(`frame of ${length} bytes, the limit is ${frameBytesMax}`);
   }
   return {
     length,

@@ -1,5 +1,5 @@
 /** The limits on the memory and work that a peer can demand from one HTTP/2 connection. */
-import type { Clock } from '../../runtime/clock.js';
+import type { Rate } from '../../runtime/token-bucket.js';
 import { Setting, settingsFrame, windowDefault, windowUpdateFrame } from './frames.js';
 
 export interface Http2Limits {
@@ -49,12 +49,6 @@ export interface Http2Limits {
   readonly drainedLingerMs: number;
 }
 
-/** The parameters of a token bucket: its capacity and its refill rate. */
-export interface Rate {
-  readonly burst: number;
-  readonly perSecond: number;
-}
-
 /**
  * The size limit of the HPACK dynamic table. It equals the protocol default, so SETTINGS need not
  * announce it.
@@ -97,28 +91,4 @@ export function describeResetLimit({ burst, perSecond }: Rate): string {
     `too many cancelled calls: the limit of a connection is ${burst} at once and ${perSecond} more each second; ` +
     'use longer deadlines, or more connections'
   );
-}
-
-/** A token bucket rate limiter. */
-export class TokenBucket {
-  private readonly rate: Rate;
-  private readonly clock: Clock;
-  private tokens: number;
-  private refilledMs: number;
-
-  constructor(rate: Rate, clock: Clock) {
-    this.rate = rate;
-    this.clock = clock;
-    this.tokens = rate.burst;
-    this.refilledMs = clock.monotonicMs();
-  }
-
-  /** Consumes one token. Returns false if the bucket is empty. */
-  take(): boolean {
-    const now = this.clock.monotonicMs();
-    const refill = ((now - this.refilledMs) / 1000) * this.rate.perSecond;
-    this.tokens = Math.min(this.rate.burst, this.tokens + refill) - 1;
-    this.refilledMs = now;
-    return this.tokens >= 0;
-  }
 }

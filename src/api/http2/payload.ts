@@ -2,14 +2,7 @@
  * Reads fixed-size frame payloads, and strips the padding and priority fields from DATA and HEADERS
  * payloads (RFC 9113, 6.1 and 6.2).
  */
-import {
-  ConnectionError,
-  ErrorCode,
-  Flag,
-  frameSizeError,
-  streamIdMax,
-  type FrameHeader,
-} from './frames.js';
+import { Flag, frameSizeError, protocolError, streamIdMax, type FrameHeader } from './frames.js';
 
 const priorityBytes = 5;
 
@@ -17,10 +10,10 @@ export function stripPadding(flags: number, payload: Buffer): Buffer {
   if ((flags & Flag.PADDED) === 0) return payload;
   const padding = payload[0];
   if (padding === undefined) {
-    throw new ConnectionError(ErrorCode.FRAME_SIZE_ERROR, 'a padded frame without its length');
+    throw frameSizeError('a padded frame without its length');
   }
   if (padding >= payload.length) {
-    throw new ConnectionError(ErrorCode.PROTOCOL_ERROR, 'more padding than payload');
+    throw protocolError('more padding than payload');
   }
   return payload.subarray(1, payload.length - padding);
 }
@@ -32,7 +25,7 @@ export function stripPadding(flags: number, payload: Buffer): Buffer {
 export function stripPriority({ flags, streamId }: FrameHeader, payload: Buffer): Buffer {
   if ((flags & Flag.PRIORITY) === 0) return payload;
   if (payload.length < priorityBytes) {
-    throw new ConnectionError(ErrorCode.FRAME_SIZE_ERROR, 'HEADERS without their priority');
+    throw frameSizeError('HEADERS without their priority');
   }
   checkPriority(streamId, payload);
   return payload.subarray(priorityBytes);
@@ -44,7 +37,7 @@ export function stripPriority({ flags, streamId }: FrameHeader, payload: Buffer)
  */
 export function checkPriority(streamId: number, payload: Buffer): void {
   if ((payload.readUInt32BE(0) & streamIdMax) === streamId) {
-    throw new ConnectionError(ErrorCode.PROTOCOL_ERROR, 'a stream that depends on itself');
+    throw protocolError('a stream that depends on itself');
   }
 }
 

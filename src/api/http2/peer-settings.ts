@@ -1,5 +1,12 @@
 /** Parses and validates the peer's SETTINGS frames (RFC 9113, 6.5.2). */
-import { ConnectionError, ErrorCode, Setting, settingBytes, windowMax } from './frames.js';
+import {
+  ConnectionError,
+  ErrorCode,
+  frameSizeError,
+  Setting,
+  settingBytes,
+  windowMax,
+} from './frames.js';
 
 export interface PeerSettings {
   /**
@@ -18,7 +25,7 @@ const frameSizeMax = 16_777_215;
  */
 export function readSettings(payload: Buffer): PeerSettings {
   if (payload.length % settingBytes !== 0) {
-    throw new ConnectionError(ErrorCode.FRAME_SIZE_ERROR, 'SETTINGS that are not 6 bytes each');
+    throw frameSizeError('SETTINGS that are not 6 bytes each');
   }
   const settings: PeerSettings = { initialWindowSize: undefined };
   for (let at = 0; at < payload.length; at += settingBytes) {

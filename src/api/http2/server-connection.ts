@@ -5,6 +5,7 @@
  */
 import type { Duplex } from 'node:stream';
 import { runAsMicrotask, type Cancel, type Clock } from '../../runtime/clock.js';
+import { TokenBucket } from '../../runtime/token-bucket.js';
 import { TransientMap } from '../../runtime/transient-map.js';
 import { FrameReader } from './frame-reader.js';
 import { FrameSender, type Slab } from './frame-sender.js';
@@ -32,7 +33,6 @@ import { appendContinuation, type PendingHeaderBlock } from './header-block.js';
 import { HpackDecoder } from './hpack-decoder.js';
 import type { HeaderField } from './hpack-table.js';
 import {
-  TokenBucket,
   describeResetLimit,
   encodeServerPreface,
   tableBytesMax,
@@ -107,8 +107,8 @@ export class ServerConnection implements StreamOwner {
     const { socket, clock, limits, slab } = options;
     this.options = options;
     this.streamsMax = limits.streamsMax;
-    this.resetLimiter = new TokenBucket(limits.resets, clock);
-    this.idleFrameLimiter = new TokenBucket(limits.idleFrames, clock);
+    this.resetLimiter = new TokenBucket(clock, limits.resets);
+    this.idleFrameLimiter = new TokenBucket(clock, limits.idleFrames);
     this.decoder = new HpackDecoder({ tableBytesMax, listBytesMax: limits.headerListBytesMax });
     this.reader = new FrameReader((head, payload) => {
       if (!this.ended) this.onFrame(head, payload);
@@ -560,14 +560,14 @@ export class ServerConnection implements StreamOwner {
    * costs this server work.
    */
   private countReset(): void {
-    if (!this.resetLimiter.take()) {
+    if (!this.resetLimiter.tryTake()) {
       const reason = describeResetLimit(this.options.limits.resets);
       throw new ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, reason);
     }
   }
 
   private countIdleFrame(): void {
-    if (!this.idleFrameLimiter.take()) {
+    if (!this.idleFrameLimiter.tryTake()) {
       throw new ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, 'too many frames without content');
     }
   }

@@ -21,8 +21,9 @@ import { copyBytes } from '../../../runtime/bytes.js';
 import type { KvError } from '../../../runtime/errors.js';
 import { clusterHeader } from '../../../router/admission/cluster-guard.js';
 import { forwardedHeader } from '../../../router/calls/unary.js';
+import { TokenBucket } from '../../../runtime/token-bucket.js';
 import { hasRedirectDetail, toKvError, toStatusTrailers } from '../../../wire/status.js';
-import { TokenBucket, describeResetLimit } from '../../http2/limits.js';
+import { describeResetLimit } from '../../http2/limits.js';
 import { AuthInterceptor, type ClosableConnection } from '../auth-interceptor.js';
 import { buildTrailersOnlyResponse, findNonGrpcHttpStatus } from '../call-status.js';
 import {
@@ -108,7 +109,7 @@ export class GrpcJsListener implements Listener {
   private onSession(session: Http2Session): void {
     const { terms } = this.options;
     this.sessions.set(session, {
-      resets: new TokenBucket(streamResetRateLimit, terms.clock),
+      resets: new TokenBucket(terms.clock, streamResetRateLimit),
       interceptor: new AuthInterceptor(terms, session.socket, toClosableConnection(session)),
       flow: new ReplyFlowControl(terms, {
         flushedBytes: () => (session.destroyed ? 0 : session.socket.bytesWritten),
@@ -229,7 +230,7 @@ export class GrpcJsListener implements Listener {
   private countReset(session: Http2Session | undefined): void {
     // Do not count the streams that are reset because their connection has closed.
     if (session === undefined || session.destroyed) return;
-    if (this.sessions.get(session)?.resets.take() !== false) return;
+    if (this.sessions.get(session)?.resets.tryTake() !== false) return;
     closeForOverload(session, describeResetLimit(streamResetRateLimit));
   }
 }
