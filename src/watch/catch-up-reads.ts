@@ -11,8 +11,9 @@
  */
 import { KiB, startsWith } from '../runtime/bytes.js';
 import type { Clock } from '../runtime/clock.js';
+import { nextTick, sleep } from '../runtime/waits.js';
 import { toKvError } from '../wire/status.js';
-import { yieldToEventLoop, type Gap } from './event-source.js';
+import type { Gap } from './event-source.js';
 import { PageShares } from './page-shares.js';
 import {
   replicaWaitMsMax,
@@ -26,11 +27,10 @@ import type { Subscriptions } from './subscriptions.js';
 import type { Subscriber, Track } from './track.js';
 import type { WatchedKeys } from './watch-types.js';
 
-/**
- * One read from disk serves at most `sharedWatchesMax` watches, whose keys total about
- * `sharedKeyBytesMax` at most.
- */
-const [sharedWatchesMax, sharedKeyBytesMax] = [1000, 64 * KiB];
+/** One read from disk serves at most this many watches. */
+const sharedWatchesMax = 1000;
+/** A read from disk takes no further watch once the keys in its request add up to this size. */
+const sharedKeyBytesMax = 64 * KiB;
 
 /**
  * Holds the tracks that wait for one kind of read, oldest first. A track is one watcher's position
@@ -126,7 +126,7 @@ export class CatchUpReads {
   private async serve(queue: ReadQueue): Promise<void> {
     const { shard, generation, clock, reader } = this.options;
     for (;;) {
-      await yieldToEventLoop(clock);
+      await nextTick(clock);
       const first = queue.chooseFirst();
       if (first === undefined) break;
       const read = planRead(queue, first);
@@ -194,7 +194,7 @@ export class CatchUpReads {
       else if (isProvisional && this.mayWaitForReplica(track)) queue.tracks.add(track);
       else track.subscriber.onGap(track, result.kind === 'removed');
     }
-    if (isProvisional) await new Promise<void>((resolve) => clock.after(replicaRetryMs, resolve));
+    if (isProvisional) await sleep(clock, replicaRetryMs);
   }
 
   private leaveRecentQueue(track: Track): void {

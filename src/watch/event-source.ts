@@ -94,12 +94,8 @@ export class EventSource {
       return rpc.readEvents.reply.encode(await this.serve(decodeRequest(rpc.readEvents, bytes)));
     };
     serve().then(
-      (reply) => {
-        done(undefined, reply);
-      },
-      (error: unknown) => {
-        done(toKvError(error), undefined);
-      },
+      (reply) => done(undefined, reply),
+      (error: unknown) => done(toKvError(error), undefined),
     );
   };
 
@@ -236,11 +232,5 @@ function confirm({ group }: Replica): Promise<void> {
       if (outcome.kind === 'ready') resolve();
       else reject(readError(outcome.reason));
     });
-  });
-}
-
-export function yieldToEventLoop(clock: Clock): Promise<void> {
-  return new Promise((resolve) => {
-    clock.atEndOfTick(resolve);
   });
 }

@@ -8,6 +8,7 @@ import { messageOf, unavailableError } from '../runtime/errors.js';
 import { findShard, type Topology } from '../meta/topology/topology.js';
 import type { PeerForwarder } from '../router/forwarding/peer-forwarder.js';
 import { Call } from '../shard/base/call.js';
+import { sleep, withTimeout } from '../runtime/waits.js';
 import { decodeEvents } from '../shard/history/shard-event.js';
 import { rpc } from '../wire/rpc.js';
 import {
@@ -108,7 +109,7 @@ export class ReplicaReader {
       if (gap !== undefined && gaps === nodes.length) return gap;
       // A replica that failed gets a second chance, because it may have been in an election.
       if (gaps > 0 && hadGap) break;
-      await new Promise<void>((resolve) => clock.after(retryDelayMs, resolve));
+      await sleep(clock, retryDelayMs);
     }
     if (gap !== undefined) return { ...gap, isProvisional: true };
     throw unavailableError(
@@ -127,7 +128,7 @@ export class ReplicaReader {
       const result = await this.read(query);
       const isFinal = result.kind !== 'gap' || result.isProvisional !== true;
       if (isFinal || clock.monotonicMs() >= untilMs || !mayWait()) return result;
-      await new Promise<void>((resolve) => clock.after(replicaRetryMs, resolve));
+      await sleep(clock, replicaRetryMs);
     }
   }
 
@@ -190,11 +191,8 @@ export class ReplicaReader {
       node === this.options.node
         ? this.source.read(query, node, { tree, version: filter.version })
         : this.readRemotely(node, query, clock.monotonicMs() + timeoutMs);
-    return new Promise((resolve, reject) => {
-      const cancel = clock.after(timeoutMs, () => {
-        reject(unavailableError(`no answer within ${timeoutMs} ms`));
-      });
-      reading.then(resolve, reject).finally(cancel);
+    return withTimeout(clock, timeoutMs, reading, () => {
+      throw unavailableError(`no answer within ${timeoutMs} ms`);
     });
   }
 

@@ -6,9 +6,10 @@
  * W4). It later catches up from the shard's history (catch-up-reads.ts), and then becomes live again.
  */
 import type { Pause } from '../runtime/time-slice.js';
+import { nextTick } from '../runtime/waits.js';
 import { toKvError } from '../wire/status.js';
 import { CatchUpReads, type CatchUpOptions } from './catch-up-reads.js';
-import { yieldToEventLoop, type EventPage } from './event-source.js';
+import type { EventPage } from './event-source.js';
 import { PageShares } from './page-shares.js';
 import { Track, type Subscriber } from './track.js';
 
@@ -93,7 +94,7 @@ export class ShardFeed {
       const result = await reader.read({ shard, generation, after: this.index, confirm, waitMs });
       if (result.kind !== 'page') break;
       await this.deliverToLiveTracks(result);
-      if (!result.isAtHead) await yieldToEventLoop(clock);
+      if (!result.isAtHead) await nextTick(clock);
     }
     // After a gap, each track finds out for itself whether it has lost events.
     const tracks = [...this.tracks.values()];

@@ -7,6 +7,7 @@
  * For example, the value of the first of three SETBITs is the stored bitmap without the other two.
  */
 import type { Clock } from '../runtime/clock.js';
+import { nextTick } from '../runtime/waits.js';
 import { collectionIdBytes, metadataBytes } from '../shard/values/element-codec.js';
 import { readStringLength } from '../shard/values/string/chunk-codec.js';
 import {
@@ -16,7 +17,6 @@ import {
 } from '../shard/values/string/string-delta.js';
 import { isKeyChange, isMark, type ShardEvent } from '../shard/history/shard-event.js';
 import { startsWith } from '../runtime/bytes.js';
-import { yieldToEventLoop } from './event-source.js';
 import type { StringChange } from './key-events.js';
 import type { ReplicaReader } from './replica-reader.js';
 import { followSlot } from './watch-scope.js';
@@ -83,7 +83,7 @@ async function* readEntriesFrom(
   const mayWait = (): boolean => reader.isRetained(keys);
   let { shard, generation, slot } = change;
   for (let after = change.index - 1; ;) {
-    await yieldToEventLoop(clock);
+    await nextTick(clock);
     const query = { shard, generation, after, confirm: true, waitMs: 0 };
     const page = await reader.readOrWait({ ...query, storedWatches: [keys] }, mayWait);
     if (page.kind !== 'page') return;

@@ -9,6 +9,7 @@
  */
 import type { KeyEvent } from '../../proto/messages.js';
 import { toMapKey } from '../runtime/bytes.js';
+import { Semaphore } from '../runtime/semaphore.js';
 import { collectionIdBytes } from '../shard/values/element-codec.js';
 import { readStringLength } from '../shard/values/string/chunk-codec.js';
 import {
@@ -41,9 +42,8 @@ export class StringVersions {
   /** The oldest version comes first. The newest is kept even if it exceeds `bytesMax`. */
   private readonly cache = new Map<string, CachedVersion>();
   private cachedBytes = 0;
-  private runningRebuilds = 0;
-  /** The functions that start the waiting rebuilds. Each watcher has at most one here. */
-  private readonly waitingRebuilds: (() => void)[] = [];
+  /** The queue is bounded, because each watcher has at most one rebuild in it. */
+  private readonly rebuilds = new Semaphore(rebuildsMax);
 
   constructor(sources: StringSources, bytesMax: number) {
     this.sources = sources;
@@ -108,21 +108,10 @@ export class StringVersions {
     const delta = decodeDelta(change.value);
     const previous =
       delta && (await this.cache.get(nameVersion(change, delta.previousVersion))?.content);
-    if (delta === undefined || previous === undefined) return this.rebuild(change);
+    if (delta === undefined || previous === undefined)
+      return this.rebuilds.run(() => rebuildString(this.sources, change));
     const content = Buffer.concat([previous], readStringLength(change.value));
     applyRanges(content, delta.ranges);
     return content;
-  }
-
-  private async rebuild(change: StringChange): Promise<Buffer | undefined> {
-    if (this.runningRebuilds < rebuildsMax) this.runningRebuilds++;
-    else await new Promise<void>((resolve) => this.waitingRebuilds.push(resolve));
-    try {
-      return await rebuildString(this.sources, change);
-    } finally {
-      const startNext = this.waitingRebuilds.shift();
-      if (startNext === undefined) this.runningRebuilds--;
-      else startNext();
-    }
   }
 }

@@ -7,7 +7,7 @@ import { MiB } from '../runtime/bytes.js';
 import type { ClusterFeatures } from '../config/level.js';
 import { KvError, noClusterMessage, overloadedError, unavailableError } from '../runtime/errors.js';
 import { findShard, type Topology } from '../meta/topology/topology.js';
-import type { Cancel } from '../runtime/clock.js';
+import { PeriodicTask } from '../runtime/tasks.js';
 import { timeSlice, type Pause } from '../runtime/time-slice.js';
 import { formatClusterIdentity } from '../router/admission/cluster-guard.js';
 import { checkKey } from '../router/messages/convert.js';
@@ -48,7 +48,7 @@ export class WatchService {
   private readonly reader: ReplicaReader;
   private readonly feeds = new Map<string, ShardFeed>();
   private readonly host: WatcherHost;
-  private stopTimer: Cancel | undefined;
+  private readonly timer: PeriodicTask;
   private opened = 0;
   private ticks = 0;
   private checkedRules: unknown;
@@ -60,6 +60,7 @@ export class WatchService {
     this.options = options;
     this.handleReadEvents = source.handleReadEvents;
     this.source = source;
+    this.timer = new PeriodicTask(clock, heartbeatIntervalMs / heartbeatGroups, () => this.tick());
     this.pause = timeSlice(clock);
     this.subscriptions = new Subscriptions(Math.floor(clock.wallMs()));
     this.reader = new ReplicaReader(options, source, this.subscriptions);
@@ -94,7 +95,7 @@ export class WatchService {
   /** Opens a watch. Throws KvError if it is rejected, and calls the sink only after returning. */
   open(request: KeyWatchRequest, sink: WatchSink): Watch {
     const { prefix = false, keysOnly = false, strict = false } = request;
-    const { limits, topology, clock } = this.options;
+    const { limits, topology } = this.options;
     if (!prefix || request.key.length > 0) checkKey(request.key, limits);
     sink.access?.()?.requireKey('read', request.key);
     this.checkAvailability();
@@ -106,9 +107,7 @@ export class WatchService {
     const watcher = new Watcher({ subscription, strict, sink, tokens }, this.host);
     this.watchers.set(watcher, { group: this.opened++ % heartbeatGroups });
     subscription.members.add(watcher);
-    this.stopTimer ??= clock.every(heartbeatIntervalMs / heartbeatGroups, () => {
-      this.tick();
-    });
+    this.timer.start();
     watcher.start(from);
     return watcher;
   }
@@ -145,8 +144,7 @@ export class WatchService {
     if (this.watchers.size > 0) return;
     this.host.strings.clear();
     this.subscriptions.filter.compact();
-    this.stopTimer?.();
-    this.stopTimer = undefined;
+    this.timer.stop();
   }
 
   private getFeed(shard: number, generation: number): ShardFeed {

@@ -5,6 +5,7 @@
 import { KeyEventKind, type KeyEvent } from '../../proto/messages.js';
 import type { RangeViews } from '../router/views/range-views.js';
 import { Lifetime, type EndSignal } from '../runtime/lifetime.js';
+import { Semaphore } from '../runtime/semaphore.js';
 import type { ViewPosition } from '../shard/reads/views/view-position.js';
 import {
   findPrefixSlot,
@@ -34,8 +35,8 @@ const allKeys: WatchedKeys = { key: noKey, prefix: true, keysOnly: true };
 
 export class WatchStarts {
   private readonly views: Pick<RangeViews, 'locate' | 'open'>;
-  /** Settles when the latest search for the position of all shards has ended. */
-  private lastSearch: Promise<unknown> = Promise.resolve();
+  /** Only one search for the position of all shards runs at a time. */
+  private readonly searches = new Semaphore(1);
   /** The search that has not begun yet. A watch that arrives now can still use it. */
   private nextSearch: Promise<WatchPosition> | undefined;
 
@@ -46,14 +47,11 @@ export class WatchStarts {
   /** Returns a position after every write that was acknowledged before this call. */
   locate(keys: WatchedKeys): Promise<WatchPosition> {
     if (findHashSlot(keys) !== undefined) return this.search(keys);
-    if (this.nextSearch !== undefined) return this.nextSearch;
-    const search = this.lastSearch.then(() => {
+    this.nextSearch ??= this.searches.run(() => {
       this.nextSearch = undefined;
       return this.search(allKeys);
     });
-    this.nextSearch = search;
-    this.lastSearch = Promise.allSettled([search]);
-    return search;
+    return this.nextSearch;
   }
 
   /** Opens a view of the keys after `lastKey`, or of all. `hasKeysAfter` must hold. */

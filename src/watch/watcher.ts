@@ -9,6 +9,7 @@ import { KeyEventKind, type KeyEvent } from '../../proto/messages.js';
 import { notAppliedError, type KvError } from '../runtime/errors.js';
 import type { Clock } from '../runtime/clock.js';
 import { Lifetime } from '../runtime/lifetime.js';
+import { nextTick } from '../runtime/waits.js';
 import type { Slot } from '../slots/slot.js';
 import { toKvError } from '../wire/status.js';
 import { DiskPages } from './disk-pages.js';
@@ -21,7 +22,6 @@ import type { Subscription } from './subscriptions.js';
 import { findHashSlot, type WatchStarts } from './watch-starts.js';
 import type { Watch, WatchReply, WatchSink } from './watch-types.js';
 import type { StringVersions } from './string-versions.js';
-import { yieldToEventLoop } from './event-source.js';
 
 /** The node's services that a watcher needs. */
 export interface WatcherHost extends MergeHost {
@@ -216,7 +216,7 @@ export class Watcher extends Lifetime implements Watch, ListingOwner {
     let hasGap = false;
     for (const reply of this.delayedReplies) {
       // Rebuilding a version copies the string, so a backlog of events must yield.
-      await yieldToEventLoop(clock);
+      await nextTick(clock);
       if (this.ended) return;
       const events = await Promise.all(reply.events.map((event) => strings.completeEvent(event)));
       if (!events.every((event) => event !== undefined)) {

@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { crc32 } from 'node:zlib';
 import { ByteWriter } from '../../src/runtime/bytes.js';
 import { KvError } from '../../src/runtime/errors.js';
-import { yieldToEventLoop } from '../../src/watch/event-source.js';
+import { nextTick } from '../../src/runtime/waits.js';
 import { FakeCluster, type FakeShard, type RecordingSink } from './fake-shards.js';
 
 const bytes = (text: string): Buffer => Buffer.from(text);
@@ -175,7 +175,7 @@ describe('the cost of a watch to others', () => {
       // Each tick adds 1 MiB to a history of 8 MiB.
       for (let tick = 0; tick < 16; tick++) {
         for (let n = 0; n < 4; n++) shard.commit(put);
-        await yieldToEventLoop(cluster.clock);
+        await nextTick(cluster.clock);
       }
       shard.commit('quiet=');
       await cluster.run();
