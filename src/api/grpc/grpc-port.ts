@@ -10,6 +10,7 @@
  */
 import type { AddressInfo } from 'node:net';
 import type { Config } from '../../config/config.js';
+import { withTimeout } from '../../runtime/waits.js';
 import { GrpcJsListener } from './grpc-js/grpc-js-listener.js';
 import { GrpcJsServer } from './grpc-js/grpc-js-server.js';
 import type { Health } from './grpc-js/health.js';
@@ -100,15 +101,11 @@ export class GrpcPort {
    */
   async close(graceMs: number): Promise<void> {
     const { listener } = this;
-    await new Promise<void>((resolve) => {
-      const cancel = this.options.terms.clock.after(graceMs, () => {
-        listener.destroyConnections();
-      });
-      listener.server.close(() => {
-        cancel();
-        resolve();
-      });
-      listener.sendGoaway();
+    const closed = new Promise((resolve) => listener.server.close(resolve));
+    listener.sendGoaway();
+    await withTimeout(this.options.terms.clock, graceMs, closed, () => {
+      listener.destroyConnections();
+      return closed;
     });
     listener.release?.();
     this.grpcJs.close();

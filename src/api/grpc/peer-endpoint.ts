@@ -12,6 +12,7 @@ import { peerMethodPaths } from '../../router/forwarding/peer-forwarder.js';
 import type { RpcEnvironment, UnaryMethod, UnaryMethods } from '../../router/calls/unary.js';
 import { Lifetime } from '../../runtime/lifetime.js';
 import { Call } from '../../shard/base/call.js';
+import { withTimeout } from '../../runtime/waits.js';
 import {
   createControlRecord,
   RecordKind,
@@ -70,15 +71,12 @@ export class PeerEndpoint {
    * ones, or after `timeoutMs`. Closing the connections then leaves no write with an unknown outcome.
    */
   drain(timeoutMs: number): Promise<void> {
-    return new Promise((resolve) => {
-      const cancel = this.options.environment.clock.after(timeoutMs, resolve);
-      this.onDrained = () => {
-        cancel();
-        resolve();
-      };
+    const drained = new Promise<void>((resolve) => {
+      this.onDrained = resolve;
       for (const channel of this.active) sendGoAway(channel);
-      if (this.active.size === 0) this.onDrained();
+      if (this.active.size === 0) resolve();
     });
+    return withTimeout(this.options.environment.clock, timeoutMs, drained, () => undefined);
   }
 }
 

@@ -14,6 +14,7 @@ import {
 import type { DeadlineWaiter } from '../../router/calls/deadlines.js';
 import { unreservedBytesMax } from '../../router/memory/reply-memory.js';
 import type { RpcEnvironment } from '../../router/calls/unary.js';
+import { oncePerTick, PeriodicTask } from '../../runtime/tasks.js';
 
 /**
  * The maximum number of concurrent calls that return values. The effective limit is lower when
@@ -36,11 +37,10 @@ const contendedFraction = 1 / 16;
  * toward the connection's limit, because it probably waits for a lock or a leader.
  */
 export const parkIntervalMs = 50;
-/**
- * These limit the number of parked calls, and the size of their expected replies as a multiple of
- * `unreadBytesMax`.
- */
-const [parkedCallsMax, parkedBytesFactor] = [768, 8];
+/** A connection may have this many parked calls. */
+const parkedCallsMax = 768;
+/** The expected replies of parked calls may add up to this multiple of `unreadBytesMax`. */
+const parkedBytesFactor = 8;
 
 /**
  * Tracks a connection's unread reply bytes, and estimates the size of the replies that running
@@ -161,8 +161,9 @@ export class ReplyFlowControl {
    * from other nodes add any, because a client that does not read is disconnected instead.
    */
   private unsentBytes = 0;
-  private isRunScheduled = false;
-  private isParkingScheduled = false;
+  /** Both are created when they are first needed, which keeps an idle connection small. */
+  private scheduleRun: (() => void) | undefined;
+  private parking: PeriodicTask | undefined;
   private readTimeout: DeadlineWaiter | undefined;
 
   constructor(terms: RpcEnvironment, connection: ReplyReader | undefined) {
@@ -179,7 +180,7 @@ export class ReplyFlowControl {
     if (mustQueue || !this.budget.hasCapacity(call.mayBeLarge)) {
       this.waitingCalls ??= { large: new Set(), small: new Set() };
       this.findQueue(call)?.add(call);
-      this.scheduleParking();
+      if (call.mayBeLarge) this.startParking();
     } else this.run(call);
   }
 
@@ -215,15 +216,13 @@ export class ReplyFlowControl {
     this.scheduleWaitingCalls();
   }
 
-  private scheduleParking(): void {
-    if (this.isParkingScheduled || this.waitingCalls?.large.size === 0) return;
-    this.isParkingScheduled = true;
-    this.terms.clock.after(parkIntervalMs, () => {
-      this.isParkingScheduled = false;
+  private startParking(): void {
+    this.parking ??= new PeriodicTask(this.terms.clock, parkIntervalMs, () => {
       this.budget.parkSlowCalls();
       this.scheduleWaitingCalls();
-      this.scheduleParking();
+      if (this.waitingCalls?.large.size === 0) this.parking?.stop();
     });
+    this.parking.start();
   }
 
   private countUnreadBytes(): void {
@@ -252,10 +251,8 @@ export class ReplyFlowControl {
   private scheduleWaitingCalls(): void {
     if (this.waitingCalls === undefined) return;
     const { large, small } = this.waitingCalls;
-    if (this.isRunScheduled || large.size + small.size === 0) return;
-    this.isRunScheduled = true;
-    this.terms.clock.atEndOfTick(() => {
-      this.isRunScheduled = false;
+    if (large.size + small.size === 0) return;
+    this.scheduleRun ??= oncePerTick(this.terms.clock, () => {
       for (const queue of [small, large])
         for (const call of queue) {
           if (!this.budget.hasCapacity(call.mayBeLarge)) break;
@@ -263,6 +260,7 @@ export class ReplyFlowControl {
           this.run(call);
         }
     });
+    this.scheduleRun();
   }
 
   /**

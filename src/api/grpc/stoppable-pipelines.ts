@@ -72,7 +72,7 @@ export class StoppablePipelines {
   };
 
   /**
-   * Starts draining all Pipeline streams. A stream whose batches take longer than `unreachableGraceMs` fails
+   * Starts draining all Pipeline streams. A stream whose batches take longer than `graceMs` fails
    * with outcome `unknown`.
    */
   stop(graceMs: number): void {

@@ -8,6 +8,7 @@ import type { ApiLimits } from '../../config/limits.js';
 import { KvError, messageOf } from '../../runtime/errors.js';
 import { tooManyError } from '../../router/messages/convert.js';
 import type { EndSignal } from '../../runtime/lifetime.js';
+import { nextTick } from '../../runtime/waits.js';
 import { encodeWatchReply } from '../../watch/key-events.js';
 import { decodeBatch, encodeBatchReply } from '../../wire/exact-ids.js';
 import { encodeLargeReply, isLargeReply } from '../../wire/large-replies.js';
@@ -41,9 +42,7 @@ export function createPageHandler<Request, Page>(
     const send = async (page: Page): Promise<void> => {
       await call.send(codecs.reply.encode(page), { repliesMax: 1, msMax });
       // Reading a page need not wait for I/O, so a long scan could otherwise starve other work.
-      await new Promise<void>((resolve) => {
-        call.terms.clock.atEndOfTick(resolve);
-      });
+      await nextTick(call.terms.clock);
     };
     return service(decodeRequest(codecs, request), createSink(call, send));
   };

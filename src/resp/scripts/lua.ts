@@ -23,23 +23,28 @@ import {
   type LuaScript,
 } from './lua-interpreter.js';
 import { requireWithinBudget } from '../../config/job-budget.js';
-import type { Pause } from '../../runtime/time-slice.js';
+import { timeSliceMs, type Pause } from '../../runtime/time-slice.js';
 import { loadMeteredModule } from './lua-build.js';
 import { jobCheckMs, runInWorker, type HostCallHandler } from './lua-workers.js';
 import { isTable, LuaAbort, type LuaValue } from './lua-values.js';
 
 /** After scripts have run for this long, they let the event loop turn at the next opportunity. */
-const turnMs = 5;
+const turnMs = timeSliceMs;
 /** A script that offers no such opportunity for this long moves to the worker thread. */
-const [sliceMsMax, graceMs] = [40, 10];
+const sliceMsMax = 40;
+/** A script gets this much longer once per slice, because the whole process may have been paused. */
+const graceMs = 10;
+/** A script whose recorded calls and replies exceed this size may have to move to a worker thread. */
+const recordedBytesMax = 8 * MiB;
 /**
- * A script moves to a worker thread if its recorded calls and replies exceed `recordedBytesMax`, and
- * those of all running scripts also exceed `allRecordedBytesMax`. A single long script can therefore
- * stay on the main thread, where its calls are cheap.
+ * Such a script moves only if the records of all running scripts exceed this size. A single long script
+ * can therefore stay on the main thread, where its calls are cheap.
  */
-const [recordedBytesMax, allRecordedBytesMax] = [8 * MiB, 96 * MiB];
-/** Larger arguments or replies would take too long to copy into Lua on the main thread. */
-const [argumentsMax, replyBytesMax] = [65_536, 8 * MiB];
+const allRecordedBytesMax = 96 * MiB;
+/** More keys and arguments would take too long to copy into Lua on the main thread. */
+const argumentsMax = 65_536;
+/** A script runs in a worker thread if its arguments, or one call with its reply, exceed this size. */
+const replyBytesMax = 8 * MiB;
 /**
  * A script restarts when the abort of another one destroys their shared interpreter. After this many
  * restarts, it moves to a worker thread, which it does not share.

@@ -10,9 +10,15 @@
 import { KiB, MiB } from '../../runtime/bytes.js';
 import { overloadedError, type KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
+import { PeriodicTask } from '../../runtime/tasks.js';
 import type { MemoryReservation } from '../../shard/base/reply-budget.js';
 
-const [contendedFraction, evictionFraction, smallCallFraction] = [0.5, 0.75, 1.5];
+/** From this fraction of the limit, each connection runs fewer calls at a time. */
+const contendedFraction = 0.5;
+/** Stalled readers are disconnected until the memory is down to this fraction of the limit. */
+const evictionFraction = 0.75;
+/** Calls of up to `smallCallBytesMax` are admitted until the memory reaches this multiple of the limit. */
+const smallCallFraction = 1.5;
 const smallCallBytesMax = 16 * KiB;
 /** The memory of a call's own objects. */
 const callOverheadBytes = 2 * KiB;
@@ -33,16 +39,18 @@ export class CallMemory {
   /** The estimated replies of running calls. An estimate slows clients down, but rejects nothing. */
   expectedBytes = 0;
   readonly bytesMax: number;
-  private readonly clock: Clock;
   private readonly onDisconnect: (reason: string) => void;
   /** The readers with more than a small reply unread, and what each had taken at the last check. */
   private readonly backlogs = new Map<UnreadReplies, number>();
-  private isCheckScheduled = false;
+  private readonly progressChecks: PeriodicTask;
 
   constructor(bytesMax: number, clock: Clock, onDisconnect: (reason: string) => void) {
     this.bytesMax = bytesMax;
-    this.clock = clock;
     this.onDisconnect = onDisconnect;
+    this.progressChecks = new PeriodicTask(clock, progressIntervalMs, () => {
+      this.disconnectStalledReaders();
+      if (this.backlogs.size === 0) this.progressChecks.stop();
+    });
   }
 
   get isContended(): boolean {
@@ -65,21 +73,11 @@ export class CallMemory {
 
   addBacklog(replies: UnreadReplies): void {
     this.backlogs.set(replies, -Infinity);
-    this.scheduleCheck();
+    this.progressChecks.start();
   }
 
   removeBacklog(replies: UnreadReplies): void {
     this.backlogs.delete(replies);
-  }
-
-  private scheduleCheck(): void {
-    if (this.isCheckScheduled || this.backlogs.size === 0) return;
-    this.isCheckScheduled = true;
-    this.clock.after(progressIntervalMs, () => {
-      this.isCheckScheduled = false;
-      this.disconnectStalledReaders();
-      this.scheduleCheck();
-    });
   }
 
   private disconnectStalledReaders(): void {

@@ -6,6 +6,7 @@ import { status as statusCodes } from '@grpc/grpc-js';
 import { copyBytes, copyIfShared, KiB } from '../../../runtime/bytes.js';
 import { recordValueBytesMax } from '../../../config/limits.js';
 import type { KvError } from '../../../runtime/errors.js';
+import { nextTick } from '../../../runtime/waits.js';
 import { framePrefixBytes, parseUnaryBody } from '../../../wire/grpc-frame.js';
 import { ErrorCode } from '../../http2/frames.js';
 import type { ServerStream, StreamConsumer } from '../../http2/server-stream.js';
@@ -152,10 +153,7 @@ export class MessageStream implements StreamConsumer, StreamResponder, Evictable
       if (bytes !== undefined) yield isNextCompressed ? await this.decompress(bytes) : bytes;
       else if (this.isRequestComplete) return;
       else await new Promise<void>((resolve) => (this.wakeRequestLoop = resolve));
-      if (count % messagesPerTick === 0)
-        await new Promise<void>((resolve) => {
-          call.terms.clock.atEndOfTick(resolve);
-        });
+      if (count % messagesPerTick === 0) await nextTick(call.terms.clock);
     }
   }
 

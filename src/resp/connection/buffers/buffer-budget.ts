@@ -7,11 +7,12 @@
  * memory without making progress are evicted, largest first.
  */
 import { KiB, MiB } from '../../../runtime/bytes.js';
-import type { Cancel, Clock } from '../../../runtime/clock.js';
+import type { Clock } from '../../../runtime/clock.js';
 import { redisFlowCounts } from '../../../observe/keyspace-counts.js';
 import type { Log } from '../../../observe/log.js';
 import type { AdmissionQueue } from '../../../router/admission/admission-queue.js';
 import { unreservedBytesMax, type ReplyMemory } from '../../../router/memory/reply-memory.js';
+import { oncePerTick, PeriodicTask } from '../../../runtime/tasks.js';
 
 /**
  * What a connection can wait for: to start one small command, to start any commands, to receive the
@@ -93,16 +94,20 @@ export class BufferBudget {
   };
   /** The reference counts of the large pub/sub messages, which are charged once for all subscribers. */
   private readonly sharedMessages = new Map<Buffer, number>();
-  private isWakeScheduled = false;
-  /** Defined while memory is short, which includes whenever a connection waits. */
-  private stopSweeps: Cancel | undefined;
+  private readonly wakeAtEndOfTick: () => void;
+  /** The sweeps run while memory is short, which includes whenever a connection waits. */
+  private readonly sweeps: PeriodicTask;
   private warnedAtMs = -Infinity;
 
   constructor(options: BufferBudgetOptions) {
     this.options = options;
     this.runningBytesMax = Math.floor(options.bytesMax * shares.running);
     this.ceilingBytes = options.ceilingBytes ?? Math.max(options.bytesMax, ceilingBytesMin);
-    if (options.replyMemory !== undefined) options.replyMemory.onWait = () => this.startSweeps();
+    this.sweeps = new PeriodicTask(options.clock, sweepIntervalMs, () => this.sweep());
+    this.wakeAtEndOfTick = oncePerTick(options.clock, () => {
+      for (const need of needs) this.wake(need);
+    });
+    if (options.replyMemory !== undefined) options.replyMemory.onWait = () => this.sweeps.start();
   }
 
   get bytes(): number {
@@ -167,7 +172,7 @@ export class BufferBudget {
     this.laneBytes[lane] += runningBytes;
     this.outputBytes += outputBytes;
     if (inputBytes < 0 || runningBytes < 0 || outputBytes < 0) this.scheduleWake();
-    if (this.isFull) this.startSweeps();
+    if (this.isFull) this.sweeps.start();
   }
 
   countReference(message: Buffer, change: 1 | -1): void {
@@ -187,7 +192,7 @@ export class BufferBudget {
     }
     if (!queue.has(user)) redisFlowCounts.memory_waits++;
     queue.add(user);
-    this.startSweeps();
+    this.sweeps.start();
     return false;
   }
 
@@ -201,12 +206,7 @@ export class BufferBudget {
   }
 
   private scheduleWake(): void {
-    if (this.stopSweeps === undefined || this.isWakeScheduled) return;
-    this.isWakeScheduled = true;
-    this.options.clock.atEndOfTick(() => {
-      this.isWakeScheduled = false;
-      for (const need of needs) this.wake(need);
-    });
+    if (this.sweeps.isStarted) this.wakeAtEndOfTick();
   }
 
   private wake(need: Need): void {
@@ -225,19 +225,12 @@ export class BufferBudget {
     }
   }
 
-  private startSweeps(): void {
-    this.stopSweeps ??= this.options.clock.every(sweepIntervalMs, () => {
-      this.sweep();
-    });
-  }
-
   private sweep(): void {
     const { clock, log, bytesMax, replyMemory } = this.options;
     const nowMs = clock.monotonicMs();
     const waiters = new Set(needs.flatMap((need) => [...this.waiting[need]]));
     if (waiters.size === 0 && !this.isFull && replyMemory?.hasWaiters !== true) {
-      this.stopSweeps?.();
-      this.stopSweeps = undefined;
+      this.sweeps.stop();
       return;
     }
     if (nowMs - this.warnedAtMs >= warningIntervalMs) {

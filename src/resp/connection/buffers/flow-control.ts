@@ -14,6 +14,7 @@ import {
   estimateCost,
   type AdmissionWaiter,
 } from '../../../router/admission/admission-queue.js';
+import { oncePerTick } from '../../../runtime/tasks.js';
 import { formatEndpoint } from '../../clients/client-registry.js';
 import { stallTimeoutMs, type ConnectionLimits } from '../limits.js';
 import { ReplyQueue } from '../reply-queue.js';
@@ -39,8 +40,10 @@ export interface ControlledConnection {
 
 /** The memory of a running command's closures, promises and queue entries. */
 const runningOverheadBytes = KiB;
-/** The limits on the arguments and expected replies of one connection's running commands. */
-const [runningBytesMax, contendedRunningBytesMax] = [40 * MiB, MiB];
+/** This limits the arguments and expected replies of one connection's running commands. */
+const runningBytesMax = 40 * MiB;
+/** This replaces `runningBytesMax` while connections must take turns to start commands. */
+const contendedRunningBytesMax = MiB;
 /** A turn starts at least this many commands, so that a short pipeline stays in one batch. */
 const turnCommandsMin = 4;
 /**
@@ -74,7 +77,7 @@ export class FlowControl implements BudgetUser, AdmissionWaiter {
   private answeredCount = 0;
   /** What the budget is granting during the current call. */
   private granted: Need | undefined;
-  private isAdvanceScheduled = false;
+  private readonly scheduleAdvance: () => void;
   private readonly commandProgress = new ProgressTimer();
   private readonly clientProgress = new ProgressTimer();
 
@@ -87,6 +90,7 @@ export class FlowControl implements BudgetUser, AdmissionWaiter {
     this.input = new CommandInput(limits);
     this.replies = new ReplyQueue(socket, budget);
     this.queue = budget.options.admission && new ConnectionQueue(budget.options.admission);
+    this.scheduleAdvance = oncePerTick(budget.options.clock, () => this.advanceBacklog());
     budget.add(this);
     socket.on('close', () => {
       this.release();
@@ -242,16 +246,11 @@ export class FlowControl implements BudgetUser, AdmissionWaiter {
     this.granted = undefined;
   }
 
-  private scheduleAdvance(): void {
-    if (this.isAdvanceScheduled) return;
-    this.isAdvanceScheduled = true;
-    this.budget.options.clock.atEndOfTick(() => {
-      this.isAdvanceScheduled = false;
-      for (let n = 0; n < backlogBlocksPerTick; n++) {
-        this.input.advance();
-        this.connection.startQueuedCommands();
-      }
-    });
+  private advanceBacklog(): void {
+    for (let n = 0; n < backlogBlocksPerTick; n++) {
+      this.input.advance();
+      this.connection.startQueuedCommands();
+    }
   }
 
   private updateCharges(): void {
