@@ -7,6 +7,9 @@
  * Readers and writers have separate lanes, because a waiting writer blocks other writers of its slot.
  * Each lane has one FIFO queue for jobs that are about to start, and one for long jobs that have
  * yielded. The four queues are served in turn, so a backlog in one does not starve the others.
+ *
+ * Loops over stored data have a separate slice (time-slice.ts). A loop runs until its slice is used up,
+ * so a common one would leave hardly any time for jobs.
  */
 import { timeSliceMs, type Pause, type SliceClock } from './time-slice.js';
 

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { RunQueue } from '../../src/runtime/run-queue.js';
-import { timeSliceMs } from '../../src/runtime/time-slice.js';
+import { timeSlice, timeSliceMs } from '../../src/runtime/time-slice.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { longestStall } from '../support/slow-engine.js';
 
@@ -30,6 +30,26 @@ describe('the run queue of jobs', () => {
     await runJobs(clock, 1000, 0);
     expect(await longestStall(clock, () => runJobs(clock, 300, 10))).to.be.at.most(320);
     expect(await longestStall(clock, () => runJobs(clock, 300, 10))).to.equal(10);
+  });
+
+  it('gives jobs about half of the time beside a long loop', async () => {
+    const clock = new ManualClock();
+    const runLoop = async (): Promise<void> => {
+      const pause = timeSlice(clock);
+      for (let step = 0; step < 1000; step++) {
+        clock.stall(1);
+        await pause();
+      }
+    };
+    let lastJobMs = 0;
+    const runJob = async (): Promise<void> => {
+      await RunQueue.of(clock).reads.wait();
+      clock.stall(0.05);
+      lastJobMs = clock.monotonicMs();
+    };
+    await Promise.all([runLoop(), ...Array.from({ length: 1000 }, runJob)]);
+    // The jobs alone take 50 ms.
+    expect(lastJobMs).to.be.within(80, 120);
   });
 
   it('alternates between its lanes, and keeps the order within each', async () => {
