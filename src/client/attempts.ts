@@ -11,7 +11,7 @@ import {
   type Outcome,
 } from '../runtime/errors.js';
 import { findGiveUpMs } from '../wire/give-up-time.js';
-import type { Clock } from './clock.js';
+import type { Clock } from '../runtime/clock.js';
 
 /** The timeout of a request's first attempts. After it, the client tries another node. */
 export const firstAttemptMs = 2000;

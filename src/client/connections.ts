@@ -4,7 +4,7 @@
  */
 import { KvError, messageOf, unavailableError, type Outcome } from '../runtime/errors.js';
 import type { Dial } from '../../proto/dial.js';
-import { systemClock, type Clock } from './clock.js';
+import { processClock, type Clock } from '../runtime/clock.js';
 import { createDial, type ClientTlsOptions } from './tls.js';
 import type { NodeConnection } from '../wire/node-connection.js';
 import { NodeConnections } from '../wire/node-connections.js';
@@ -39,7 +39,7 @@ export class Connections {
   constructor(
     getClusterIdentity = (): string => '',
     access: AuthOptions & { readonly addressMap?: Readonly<Record<string, string>> } = {},
-    clock = systemClock,
+    clock = processClock,
   ) {
     this.clock = clock;
     const { token } = access;

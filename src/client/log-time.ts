@@ -6,7 +6,7 @@
 import { notAppliedError, type KvError } from '../runtime/errors.js';
 import { unwatchAbort, watchAbort } from './abort-watch.js';
 import { firstAttemptMs, isTransientError } from './attempts.js';
-import type { Clock } from './clock.js';
+import type { Clock } from '../runtime/clock.js';
 import { sleepUnlessAborted } from './retried-calls.js';
 import type { SessionTracker } from './session-tracker.js';
 import type { SessionToken } from './session-token.js';

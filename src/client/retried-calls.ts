@@ -4,7 +4,7 @@ import type { KvError } from '../runtime/errors.js';
 import { pinSlotOr, type Slot } from '../slots/slot.js';
 import { unwatchAbort, watchAbort } from './abort-watch.js';
 import { Attempts } from './attempts.js';
-import type { Clock } from './clock.js';
+import type { Clock } from '../runtime/clock.js';
 import type { Connections } from './connections.js';
 import type { Routes } from './routing/routes.js';
 import { asKvError, callUnary, cancelledError } from './unary-call.js';

@@ -5,7 +5,7 @@
  */
 import { randomBytes } from 'node:crypto';
 import type { SessionMessage } from '../../proto/messages.js';
-import { systemClock, type Clock } from './clock.js';
+import { processClock, type Clock } from '../runtime/clock.js';
 
 /**
  * A write may be applied up to this long after its first attempt, measured in log time (the shard's
@@ -44,7 +44,7 @@ export class SessionTracker {
   /** The log times of the shards that lag far behind `latestLogTime`, by shard id. */
   private readonly laggingShards = new Map<number, LogTimeSample>();
 
-  constructor(clientId: Uint8Array = randomBytes(16), clock: SessionClock = systemClock) {
+  constructor(clientId: Uint8Array = randomBytes(16), clock: SessionClock = processClock) {
     this.clientId = clientId;
     this.clock = clock;
   }

@@ -9,7 +9,7 @@
  */
 import type { BatchReply, OperationResultMessage } from '../../../proto/messages.js';
 import { KvError, notAppliedError, overloadedError } from '../../runtime/errors.js';
-import type { Clock } from '../clock.js';
+import type { Clock } from '../../runtime/clock.js';
 import { closedError } from '../connections.js';
 import { detachResult, type Operation } from './operation.js';
 import type { Slot } from '../../slots/slot.js';

@@ -13,7 +13,7 @@ import { KvError } from '../../runtime/errors.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
 import { unwatchAbort, watchAbort } from '../abort-watch.js';
 import { Attempts } from '../attempts.js';
-import type { Cancel, Clock } from '../clock.js';
+import type { Cancel, Clock } from '../../runtime/clock.js';
 import { isForAnyReplica } from '../requests.js';
 import { cancelledError } from '../unary-call.js';
 import { unwrapOperation, isWrite, getResultRecord, unwrapResult } from '../../wire/operations.js';

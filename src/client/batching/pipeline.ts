@@ -10,7 +10,7 @@ import { unknownOutcomeError, type ErrorCode, type KvError } from '../../runtime
 import { TransientMap } from '../../runtime/transient-map.js';
 import { GrpcCall, type CallEnd } from '../../wire/grpc-call.js';
 import type { NodeConnection } from '../../wire/node-connection.js';
-import type { Cancel } from '../clock.js';
+import type { Cancel } from '../../runtime/clock.js';
 import type { Connections } from '../connections.js';
 import {
   asKvError,

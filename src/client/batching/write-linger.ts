@@ -7,7 +7,7 @@
  * Simply allowing one batch in flight per shard would cost 64 writers 15 % of their rate.
  */
 import { inspect } from 'node:util';
-import type { Cancel, Clock } from '../clock.js';
+import type { Cancel, Clock } from '../../runtime/clock.js';
 import type { Operation } from './operation.js';
 
 /**

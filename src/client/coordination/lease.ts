@@ -10,7 +10,7 @@ import { detailToError } from '../../wire/status.js';
 import { unwatchAbort, watchAbort } from '../abort-watch.js';
 import { firstAttemptMs, isTransientError } from '../attempts.js';
 import type { OperationOptions } from '../client-options.js';
-import type { Clock } from '../clock.js';
+import type { Clock } from '../../runtime/clock.js';
 import { closedError } from '../connections.js';
 import { asKvError } from '../unary-call.js';
 

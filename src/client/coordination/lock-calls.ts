@@ -11,7 +11,7 @@ import type {
 } from '../../../proto/messages.js';
 import { rpc } from '../../wire/rpc.js';
 import type { OperationOptions } from '../client-options.js';
-import type { Clock } from '../clock.js';
+import type { Clock } from '../../runtime/clock.js';
 import type { RequestContext } from '../log-time.js';
 import type { RetryingRpcCaller } from '../retried-calls.js';
 import type { Routes } from '../routing/routes.js';

@@ -17,7 +17,7 @@ import { isRedirect, type ErrorCode, type KvError } from '../../runtime/errors.j
 import { isPin, Pins } from '../../slots/pins.js';
 import { toSlotOrPin, pinSlotOr, slotOf, type Slot } from '../../slots/slot.js';
 import { SlotRanges } from './slot-ranges.js';
-import { systemClock } from '../clock.js';
+import { processClock } from '../../runtime/clock.js';
 
 /**
  * An unreachable address is avoided for this long, unless there is no alternative. The time doubles
@@ -89,7 +89,7 @@ export class Routes {
   private readonly ownerHints = new Map<Slot, SlotOwner>();
 
   /** `nowMs` must be a monotonic clock. */
-  constructor(seeds: readonly string[], nowMs: () => number = () => systemClock.monotonicMs()) {
+  constructor(seeds: readonly string[], nowMs: () => number = () => processClock.monotonicMs()) {
     this.nowMs = nowMs;
     this.seedEndpoints = seeds;
     this.endpoints = seeds;

@@ -4,7 +4,7 @@
  */
 import type { WatchEvent } from '../../../proto/messages.js';
 import { watchTopology } from '../../wire/topology-watch.js';
-import type { Cancel } from '../clock.js';
+import type { Cancel } from '../../runtime/clock.js';
 import type { Connections } from '../connections.js';
 import type { Routes } from './routes.js';
 

@@ -3,7 +3,7 @@
  * passes in no other way unless the test advances it, so a busy machine cannot cause a timeout.
  */
 import { setImmediate as nextTick, setTimeout as sleep } from 'node:timers/promises';
-import type { Cancel } from '../../../src/client/clock.js';
+import type { Cancel } from '../../../src/runtime/clock.js';
 import { ManualClock } from '../../support/manual-clock.js';
 
 /** A timer of up to this length counts as a pause. Timeouts in tests must be longer. */

@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { freePorts } from '../../../src/testing/ports.js';
 import { Attempts, firstAttemptMs } from '../../../src/client/attempts.js';
-import { systemClock } from '../../../src/client/clock.js';
+import { processClock } from '../../../src/runtime/clock.js';
 import { Connections } from '../../../src/client/connections.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import {
@@ -63,7 +63,7 @@ describe('a client of a three-node cluster', function () {
     expect(first.applied).to.equal(false);
     for (const endpoint of cluster.endpoints) {
       const error = await errorOf(client.at(endpoint, rpc.put, request, {}));
-      const attempts = new Attempts(false, systemClock);
+      const attempts = new Attempts(false, processClock);
       attempts.recordFailure(endpoint, noReplyError(endpoint), Infinity);
       expect(attempts.toFinalError(error).fields).to.include({
         code: 'KV_SESSION_FORGOTTEN',
