@@ -7,7 +7,7 @@ import { notAppliedError, type KvError } from '../runtime/errors.js';
 import { unwatchAbort, watchAbort } from './abort-watch.js';
 import { firstAttemptMs, isTransientError } from './attempts.js';
 import type { Clock } from '../runtime/clock.js';
-import { sleepUnlessAborted } from './retried-calls.js';
+import { sleep } from '../runtime/waits.js';
 import type { SessionTracker } from './session-tracker.js';
 import type { SessionToken } from './session-token.js';
 import { asKvError, cancelledError } from './unary-call.js';
@@ -81,7 +81,7 @@ export class LogTimeFetcher {
       this.lastError = error;
       // Pause after a failure, or a request that fails immediately would loop without letting any
       // timer run.
-      await sleepUnlessAborted(this.clock, retryDelayMs, []);
+      await sleep(this.clock, retryDelayMs);
       return { key, error };
     } finally {
       this.pendingFetch = undefined;

@@ -14,6 +14,7 @@ import { closedError } from '../connections.js';
 import { detachResult, type Operation } from './operation.js';
 import type { Slot } from '../../slots/slot.js';
 import { TransientMap, TransientSet } from '../../runtime/transient-map.js';
+import { oncePerTick } from '../../runtime/tasks.js';
 import type { Routes } from '../routing/routes.js';
 import type { RequestContext } from '../log-time.js';
 import { sleepUnlessAborted } from '../retried-calls.js';
@@ -87,7 +88,7 @@ export class Batcher {
   private pendingBytes = 0;
   /** Operations that were submitted, or became due for a retry, in this tick or while writes linger. */
   private unrouted: Operation[] = [];
-  private isRoutingScheduled = false;
+  private readonly scheduleRouting: () => void;
   private readonly linger: WriteLinger;
   private readonly queues = new TransientMap<string, BatchQueue>();
   /**
@@ -109,6 +110,11 @@ export class Batcher {
     this.options = options;
     this.linger = new WriteLinger(options.clock, options.lingerMs, () => {
       this.routeAndSendOperations();
+    });
+    // Flushing in a microtask would miss the operations that callers start in response to this
+    // tick's replies.
+    this.scheduleRouting = oncePerTick(options.clock, () => {
+      if (!this.linger.holds(this.unrouted)) this.routeAndSendOperations();
     });
   }
 
@@ -180,17 +186,6 @@ export class Batcher {
   private enqueue(operation: Operation): void {
     this.unrouted.push(operation);
     this.scheduleRouting();
-  }
-
-  private scheduleRouting(): void {
-    if (this.isRoutingScheduled || this.unrouted.length === 0) return;
-    this.isRoutingScheduled = true;
-    // Flushing in a microtask would miss the operations that callers start in response to this
-    // tick's replies.
-    this.options.clock.atEndOfTick(() => {
-      this.isRoutingScheduled = false;
-      if (!this.linger.holds(this.unrouted)) this.routeAndSendOperations();
-    });
   }
 
   private routeAndSendOperations(): void {
@@ -267,7 +262,7 @@ export class Batcher {
     const endBatch = this.linger.beginBatch(batch);
     queue.sender.send({ endpoint: queue.endpoint, request, deadline }, (error, reply) => {
       endBatch();
-      this.scheduleRouting();
+      if (this.unrouted.length > 0) this.scheduleRouting();
       for (const operation of batch) operation.inFlight = false;
       if (reply !== undefined) this.handleReply(queue.endpoint, batch, reply);
       else if (error !== undefined) this.handleBatchFailure(queue.endpoint, batch, error);

@@ -21,8 +21,10 @@ export const lingerRange = 'a whole number of milliseconds from 0 to 1000';
  * writers, a lower limit gains nothing, and a limit of 28 loses 5 %.
  */
 const writesInFlightMax = 16;
-/** The queued writes are sent without further waiting once they reach this count or size. */
-const [lengthMax, bytesMax] = [128, 64 * 1024];
+/** The queued writes are sent without further waiting once there are this many. */
+const lengthMax = 128;
+/** Large writes are sent without further waiting once they have this total size. */
+const bytesMax = 64 * 1024;
 
 type Queued = Pick<Operation, 'isWrite' | 'bytes' | 'deadline'>;
 

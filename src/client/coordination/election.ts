@@ -1,7 +1,7 @@
 /** Reads and observes the leader of an election, which is the holder of the lock with the same name (see lock.ts). */
 import type { KeyValueMessage } from '../../../proto/messages.js';
 import { closedError } from '../connections.js';
-import { asBuffer } from '../store/codecs.js';
+import { asBuffer, toMapKey } from '../../runtime/bytes.js';
 import { checkOptions, requestRules, type RequestOptions } from '../store/options.js';
 import { toOperationOptions, type Scope } from '../store/scope.js';
 import { cancelledError } from '../unary-call.js';
@@ -87,9 +87,9 @@ async function* followQueue<V>(
   let yieldedFence: number | undefined;
   for await (const event of startWatch()) {
     if (event.kind === 'reset') queue.clear();
-    else if (event.kind === 'put') queue.set(asBuffer(event.kv.key).toString('latin1'), event.kv);
+    else if (event.kind === 'put') queue.set(toMapKey(event.kv.key), event.kv);
     else if (event.kind === 'delete' || event.kind === 'expired')
-      queue.delete(asBuffer(event.kv.key).toString('latin1'));
+      queue.delete(toMapKey(event.kv.key));
     // Without a token, the queue is in the middle of a listing or of a log entry.
     if (event.resumeToken === undefined) continue;
     let first: KeyValueMessage | undefined;

@@ -5,6 +5,7 @@
 import type { WatchEvent } from '../../../proto/messages.js';
 import { watchTopology } from '../../wire/topology-watch.js';
 import type { Cancel } from '../../runtime/clock.js';
+import { Backoff } from '../../runtime/retry.js';
 import type { Connections } from '../connections.js';
 import type { Routes } from './routes.js';
 
@@ -37,8 +38,11 @@ export class TopologyCache {
   private digest = 0;
   private stopWatch: (() => void) | undefined;
   private readonly timers = new Set<Cancel>();
-  private retryDelayMs = retryDelayMsMin;
-  private nodeSwitchIntervalMs = nodeSwitchIntervalMsMin;
+  private readonly retryBackoff = new Backoff(retryDelayMsMin, retryDelayMsMax);
+  private readonly nodeSwitchBackoff = new Backoff(
+    nodeSwitchIntervalMsMin,
+    nodeSwitchIntervalMsMax,
+  );
   private nextNodeSwitchAtMs = 0;
   private isNodeSwitchPending = false;
   private closed = false;
@@ -79,8 +83,7 @@ export class TopologyCache {
     this.startTimer(watchCatchUpMs, () => {
       this.isNodeSwitchPending = false;
       if (this.routes.mapVersion >= version) return;
-      this.nextNodeSwitchAtMs = clock.monotonicMs() + this.nodeSwitchIntervalMs;
-      this.nodeSwitchIntervalMs = Math.min(nodeSwitchIntervalMsMax, this.nodeSwitchIntervalMs * 2);
+      this.nextNodeSwitchAtMs = clock.monotonicMs() + this.nodeSwitchBackoff.nextMs();
       this.startWatch(endpoint);
     });
   }
@@ -100,10 +103,9 @@ export class TopologyCache {
         this.applyEvent(event);
       },
       onEnd: () => {
-        this.startTimer(this.retryDelayMs, () => {
+        this.startTimer(this.retryBackoff.nextMs(), () => {
           if (this.endpoint === endpoint) this.startWatch(routes.pickReplicaEndpoint());
         });
-        this.retryDelayMs = Math.min(retryDelayMsMax, this.retryDelayMs * 2);
       },
     });
   }
@@ -118,11 +120,11 @@ export class TopologyCache {
     for (const change of changes) routes.applyChange(change);
     if (routes.mapVersion > before) {
       this.digest = digest;
-      this.nodeSwitchIntervalMs = nodeSwitchIntervalMsMin;
+      this.nodeSwitchBackoff.reset();
       this.nextNodeSwitchAtMs = 0;
     }
     routes.applyLeaders(leaders);
-    this.retryDelayMs = retryDelayMsMin;
+    this.retryBackoff.reset();
   }
 
   private startTimer(ms: number, fire: () => void): Cancel {

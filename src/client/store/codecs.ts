@@ -1,6 +1,7 @@
 /** Converts the keys and values of `connect()` to and from bytes. A conversion that would lose data throws. */
 import { isUtf8 } from 'node:buffer';
 import { invalid, messageOf, notAppliedError, type KvError } from '../../runtime/errors.js';
+import { asBuffer } from '../../runtime/bytes.js';
 import { describeValue } from '../requests.js';
 
 /** The `key` parameters include the namespace, and are used only in error messages. */
@@ -16,10 +17,6 @@ export function encodeText(text: string, subject: string): Buffer {
   if (loneSurrogatePattern.test(text))
     throw invalid(`${subject} has a lone UTF-16 surrogate, which UTF-8 cannot represent`);
   return Buffer.from(text);
-}
-
-export function asBuffer(bytes: Uint8Array): Buffer {
-  return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
 }
 
 export function decodeKey(bytes: Uint8Array): string {

@@ -1,6 +1,8 @@
 /** The key-value operations of `connect()`: string keys and typed values on top of `QuorateClient`. */
 import type { GetReply, KeyValueMessage } from '../../../proto/messages.js';
 import { invalid, KvError, overloadedError } from '../../runtime/errors.js';
+import { sleep } from '../../runtime/waits.js';
+import { asBuffer } from '../../runtime/bytes.js';
 import { detailToError } from '../../wire/status.js';
 import {
   observeLeader,
@@ -21,7 +23,7 @@ import {
   type WatchMark,
   type WatchStart,
 } from '../coordination/watch.js';
-import { asBuffer, bytesCodec, createJsonCodec, decodeKey } from './codecs.js';
+import { bytesCodec, createJsonCodec, decodeKey } from './codecs.js';
 import { decodeEntry, decodeMetadata, type Entry, type KeyEntry, type ListEntry } from './entry.js';
 import { listEntries } from './list.js';
 import { isHiddenLockKey } from './lock-keys.js';
@@ -65,7 +67,6 @@ import {
 } from './scope.js';
 import { KvTransaction } from './transaction.js';
 import { findClock } from '../clock.js';
-import { sleepUnlessAborted } from '../retried-calls.js';
 
 export interface PutResult {
   /** False if `ifAbsent` or `ifRevision` did not hold. Nothing was written in that case. */
@@ -311,7 +312,7 @@ export class KvStore<V> {
     for (let attempt = 1; attempt <= attemptsMax; attempt++) {
       // Exponential backoff with full jitter keeps competing clients from colliding again.
       const backoffMs = Math.random() * Math.min(2 ** attempt, updateBackoffMsMax);
-      if (attempt > 1) await sleepUnlessAborted(findClock(this.scope.client), backoffMs, []);
+      if (attempt > 1) await sleep(findClock(this.scope.client), backoffMs);
       const { kv } = await this.read(key, { ...requestOptions, level: 'linearizable' }, usage);
       const value = await compute(kv ? decodeEntry(this.scope, key, kv).value : undefined);
       const ifRevision = kv?.revision ?? 0;

@@ -1,5 +1,5 @@
 /** Recognizes the queue keys of locks, which lie among the application's keys (see coordination/lock.ts). */
-import { asBuffer } from './codecs.js';
+import { asBuffer } from '../../runtime/bytes.js';
 
 /** A contender's id has 24 hex digits in this library, and 32 if a lock RPC was called with a UUID. */
 const queueKeyPattern = /lock\/\{[^{}]+\}\/(?:[0-9a-f]{24}|[0-9a-f]{32})$/;

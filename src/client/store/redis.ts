@@ -1,8 +1,9 @@
 /** Executes Redis commands over gRPC for `connect()`, and decodes their replies from RESP, the Redis protocol. */
 import { isUtf8 } from 'node:buffer';
 import { invalid, KvError, type ErrorCode } from '../../runtime/errors.js';
+import { asBuffer } from '../../runtime/bytes.js';
 import type { QuorateClient } from '../quorate-client.js';
-import { asBuffer, encodeText } from './codecs.js';
+import { encodeText } from './codecs.js';
 import { checkArgument, stringRule, type ValidationRule } from './options.js';
 
 export type RedisArgument = string | number | bigint | Uint8Array;
