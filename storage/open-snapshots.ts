@@ -14,11 +14,10 @@ import { toKeyText } from './key-text.js';
 
 /** Once its undo log has reached this size, a snapshot stops adding to it, and holds iterators instead. */
 export const undoLogBytesMax = 32 * 1024 * 1024;
-/**
- * Each long-lived snapshot may have an undo log of `smallUndoLogBytes`. All larger undo logs share
- * a budget of `sharedUndoLogBytes`.
- */
-const [smallUndoLogBytes, sharedUndoLogBytes] = [64 * 1024, 16 * 1024 * 1024];
+/** Each long-lived snapshot may have an undo log of this size. */
+const smallUndoLogBytes = 64 * 1024;
+/** All undo logs that exceed `smallUndoLogBytes` share this budget. */
+const sharedUndoLogBytes = 16 * 1024 * 1024;
 
 /** Call this before any of the operations takes effect. */
 export function preserveSnapshots(

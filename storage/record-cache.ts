@@ -12,7 +12,12 @@ import { allocateScratch } from './scratch.js';
 
 /** The maximum size of a cached key plus value. Larger records would evict many small ones. */
 export const cachedBytesMax = 4096;
-const [capacityOffset, lengthOffset, headerBytes] = [2, 4, 6];
+/** The value's capacity is at this offset of a record, after the key's length. */
+const capacityOffset = 2;
+/** The value's length is at this offset of a record. */
+const lengthOffset = 4;
+/** A record's key follows a header of this size. */
+const headerBytes = 6;
 const absentValueLength = 0xffff;
 /** Up to this length, a loop copies a value faster than a view can be created. */
 const loopCopyBytesMax = 48;

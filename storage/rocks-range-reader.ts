@@ -11,8 +11,10 @@ import { getNextKey } from './keys.js';
 import { readRows, rowsToPairs, seek } from './rocks-iterators.js';
 
 const pageBytesMax = 256 * 1024;
-/** Pages are short after a seek, because the range may be short, and then double in length. */
-const [pageLengthMin, pageLengthMax] = [2, 1024];
+/** The first page after a seek is short, because the range may be short. */
+const pageLengthMin = 2;
+/** Pages double in length up to this limit. */
+const pageLengthMax = 1024;
 
 /** Wraps an error of the binding, which must break the engine, unlike an exception of a task. */
 export class BindingError extends Error {}

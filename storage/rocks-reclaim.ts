@@ -27,8 +27,10 @@ const level0FilesPerCompaction = 2;
 /** A key that no replica uses, because all replica keys start with a longer prefix. */
 const unusedKey = Buffer.of(0xff);
 const longUnusedKey = Buffer.alloc(4096, 0xff);
-/** The limits of one batch of dummy deletes, which takes about 5 ms. */
-const [dummyDeletesPerBatch, dummyBytesPerBatch] = [2000, 512 * 1024];
+/** A batch has at most this many dummy deletes, so that it takes about 5 ms. */
+const dummyDeletesPerBatch = 2000;
+/** A batch of dummy deletes with long keys ends at this size. */
+const dummyBytesPerBatch = 512 * 1024;
 /**
  * The dummy deletes per stored record, in each attempt at a compaction. RocksDB's average value size
  * is a sample that includes earlier data, so the necessary number is unknown.

@@ -31,8 +31,10 @@ import { WorkerPool } from './worker-pool.js';
 
 /** A smaller task runs on the calling thread. */
 const threadTaskBytesMin = 64 * 1024;
-/** A range within both limits is scanned from memory. Reading that much takes a few milliseconds. */
-const [smallRangeBytesMax, smallRangePairsMax] = [256 * 1024, 2048];
+/** A range up to this size is scanned from memory. Reading that much takes a few milliseconds. */
+const smallRangeBytesMax = 256 * 1024;
+/** A range with more pairs than this is not scanned from memory, however small they are. */
+const smallRangePairsMax = 2048;
 const threadsMax = 4;
 /** Scan ids are unique across engines, whose scans share the main thread if no worker can start. */
 let scansOpened = 0;

@@ -15,8 +15,13 @@ interface BufferedWrite {
   readonly next: BufferedWrite | undefined;
 }
 
-/** Passing a full buffer to RocksDB blocks the event loop for 5 to 10 ms. */
-const [lengthMax, bytesMax] = [3000, 512 * 1024];
+/**
+ * The buffer is full at this many writes. Passing a full buffer to RocksDB blocks the event loop
+ * for 5 to 10 ms.
+ */
+const lengthMax = 3000;
+/** A buffer of large writes is full at this size. */
+const bytesMax = 512 * 1024;
 
 export class WriteBuffer {
   /** The total size of the keys and values that were added, including replaced ones. */

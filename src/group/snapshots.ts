@@ -32,9 +32,11 @@ const diskFullReason =
 const diskFullRetryMs = 2000;
 /**
  * After a snapshot has filled the disk, the replica refuses others for this multiple of the time
- * that it took, up to a limit. The node's other replicas can use the freed space meanwhile.
+ * that it took. The node's other replicas can use the freed space meanwhile.
  */
-const [diskFullBackoffFactor, diskFullBackoffMsMax] = [10, 30_000];
+const diskFullBackoffFactor = 10;
+/** A replica refuses snapshots for at most this long after one has filled the disk. */
+const diskFullBackoffMsMax = 30_000;
 
 type InstallResult = 'installed' | 'interrupted' | 'diskFull';
 

@@ -17,11 +17,10 @@ const samplesPerSegment = 8;
 const samplesMax = 8192;
 /** Longer keys are truncated, which limits the sample to 8 MiB. */
 const sampleBytesMax = 1024;
-/**
- * The sample is saved once it has at least `unsavedSamplesMin` new keys, and they make up at least
- * `unsavedShareMin` of its keys.
- */
-const [unsavedSamplesMin, unsavedShareMin] = [32, 1 / 32];
+/** The sample is saved only once it has at least this many new keys. */
+const unsavedSamplesMin = 32;
+/** The sample is saved only once new keys make up at least this share of it. */
+const unsavedShareMin = 1 / 32;
 
 export class TombstoneSamples {
   private readonly sorted: string[] = [];

@@ -15,7 +15,10 @@ import type { Chunks, SourceShard } from './spec.js';
 const chunkBytesMax = MiB;
 /** The target's leader validates each record on its event loop, which limits their number. */
 const chunkRecordsMax = 4096;
-const [windowBytesMin, windowBytesMax] = [256 * KiB, 4 * MiB];
+/** The window starts at this size, and never shrinks below it. */
+const windowBytesMin = 256 * KiB;
+/** Quick requests double the window up to this size. */
+const windowBytesMax = 4 * MiB;
 /** The window doubles after a request that took less than this, and halves after twice as long. */
 const quickRequestMs = 100;
 /** A request holds at most the bytes that the rate limit allows in this time. */

@@ -18,10 +18,17 @@ import { expireDueFields, FieldsDueError, findHash } from '../values/field-expir
 import type { KeyspaceEvent } from '../values/keyspace-events.js';
 import { rewriteSparseCollections } from '../values/sparse-collections.js';
 
-/** Limits the jobs in flight, in the shard and in one slot. */
-const [jobsMax, jobsPerSlotMax] = [512, 64];
-/** The jobs of a slot share these limits, because a client's write may have to wait for all of them. */
-const [purgedFieldsMax, purgedBytesMax] = [500, 512 * KiB];
+/** A sweep waits while the shard has this many of its jobs in flight. */
+const jobsMax = 512;
+/** A sweep starts at most this many jobs in one slot, and leaves the rest to the next sweep. */
+const jobsPerSlotMax = 64;
+/**
+ * The jobs of a slot together purge at most this many fields, because a client's write may have to
+ * wait for all of them.
+ */
+const purgedFieldsMax = 500;
+/** The jobs of a slot together purge at most this many bytes. */
+const purgedBytesMax = 512 * KiB;
 /**
  * A read that finds due fields restarts as a write if the hash has at most this many fields. With a
  * larger hash, that write could block its slot for a long time.

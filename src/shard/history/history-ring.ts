@@ -16,8 +16,10 @@ export interface RingUser {
 
 /** Users drop their overwritten offsets this often while the ring fills once. */
 const cleanupsPerLap = 8;
-/** The number of writers that are kept for reuse, and the size above which one is not kept. */
-const [spareWritersMax, spareWriterBytesMax] = [8, 512 * KiB];
+/** At most this many writers are kept for reuse. */
+const spareWritersMax = 8;
+/** A writer that has grown beyond this size is not kept for reuse. */
+const spareWriterBytesMax = 512 * KiB;
 
 export class HistoryRing {
   /** The size in bytes. With 0, the node keeps no history. */

@@ -125,11 +125,10 @@ const kinds = [
   'finalValue',
 ] as const;
 
-/**
- * An encoded event is a key change if its kind is below `changeKindCount`. Its key length then
- * follows a header of `changeHeaderBytes`.
- */
-const [changeKindCount, changeHeaderBytes] = [3, 22];
+/** An encoded event is a key change if its kind is below this number. */
+const changeKindCount = 3;
+/** In an encoded key change, the key's length follows a header of this size. */
+const changeHeaderBytes = 22;
 
 export function isKeyChange(event: ShardEvent): event is KeyChange {
   return event.kind === 'put' || event.kind === 'delete' || event.kind === 'expired';

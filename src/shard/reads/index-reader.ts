@@ -14,8 +14,10 @@ import type { Pause } from '../../runtime/time-slice.js';
 import { prefixInterval, type KeyInterval } from '../../slots/key-interval.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 
-/** The first page is short, because many readers want only a few keys. Later pages double in length. */
-const [pageLengthMin, pageLengthMax] = [16, 256];
+/** The first page is short, because many readers want only a few keys. */
+const pageLengthMin = 16;
+/** Pages double in length up to this limit. */
+const pageLengthMax = 256;
 /**
  * `findSlotsOfPrefix` gives up after this many index entries. A prefix with more keys is likely to
  * be in most slots, so a scan could skip few of them.

@@ -30,11 +30,10 @@ const waitersMax = 100_000;
  * refused instead of waiting.
  */
 const slowJobMs = 100;
-/**
- * After a slow job, its slot stays reserved for this long, so that the refused round can retry. A heavy
- * round gets longer, because it has more work to repeat.
- */
-const [retryGraceMs, heavyRetryGraceMs] = [100, 2500];
+/** After a slow job, its slot stays reserved for this long, so that the refused round can retry. */
+const retryGraceMs = 100;
+/** A heavy round gets longer to retry, because it has more work to repeat. */
+const heavyRetryGraceMs = 2500;
 
 /** Called without an error when the turn has come. It must start its work synchronously. */
 type TurnCallback = (error: KvError | undefined) => void;

@@ -51,10 +51,14 @@ const elementsPerLookup = 6;
  * Hashes are unevenly spaced, so a random pick chooses among this many neighbours to reduce bias.
  */
 const randomPickCandidates = 16;
-/** One page of a scan ends at either limit, whatever its COUNT. */
-const [scanLengthMax, scanBytesMax] = [5000, MiB];
-/** A larger collection is not rewritten, because the rewrite must fit into one commit. */
-const [rewrittenLengthMax, rewrittenBytesMax] = [1000, 256 * KiB];
+/** A scan treats any higher COUNT as this one. */
+const scanLengthMax = 5000;
+/** One page of a scan ends at this size, whatever its COUNT. */
+const scanBytesMax = MiB;
+/** A collection with more elements is not rewritten, because the rewrite must fit into one commit. */
+const rewrittenLengthMax = 1000;
+/** A collection with more bytes is not rewritten, however few elements it has. */
+const rewrittenBytesMax = 256 * KiB;
 /** A rewrite sizes its pages so that each skips about this many tombstones. */
 const tombstonesPerPage = 5000;
 

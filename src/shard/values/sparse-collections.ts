@@ -11,8 +11,10 @@ import type { TransactionKeyspace } from './keyspace.js';
 import { NamedElements } from './named-elements.js';
 import type { Value } from './value.js';
 
-/** Rewrites may fill a commit up to half of what one log entry holds. */
-const [commitRecordsMax, commitBytesMax] = [5000, 2 * MiB];
+/** Rewrites may fill a commit up to half of the records that one log entry holds. */
+const commitRecordsMax = 5000;
+/** Rewrites may fill a commit up to half of the bytes that one log entry holds. */
+const commitBytesMax = 2 * MiB;
 
 /** Called at the end of a job. Returns a promise only if the job has changed a sparse collection. */
 export function rewriteSparseCollections(keyspace: TransactionKeyspace): Promise<void> | undefined {

@@ -24,7 +24,10 @@ const valueFormatVersion = 1;
 export const leasedValueVersion = 2;
 /** Session records of version 2 include their change number. */
 const sessionVersion = 2;
-const [packedForm, expandedForm] = [1, 2];
+/** This byte after the header marks a collection whose elements are in the same record. */
+const packedForm = 1;
+/** This byte after the header marks a collection whose elements have their own records. */
+const expandedForm = 2;
 export const valueHeaderBytes = 24;
 const expiryOffset = 16;
 const stringTypeCode = encodeType(undefined);

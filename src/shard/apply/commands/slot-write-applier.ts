@@ -32,7 +32,10 @@ type ResultOrRejection =
 /** Reserves space for a value in the reply to a write. Returns false if the value does not fit. */
 export type ReserveBytes = (bytes: number) => boolean;
 
-const [minusSign, zeroDigit] = [0x2d, 0x30];
+/** A negative counter starts with this ASCII code. */
+const minusSign = 0x2d;
+/** The ASCII codes of the digits start here. */
+const zeroDigit = 0x30;
 
 /** Evaluates a write. For a single operation, the caller has already yielded its key. */
 export function* evaluateWrite(

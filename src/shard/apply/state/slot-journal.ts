@@ -29,7 +29,9 @@ const formatVersion = 1;
  * Slot states are never deleted (D30), so their keys lie outside the slots' data ranges, which may
  * be cleared.
  */
-const [slotKeyPrefix, journalKeyPrefix] = ['slot/', 'journal/'];
+const slotKeyPrefix = 'slot/';
+/** The keys of journal records have this prefix, followed by the record's number. */
+const journalKeyPrefix = 'journal/';
 
 // The next four limits determine the stored bytes, so changing one needs a new command (D16).
 /**

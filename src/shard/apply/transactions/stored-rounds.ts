@@ -51,7 +51,10 @@ export type RoundEvent =
   | { readonly kind: 'loaded' };
 
 const formatVersion = 1;
-const [preparedPrefix, decidedPrefix] = ['prepared/', 'decided/'];
+/** A participant stores each round that it has prepared under this prefix. */
+const preparedPrefix = 'prepared/';
+/** A coordinator stores each decision under this prefix, until all participants have finished. */
+const decidedPrefix = 'decided/';
 
 export class StoredRounds {
   /** The locks as `apply` sees them. */

@@ -26,7 +26,12 @@ export interface EncodedLock {
 }
 
 const formatVersion = 1;
-const [lockPrefix, progressPrefix, piecePrefix] = ['locked/', 'staged/', 'piece/'];
+/** The record under this prefix holds the locks of a staged round. */
+const lockPrefix = 'locked/';
+/** The record under this prefix says how far a staged round has progressed. */
+const progressPrefix = 'staged/';
+/** The pieces of a staged round are stored under this prefix, each with its number. */
+const piecePrefix = 'piece/';
 const firstProgress = { nextNumber: 1, storedPieces: 0, appliedPieces: 0, isComplete: false };
 
 export class StoredStages {

@@ -20,7 +20,10 @@ import { asBuffer, ByteReader, ByteWriter, copyBytes, readU64 } from '../../../r
 
 const formatVersion = 2;
 const checksumBytes = 4;
-const [eventsTag, activationTag] = [0x65, 0x61];
+/** This byte, an ASCII "e", follows the chain's key in the key of a record of events. */
+const eventsTag = 0x65;
+/** This byte, an ASCII "a", follows the chain's key in the key of an activation. */
+const activationTag = 0x61;
 
 /**
  * A chain is the sequence of records that one replica keeps for one rule of `--watch-retain`. Each

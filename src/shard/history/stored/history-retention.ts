@@ -19,11 +19,12 @@ import { StoredHistory, type HistoryHost } from './stored-history.js';
 
 const trimIntervalMs = 1000;
 /**
- * Trimming by age starts once a record exceeds its rule's age limit by `overdueFractionMax` of that
- * limit, or by `overdueMsMax` if that is less. The delay batches the deletes, so that a node with
- * few writes rarely needs a worker thread.
+ * Trimming by age starts once a record exceeds its rule's age limit by this fraction. The delay
+ * batches the deletes, so that a node with few writes rarely needs a worker thread.
  */
-const [overdueFractionMax, overdueMsMax] = [1 / 16, 60_000];
+const overdueFractionMax = 1 / 16;
+/** Trimming by age is delayed by at most this long, however high the age limit is. */
+const overdueMsMax = 60_000;
 /**
  * When a rule exceeds its size limit, one step deletes at most this fraction of the retained time
  * span, so that the replicas are trimmed evenly.

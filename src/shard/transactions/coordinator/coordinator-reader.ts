@@ -56,15 +56,21 @@ export const readBytesMax = 40 * MiB;
 const queriedBytesMax = 2 * jobBudget.bytes;
 /** A round takes no further job once its execution has read this much. */
 const executionBytesMax = 8 * MiB;
+/** A round takes no further job after executing for this long, plus an allowance for its keys. */
+const executionMsBase = 20;
 /**
- * A round also takes no further job after executing for 20 ms plus 1 ms per 10 declared keys, or at
- * most 100 ms. The limit grows with the keys because the next round would have to read them again.
+ * A round may execute 1 ms longer for each this many declared keys, because the next round would
+ * have to read them again.
  */
-const [executionMsBase, keysPerMs, executionMsMax] = [20, 10, 100];
+const keysPerMs = 10;
+/** A round takes no further job after executing for this long, however many keys it has. */
+const executionMsMax = 100;
 /** A `reserve` call gets about 300 ms: the shard's 200 ms wait for a slot, plus 100 ms to reply. */
 const reserveTicksMax = 3;
-/** Keys are prefetched 500 at a time, so that no call times out, until 32 MiB have been read. */
-const [prefetchStepKeys, prefetchedBytesMax] = [500, 32 * MiB];
+/** Keys are prefetched this many at a time, so that no call times out. */
+const prefetchStepKeys = 500;
+/** Prefetching stops once this many bytes have been read. */
+const prefetchedBytesMax = 32 * MiB;
 
 export interface CoordinatorReaderOptions {
   readonly clock: Clock;

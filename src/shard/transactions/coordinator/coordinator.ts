@@ -47,8 +47,10 @@ export interface CoordinatorOptions extends RoundOptions {
 
 export const waitingJobsMax = 10_000;
 const decisionRecordsMax = 10_000;
-/** After a round with at least 64 slots, the next one is delayed by up to 10 ms; see `awaitClients`. */
-const [wideRoundSlotsMin, clientWaitMsMax] = [64, 10];
+/** After a round with at least this many slots, the next one is delayed; see `awaitClients`. */
+const wideRoundSlotsMin = 64;
+/** A round waits at most this long for the clients of the previous one. */
+const clientWaitMsMax = 10;
 /**
  * Limits the cooldown between two heavy rounds, so that the next job still ends within its caller's
  * deadline.

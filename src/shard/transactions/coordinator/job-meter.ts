@@ -9,11 +9,12 @@ import type { RoundLimits } from '../round-limits.js';
 import type { RoundCalls } from './round-calls.js';
 
 /**
- * A timer samples the running job, which is slow once it was computing in `samplesMax` samples.
- * Sampling leaves out its waits for other shards and any stall of the process, so that load alone makes
- * no job heavy.
+ * A timer samples the running job at this interval. Sampling leaves out its waits for other shards
+ * and any stall of the process, so that load alone makes no job heavy.
  */
-const [sampleIntervalMs, samplesMax] = [25, 4];
+const sampleIntervalMs = 25;
+/** A job is slow once it was computing in this many samples. */
+const samplesMax = 4;
 const readBytesMax = 8 * MiB;
 
 export class JobMeter {

@@ -4,8 +4,12 @@ import { encodeSortableScore, successorId } from '../element-codec.js';
 import type { ElementId, ElementRange, StoredElements } from '../stored-elements.js';
 
 const scoreBytes = 8;
-/** Pages start short and then grow, because most callers need only the first few entries. */
-const [pageLengthMin, pageLengthMax, pageGrowth] = [2, 512, 4];
+/** The first page is short, because most callers need only the first few entries. */
+const pageLengthMin = 2;
+/** Pages stop growing at this length. */
+const pageLengthMax = 512;
+/** Each page is this many times as long as the previous one. */
+const pageGrowth = 4;
 
 /** Returns a field's index id. Without `name`, it precedes all ids with this expiry. */
 export function encodeIndexId(expiresAtMs: number, name: Buffer = noBytes): ElementId {

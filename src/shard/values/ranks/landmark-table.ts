@@ -21,13 +21,19 @@ export const landmarkIdBytesMax = 1024;
  * counts. A very large set gets longer intervals instead.
  */
 const landmarksMax = 32_768;
+/** The change log has room for this many entries even in a small set. */
+const logLengthMin = 256;
+/** The change log stops growing at this length, which bounds its memory. */
+const logLengthMax = 8192;
 /**
- * The change log grows with the set. A job whose snapshot is older than the log must count without
- * landmarks, which takes longer in a larger set.
+ * The change log grows by one entry for each this many members. A job whose snapshot is older than
+ * the log must count without landmarks, which takes longer in a larger set.
  */
-const [logLengthMin, logLengthMax, membersPerLogEntry] = [256, 8192, 32];
-/** The estimated memory of an empty table, and of one landmark without its id. */
-const [tableBytes, landmarkBytes] = [1024, 48];
+const membersPerLogEntry = 32;
+/** An empty table takes about this much memory. */
+const tableBytes = 1024;
+/** A landmark takes about this much memory, without its id. */
+const landmarkBytes = 48;
 
 export class LandmarkTable {
   readonly log: ChangeLog;

@@ -30,7 +30,10 @@ export interface SkippedEntries {
 /** A computation that yields whenever another one may take a turn. */
 type Steps<T> = AsyncGenerator<void, T>;
 
-const [firstPageLength, pageLength] = [32, 256];
+/** The first page is short, because the range may end after a few members. */
+const firstPageLength = 32;
+/** Every page after the first has up to this many members. */
+const pageLength = 256;
 
 export class StoredRanks {
   private readonly elements: StoredElements;

@@ -11,7 +11,10 @@ import type { KeyRange } from './stream-codec.js';
 
 /** The entries, the pending entries of a group and those of each consumer all need their own page. */
 const cachedPagesMax = 8;
-const [pageLengthMax, cachedPageBytesMax] = [32, 32 * KiB];
+/** Pages grow by one record at a time, up to this length. */
+const pageLengthMax = 32;
+/** After a page with more bytes than this, pages start again with one record. */
+const cachedPageBytesMax = 32 * KiB;
 
 /** Holds every stored record from the key `from` through the last of `records`. */
 interface CachedPage {

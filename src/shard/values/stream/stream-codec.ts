@@ -138,16 +138,23 @@ class FieldReader {
 
 // ---- keys
 
-const [zero, one, two, three] = [Buffer.of(0), Buffer.of(1), Buffer.of(2), Buffer.of(3)];
+/** The first byte of an element key says what the record holds. */
+const keyTags = { entry: Buffer.of(1), groupName: Buffer.of(2), group: Buffer.of(3) };
+/** Within a group, the byte after the group's number says what the record holds. */
+const groupTags = { consumer: Buffer.of(1), pending: Buffer.of(2), index: Buffer.of(3) };
+/** Appending this byte to a key gives the next possible key. */
+const zero = Buffer.of(0);
 
-export const entryPrefix = (generation: number): Buffer => join(one, generation);
-export const groupNamePrefix: Buffer = two;
+export const entryPrefix = (generation: number): Buffer => join(keyTags.entry, generation);
+export const groupNamePrefix: Buffer = keyTags.groupName;
 /** Returns the prefix of a group's consumers, pending entries and index. */
-export const groupPrefix = (group: number): Buffer => join(three, group);
-export const consumerPrefix = (group: number): Buffer => join(three, group, one);
-export const pendingPrefix = (group: number): Buffer => join(three, group, two);
+export const groupPrefix = (group: number): Buffer => join(keyTags.group, group);
+export const consumerPrefix = (group: number): Buffer =>
+  join(keyTags.group, group, groupTags.consumer);
+export const pendingPrefix = (group: number): Buffer =>
+  join(keyTags.group, group, groupTags.pending);
 export const indexPrefix = (group: number, consumer: number): Buffer =>
-  join(three, group, three, consumer);
+  join(keyTags.group, group, groupTags.index, consumer);
 
 export const toIdKey = (prefix: Buffer, id: StreamId): Buffer => join(prefix, encodeId(id));
 
@@ -167,7 +174,7 @@ export function toPrefixRange(prefix: Buffer): KeyRange {
 export function decodeIndexKey(
   key: Buffer,
 ): { readonly consumerNumber: number; readonly pendingKey: Buffer } | undefined {
-  if (key[0] !== three[0] || key[1 + numberBytes] !== three[0]) return undefined;
+  if (key[0] !== keyTags.group[0] || key[1 + numberBytes] !== groupTags.index[0]) return undefined;
   return {
     consumerNumber: key.readUIntBE(2 + numberBytes, numberBytes),
     pendingKey: toIdKey(pendingPrefix(key.readUIntBE(1, numberBytes)), decodeId(key)),
@@ -176,11 +183,11 @@ export function decodeIndexKey(
 
 /** Returns the bytes before the id in a key that ends with one, and otherwise undefined. */
 export function findIdPrefix(key: Buffer): Buffer | undefined {
-  const kindInGroup = key[0] === three[0] ? key[1 + numberBytes] : undefined;
+  const kindInGroup = key[0] === keyTags.group[0] ? key[1 + numberBytes] : undefined;
   let length = Infinity;
-  if (key[0] === one[0]) length = 1 + numberBytes;
-  else if (kindInGroup === two[0]) length = 2 + numberBytes;
-  else if (kindInGroup === three[0]) length = 2 + 2 * numberBytes;
+  if (key[0] === keyTags.entry[0]) length = 1 + numberBytes;
+  else if (kindInGroup === groupTags.pending[0]) length = 2 + numberBytes;
+  else if (kindInGroup === groupTags.index[0]) length = 2 + 2 * numberBytes;
   return key.length >= length ? key.subarray(0, length) : undefined;
 }
 

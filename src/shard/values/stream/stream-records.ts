@@ -24,7 +24,9 @@ interface RecordChange extends ElementChange {
 }
 
 /** Pages start small, because the engine may read a whole page even if the range ends earlier. */
-const [firstPageLengthMax, pageLengthMax] = [32, 500];
+const firstPageLengthMax = 32;
+/** Pages grow fourfold up to this length. */
+const pageLengthMax = 500;
 /** The `WorkMeter` cost of starting a page, in addition to that of its records. */
 const pageUnits = 4;
 const zeroByte = Buffer.of(0);

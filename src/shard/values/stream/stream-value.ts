@@ -56,8 +56,10 @@ const appendsPerSweep = 50;
 const changesWhileSweepingMax = 5000;
 /** In a rewrite, an entry counts as one more record for each this many bytes. */
 const rewrittenBytesPerRecord = 512;
-/** Approximate trimming removes blocks of this many entries, or fewer if they exceed this size. */
-const [blockLengthMax, blockBytesMax] = [100, 4 * KiB];
+/** Approximate trimming removes blocks of up to this many entries. */
+const blockLengthMax = 100;
+/** A block of large entries has only as many as fit into this size, but at least one. */
+const blockBytesMax = 4 * KiB;
 /** A record takes about this much more than an entry in a block of Redis, which compresses ids. */
 const recordOverheadBytes = 16;
 
