@@ -8,6 +8,7 @@ import type { Topology } from '../meta/topology/topology.js';
 import type { Cancel, Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
 import { messageOf } from '../runtime/errors.js';
+import { PeriodicTask } from '../runtime/tasks.js';
 
 const checkIntervalMs = 1000;
 
@@ -24,21 +25,18 @@ export interface AddressAnnouncerOptions {
 export class AddressAnnouncer {
   readonly close: Cancel;
   private readonly options: AddressAnnouncerOptions;
-  private isAnnouncing = false;
   /** The last logged error, kept so that the retry every second does not repeat the warning. */
   private lastLoggedError = '';
 
   constructor(options: AddressAnnouncerOptions) {
     this.options = options;
-    this.close = options.clock.every(checkIntervalMs, () => {
-      if (!this.isAnnouncing && hasAddressChanged(options.topology(), options.own))
-        void this.announce();
-    });
+    const checks = new PeriodicTask(options.clock, checkIntervalMs, () => this.announce()).start();
+    this.close = () => checks.stop();
   }
 
   private async announce(): Promise<void> {
     const { own, topology, proposeMetaCommand, log } = this.options;
-    this.isAnnouncing = true;
+    if (!hasAddressChanged(topology(), own)) return;
     try {
       const levelError = checkClusterLevel('a new address of a node', {
         has: topology().level,
@@ -52,8 +50,6 @@ export class AddressAnnouncer {
       if (reason !== this.lastLoggedError)
         log('warn', { ...own, reason }, 'cannot announce the new addresses of this node yet');
       this.lastLoggedError = reason;
-    } finally {
-      this.isAnnouncing = false;
     }
   }
 }

@@ -8,8 +8,10 @@ import type { AutopilotStatus } from '../../proto/messages.js';
 import type { GroupId, NodeId } from '../../raft/index.js';
 import { KvError, messageOf } from '../runtime/errors.js';
 import type { CommandOf, MetaCommand } from '../meta/commands/schema.js';
-import type { Cancel, Clock } from '../runtime/clock.js';
+import type { Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
+import { PeriodicTask } from '../runtime/tasks.js';
+import { withTimeout } from '../runtime/waits.js';
 import type { ClusterFigures } from './autopilot/figures.js';
 import { Sampler, type FigureSource } from './autopilot/sampler.js';
 import { listBlockedRepairs } from './blocked-repairs.js';
@@ -70,18 +72,16 @@ export class Controller {
   private sampler: Sampler | undefined;
   private lastTickMs = 0;
   private isRoundRunning = false;
-  private stopTimer: Cancel | undefined;
+  private readonly ticks: PeriodicTask;
 
   constructor(options: ControllerOptions) {
     this.options = options;
+    this.ticks = new PeriodicTask(options.clock, roundIntervalMs, () => this.tick());
   }
 
   start(): void {
-    const { clock } = this.options;
-    this.lastTickMs = clock.monotonicMs();
-    this.stopTimer ??= clock.every(roundIntervalMs, () => {
-      this.tick();
-    });
+    this.lastTickMs = this.options.clock.monotonicMs();
+    this.ticks.start();
   }
 
   /**
@@ -89,8 +89,7 @@ export class Controller {
    * proposed.
    */
   close(): void {
-    this.stopTimer?.();
-    this.stopTimer = undefined;
+    this.ticks.stop();
     this.resetObservations();
   }
 
@@ -240,28 +239,24 @@ export class Controller {
     const { clock, requestReport } = this.options;
     const reports = new Map<GroupId, MembershipReport>();
     if (groups.length === 0) return Promise.resolve(reports);
-    return new Promise((resolve) => {
-      let waitingFor = groups.length;
-      const finish = (): void => {
-        cancel();
-        resolve(new Map(reports));
-      };
-      const cancel = clock.after(reportTimeoutMs, finish);
-      const recordReport = (group: GroupId, answer: MembershipReport | undefined): void => {
-        if (answer !== undefined) reports.set(group, answer);
-        if (--waitingFor === 0) finish();
-      };
-      for (const group of groups)
-        requestReport(group).then(
-          (answer) => {
-            recordReport(group, answer);
-          },
-          (error: unknown) => {
-            this.warnOnce({ group }, `group ${group} was not asked: ${messageOf(error)}`);
-            recordReport(group, undefined);
-          },
-        );
-    });
+    const requests = groups.map((group) =>
+      requestReport(group).then(
+        (report) => {
+          if (report !== undefined) reports.set(group, report);
+        },
+        (error: unknown) => {
+          this.warnOnce({ group }, `group ${group} was not asked: ${messageOf(error)}`);
+        },
+      ),
+    );
+    // The caller gets a copy, which late reports cannot change.
+    const copyReports = (): typeof reports => new Map(reports);
+    return withTimeout(
+      clock,
+      reportTimeoutMs,
+      Promise.all(requests).then(copyReports),
+      copyReports,
+    );
   }
 
   /**

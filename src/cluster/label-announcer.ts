@@ -10,6 +10,7 @@ import type { CommandOf } from '../meta/commands/schema.js';
 import { findNode, type NodeRecord, type Topology } from '../meta/topology/topology.js';
 import type { Cancel, Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
+import { PeriodicTask } from '../runtime/tasks.js';
 
 const checkIntervalMs = 1000;
 
@@ -33,25 +34,22 @@ export class LabelAnnouncer {
    */
   warnings: readonly string[] = [];
   private readonly options: LabelAnnouncerOptions;
-  private isAnnouncing = false;
   private hasLoggedError = false;
 
   constructor(options: LabelAnnouncerOptions) {
     this.options = options;
-    this.close = options.clock.every(checkIntervalMs, () => {
-      this.compare();
-    });
+    const checks = new PeriodicTask(options.clock, checkIntervalMs, () => this.compare()).start();
+    this.close = () => checks.stop();
   }
 
-  private compare(): void {
+  private compare(): Promise<void> | void {
     const { node, labels, weight } = this.options;
     const topology = this.options.topology();
     const known = findNode(topology, node);
-    if (known === undefined || known.state === 'removed' || this.isAnnouncing) return;
+    if (known === undefined || known.state === 'removed') return;
     const command = { kind: 'setLabels', node, labels: { ...labels, ...known.labels } } as const;
     const { result } = applyCommand(topology, { command });
-    if (result.kind === 'done' && result.changed)
-      return void this.announce(command, topology.version);
+    if (result.kind === 'done' && result.changed) return this.announce(command, topology.version);
     const warnings = Object.entries(labels).flatMap(([name, value]) => {
       const current = known.labels[name];
       if (current === value) return [];
@@ -72,7 +70,6 @@ export class LabelAnnouncer {
 
   private async announce(command: CommandOf<'setLabels'>, version: number): Promise<void> {
     const { propose, log } = this.options;
-    this.isAnnouncing = true;
     try {
       await propose(command, version);
       log('info', { labels: command.labels }, 'announced the new labels of this node');
@@ -84,8 +81,6 @@ export class LabelAnnouncer {
           'cannot announce the new labels of this node yet',
         );
       this.hasLoggedError = true;
-    } finally {
-      this.isAnnouncing = false;
     }
   }
 }

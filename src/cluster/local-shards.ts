@@ -30,6 +30,7 @@ import {
 import type { Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
 import { asError } from '../runtime/errors.js';
+import { Semaphore } from '../runtime/semaphore.js';
 import type { Slot } from '../slots/slot.js';
 import type { CommandResult } from '../shard/apply/command.js';
 import type { CountedMachine } from '../shard/reads/database-keys.js';
@@ -160,8 +161,8 @@ export class LocalShards {
    */
   private readonly groupsBeingOpened = new Set<GroupId>();
   private topology: Topology | undefined;
-  /** A promise chain that serializes the creation and removal of replicas. */
-  private reconcileQueue: Promise<void> = Promise.resolve();
+  /** Serializes the creation and removal of replicas. */
+  private readonly reconcileMutex = new Semaphore(1);
   /**
    * Counts, for each replica that the topology no longer lists, the consecutive rounds in which it
    * had no leader.
@@ -296,21 +297,20 @@ export class LocalShards {
   // ---- replicas on this node
 
   private reconcileReplicas(topology: Topology): void {
-    this.reconcileQueue = this.reconcileQueue
-      .then(async () => {
+    void this.reconcileMutex.run(async () => {
+      try {
         for (const id of this.listReplicasToRemove(topology)) await this.removeReplica(id);
         const toCreate = this.listReplicasToCreate(topology);
         for (let at = 0; at < toCreate.length; at += concurrentCreationsMax) {
           const some = toCreate.slice(at, at + concurrentCreationsMax);
           await Promise.all(some.map((each) => this.createReplica(each)));
         }
-      })
-      .catch((error: unknown) => {
+      } catch (error) {
         // Errors are expected during shutdown, because the Raft log and the engine are already
         // closed.
-        if (this.closed) return;
-        this.options.onFatal(asError(error));
-      });
+        if (!this.closed) this.options.onFatal(asError(error));
+      }
+    });
   }
 
   /**

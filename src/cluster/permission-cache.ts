@@ -11,6 +11,7 @@ import { writeFileDurably } from '../config/durable-file.js';
 import { messageOf, unavailableError } from '../runtime/errors.js';
 import type { Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
+import { sleep } from '../runtime/waits.js';
 
 const fetchRetryMs = 300;
 /** The number of failed fetches, about 3 seconds' worth, after which a warning is logged. */
@@ -128,9 +129,7 @@ export class PermissionCache {
       if (this.isCurrent) break;
       if (attempt === attemptsBeforeWarning)
         log('warn', { reason }, 'cannot fetch the changed permissions: using the last copy');
-      await new Promise<void>((resolve) => {
-        clock.after(fetchRetryMs, resolve);
-      });
+      await sleep(clock, fetchRetryMs);
     }
     this.isFetching = false;
   }

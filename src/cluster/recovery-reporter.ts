@@ -30,19 +30,14 @@ type RecoveredGroup = Pick<HostedGroup, 'id' | 'isLeader' | 'generation' | 'stat
 const checkIntervalMs = 1000;
 
 export class RecoveryReporter {
+  readonly close: Cancel;
   private readonly options: RecoveryReporterOptions;
-  private readonly stopTimer: Cancel;
+  /** Each group has at most one report in flight, and does not wait for those of other groups. */
   private readonly reportsInFlight = new Set<GroupId>();
 
   constructor(options: RecoveryReporterOptions) {
     this.options = options;
-    this.stopTimer = options.clock.every(checkIntervalMs, () => {
-      this.reportRecoveries();
-    });
-  }
-
-  close(): void {
-    this.stopTimer();
+    this.close = options.clock.every(checkIntervalMs, () => this.reportRecoveries());
   }
 
   private reportRecoveries(): void {

@@ -14,6 +14,7 @@ import {
   type Term,
 } from '../../raft/index.js';
 import { putAppliedMarker } from '../../storage/index.js';
+import { nextTick } from '../runtime/waits.js';
 import { splitIntoBatches } from './apply-batches.js';
 import { smallBatchBytesMax, resumeCostBytes } from './apply-turns.js';
 import type { GroupContext } from './group-context.js';
@@ -202,10 +203,7 @@ export class Applier<R> {
   };
 
   private readonly awaitNextTick = async (): Promise<void> => {
-    const { clock } = this.driver.dependencies;
-    await new Promise<void>((resolve) => {
-      clock.atEndOfTick(resolve);
-    });
+    await nextTick(this.driver.dependencies.clock);
     this.checkOpenAndReportProgress();
   };
 

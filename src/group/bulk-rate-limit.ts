@@ -7,6 +7,8 @@
  * move one chunk of 1 MiB every 20 ms.
  */
 import type { Clock } from '../runtime/clock.js';
+import { TokenBucket } from '../runtime/token-bucket.js';
+import { sleep } from '../runtime/waits.js';
 
 /** Up to this much unused time is saved up, so that a short transfer does not wait at all. */
 const burstMs = 100;
@@ -14,26 +16,19 @@ const burstMs = 100;
 export class BulkRateLimit {
   /** The bytes of all bulk work so far. */
   totalBytes = 0;
-  private readonly bytesPerMs: number;
+  private readonly bucket: TokenBucket;
   private readonly clock: Pick<Clock, 'monotonicMs' | 'after'>;
-  /** The monotonic time at which all bytes so far have passed at the rate. */
-  private reservedUntilMs = Number.NEGATIVE_INFINITY;
 
   constructor(bytesPerSecond: number, clock: BulkRateLimit['clock']) {
-    this.bytesPerMs = bytesPerSecond / 1000;
+    const burst = (bytesPerSecond * burstMs) / 1000;
+    this.bucket = new TokenBucket(clock, { perSecond: bytesPerSecond, burst });
     this.clock = clock;
   }
 
   /** Counts `bytes`, and resolves when the caller may continue. */
   async wait(bytes: number): Promise<void> {
     this.totalBytes += bytes;
-    const nowMs = this.clock.monotonicMs();
-    this.reservedUntilMs =
-      Math.max(this.reservedUntilMs, nowMs - burstMs) + bytes / this.bytesPerMs;
-    const delayMs = Math.floor(this.reservedUntilMs - nowMs);
-    if (delayMs <= 0) return;
-    await new Promise<void>((resolve) => {
-      this.clock.after(delayMs, resolve);
-    });
+    const delayMs = Math.floor(this.bucket.take(bytes));
+    if (delayMs > 0) await sleep(this.clock, delayMs);
   }
 }

@@ -20,8 +20,11 @@ import {
   type SnapshotMeta,
 } from '../../raft/index.js';
 import { replicaPrefix, replicaRange, type Engine, type RaftLog } from '../../storage/index.js';
-import type { Cancel, Clock } from '../runtime/clock.js';
+import type { Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
+import { pollUntil } from '../runtime/retry.js';
+import { PeriodicTask } from '../runtime/tasks.js';
+import { sleep } from '../runtime/waits.js';
 import type { GroupMessage, IncomingSnapshot, Transport } from '../transport/transport.js';
 import { findClockRange, type ClockRange } from './clock-range.js';
 import { BulkRateLimit } from './bulk-rate-limit.js';
@@ -130,8 +133,8 @@ export class Host {
   private readonly tickingGroups = new Set<HostedGroup>();
   private readonly beforeProcessingCallbacks: (() => void)[] = [];
   private isProcessingScheduled = false;
-  /** Cancels the tick timer. Undefined before the start and while no group needs ticks. */
-  private cancelTickTimer: Cancel | undefined;
+  /** The tick timer is stopped before the start, and while no group needs ticks. */
+  private readonly ticks: PeriodicTask;
   private running = false;
   private failed = false;
   /** Nodes with a live connection, as of the last tick. */
@@ -141,6 +144,7 @@ export class Host {
 
   constructor(options: HostOptions) {
     this.options = options;
+    this.ticks = new PeriodicTask(options.clock, options.tickMs, () => this.tick());
     this.memory = new LogMemory(options.memory);
     this.throttle = new WriteThrottle(options.engine, options.clock);
     this.applyTurns = new ApplyTurns(options.clock);
@@ -241,11 +245,7 @@ export class Host {
   }
 
   private startTicking(): void {
-    const { clock, tickMs } = this.options;
-    if (!this.running) return;
-    this.cancelTickTimer ??= clock.every(tickMs, () => {
-      this.tick();
-    });
+    if (this.running) this.ticks.start();
   }
 
   /** Ticks the groups that are not idle, or all groups if a connection has changed. */
@@ -257,8 +257,7 @@ export class Host {
       if (group.isAsleep) this.tickingGroups.delete(group);
     }
     if (this.tickingGroups.size > 0) return;
-    this.cancelTickTimer?.();
-    this.cancelTickTimer = undefined;
+    this.ticks.stop();
     this.stallNotices.onTicksStopped();
   }
 
@@ -301,32 +300,24 @@ export class Host {
   /** Closes all groups and the transport. The log and the engine stay open. */
   async close(): Promise<void> {
     this.running = false;
-    this.cancelTickTimer?.();
+    this.ticks.stop();
     for (const group of this.groups.values()) group.close();
     await this.options.transport.close();
     await Promise.all([...this.groups.values()].map((group) => group.idle()));
   }
 
-  /** Transfers the leadership of every group that this node leads, waiting at most `unreachableGraceMs`. */
+  /** Transfers the leadership of every group that this node leads, waiting at most `graceMs`. */
   async transferAllLeaderships(graceMs: number): Promise<void> {
-    const { clock } = this.options;
-    const deadline = clock.monotonicMs() + graceMs;
-    const leading = (): HostedGroup[] =>
-      [...this.groups.values()].filter((group) => group.isLeader);
-    const asked = leading().filter((group) => group.transferLeadership(noReplica));
-    while (asked.some((group) => group.isLeader) && clock.monotonicMs() < deadline) {
-      await new Promise<void>((resolve) => {
-        clock.after(this.options.tickMs, resolve);
-      });
-    }
+    const { clock, tickMs, raft } = this.options;
+    const asked = [...this.groups.values()].filter(
+      (group) => group.isLeader && group.transferLeadership(noReplica),
+    );
+    await pollUntil(clock, { intervalMs: tickMs, timeoutMs: graceMs }, () =>
+      asked.every((group) => !group.isLeader),
+    );
     // Wait one heartbeat interval, so that proposals in flight learn their outcome from the new
     // leader.
-    await new Promise<void>((resolve) => {
-      clock.after(
-        asked.length > 0 ? this.options.tickMs * this.options.raft.heartbeatTicks : 0,
-        resolve,
-      );
-    });
+    await sleep(clock, asked.length > 0 ? tickMs * raft.heartbeatTicks : 0);
   }
 
   private async restoreReplica<R>(

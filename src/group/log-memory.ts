@@ -9,6 +9,7 @@ import type { Message, RawNode } from '../../raft/index.js';
 import { KiB } from '../runtime/bytes.js';
 import type { MemoryBudget } from '../config/memory-budget.js';
 import type { QueueSample } from '../observe/metrics.js';
+import { Semaphore } from '../runtime/semaphore.js';
 
 /** A group drops the entries that nobody needs once it caches this much, because bulk is cheaper. */
 const unneededBytesMax = 64 * KiB;
@@ -61,8 +62,7 @@ export class LogMemory {
   readonly pending: Pool;
   /** Entries that were sent to followers and are not yet acknowledged. */
   readonly inflight: Pool;
-  private runningReads = 0;
-  private readonly waitingReads: (() => void)[] = [];
+  private readonly reads = new Semaphore(concurrentReadsMax);
 
   /** Without `limits`, only the limits of each single group apply. */
   constructor(limits: LogMemoryLimits | undefined) {
@@ -74,16 +74,8 @@ export class LogMemory {
   }
 
   /** Runs a read of the log files as soon as few enough others are running. */
-  async runRead(read: () => Promise<void>): Promise<void> {
-    if (this.runningReads < concurrentReadsMax) this.runningReads++;
-    else await new Promise<void>((resolve) => this.waitingReads.push(resolve));
-    try {
-      await read();
-    } finally {
-      const startNext = this.waitingReads.shift();
-      if (startNext === undefined) this.runningReads--;
-      else startNext();
-    }
+  runRead(read: () => Promise<void>): Promise<void> {
+    return this.reads.run(read);
   }
 
   /** The cache is left out, because a full cache is normal and must not raise an alert. */

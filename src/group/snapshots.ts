@@ -18,6 +18,7 @@ import {
   type SnapshotStream,
 } from '../../storage/index.js';
 import { timeSlice } from '../runtime/time-slice.js';
+import { sleep } from '../runtime/waits.js';
 import {
   SnapshotInterrupted,
   type IncomingSnapshot,
@@ -103,10 +104,7 @@ export class Snapshots<R> {
       sendSnapshot(this.driver, { to, node }).then(async (result) => {
         const { id, dependencies } = this.driver;
         if (result.reason === diskFullReason)
-          do
-            await new Promise<void>((resolve) =>
-              dependencies.clock.after(diskFullRetryMs, resolve),
-            );
+          do await sleep(dependencies.clock, diskFullRetryMs);
           while (this.isAwaitingSnapshot(to) && dependencies.refusesBulkData(node, id));
         // The term may have changed meanwhile; the core ignores a result that it does not expect.
         if (!this.driver.closed) this.driver.node.snapshotSent({ to, ...result });

@@ -11,6 +11,7 @@
 import type { Engine } from '../../storage/index.js';
 import { MiB } from '../runtime/bytes.js';
 import type { Clock } from '../runtime/clock.js';
+import { sleep } from '../runtime/waits.js';
 import { WriteBarrier } from './write-barrier.js';
 
 /**
@@ -70,9 +71,7 @@ export class WriteThrottle {
       remainingMs >= delayMsMin && this.isThrottling(kind);
       remainingMs -= progressIntervalMs
     ) {
-      await new Promise<void>((resolve) => {
-        this.clock.after(Math.min(remainingMs, progressIntervalMs), resolve);
-      });
+      await sleep(this.clock, Math.min(remainingMs, progressIntervalMs));
       onStep?.();
     }
   }

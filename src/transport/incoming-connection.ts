@@ -9,6 +9,7 @@ import type { Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
 import { decodeClusterLevel, hasFeature } from '../config/level.js';
 import { ByteReader, ByteWriter } from '../runtime/bytes.js';
+import { oncePerTick } from '../runtime/tasks.js';
 import { CallChannel, type CallHandlers } from './call-channel.js';
 import {
   FrameKind,
@@ -298,16 +299,10 @@ export class IncomingConnection {
   private openCallChannel(): void {
     const { callHandlers, count } = this.options;
     if (callHandlers === undefined) return;
-    let isFlushScheduled = false;
-    const scheduleFlush = (): void => {
-      if (isFlushScheduled) return;
-      isFlushScheduled = true;
-      // This runs after all microtasks, so the replies of several shards share one write.
-      process.nextTick(() => {
-        isFlushScheduled = false;
-        this.calls?.flush();
-      });
-    };
+    // The flush runs after all microtasks, so the replies of several shards share one write.
+    const scheduleFlush = oncePerTick({ atEndOfTick: (run) => process.nextTick(run) }, () =>
+      this.calls?.flush(),
+    );
     const write = (frame: Uint8Array, onSent?: () => void): void => {
       count('bytesOut', frame.length);
       this.socket.write(frame, onSent);

@@ -11,6 +11,7 @@ import type { ConnectionBudget } from '../auth/connection-budget.js';
 import { baseClusterLevel } from '../config/level.js';
 import { runAsMicrotask, type Cancel, type Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
+import { oncePerTick } from '../runtime/tasks.js';
 import type { CallHandlers } from './call-channel.js';
 import type { ClusterCheck, DirectoryRegistry, OwnIdentity } from './handshake.js';
 import { IncomingConnection, type IncomingOptions } from './incoming-connection.js';
@@ -94,7 +95,6 @@ export class TcpTransport implements Transport {
     messagesDropped: 0,
     malformed: 0,
   };
-  private flushScheduled = false;
   /** True if this node's disk is nearly full. Pongs report this to the other nodes. */
   isDiskFull = false;
   /** This node's address for Redis clients, or empty if it has none. Pongs report it to the other nodes. */
@@ -175,16 +175,13 @@ export class TcpTransport implements Transport {
     this.scheduleFlush();
   }
 
-  private readonly scheduleFlush = (): void => {
-    if (this.flushScheduled) return;
-    this.flushScheduled = true;
-    // Flush in a microtask. If the flush waited for the end of the event-loop tick, replies to
-    // clients would be written first and would delay replication of the next command.
-    runAsMicrotask(() => {
-      this.flushScheduled = false;
-      for (const connection of this.outgoing.values()) connection.flush();
-    });
-  };
+  /**
+   * Flushes in a microtask. If the flush waited for the end of the event-loop tick, replies to
+   * clients would be written first and would delay replication of the next command.
+   */
+  private readonly scheduleFlush = oncePerTick({ atEndOfTick: runAsMicrotask }, () => {
+    for (const connection of this.outgoing.values()) connection.flush();
+  });
 
   async sendSnapshot(
     to: NodeId,

@@ -15,6 +15,18 @@ describe('migration throttling', () => {
     expect(throttle.waitMs(1_000_000)).to.equal(0);
   });
 
+  it('credits all the time spent sending a chunk, but at most 100 ms of idle time', () => {
+    const clock = new ManualClock();
+    const throttle = new Throttle(clock);
+    clock.jump(700);
+    throttle.add(100_000);
+    expect(throttle.waitMs(100_000)).to.equal(300);
+    clock.jump(60_000);
+    expect(throttle.waitMs(100_000)).to.equal(0);
+    throttle.add(100_000);
+    expect(throttle.waitMs(100_000)).to.equal(900);
+  });
+
   it('under client load, pauses after each chunk for as long as sending the chunk took, up to one second', () => {
     const clock = new ManualClock();
     const courtesy = new ClientBackoff(clock);

@@ -10,8 +10,9 @@
  */
 import type { GroupId } from '../../../raft/index.js';
 import { MiB } from '../../runtime/bytes.js';
-import { KvError } from '../../runtime/errors.js';
+import { KvError, unavailableError } from '../../runtime/errors.js';
 import type { MetaCommand } from '../../meta/commands/schema.js';
+import { sleep } from '../../runtime/waits.js';
 import { iterateSlots, slotsToSpans } from '../../slots/slot-spans.js';
 import type { Clock } from '../../runtime/clock.js';
 import type { Log } from '../../observe/log.js';
@@ -28,7 +29,7 @@ import type { Chunks, MigrationStats, MigrationSpec, SourceShard, StepAtTarget }
 import { selectBatch, slotsPerEndStepMax, splitIntoSteps } from './batch.js';
 import { FreezeTimer } from './freeze-timer.js';
 import { MigrationCopy, noChunks } from './copy.js';
-import { MigrationTarget, retryableError } from './target.js';
+import { MigrationTarget } from './target.js';
 import { ClientBackoff, Throttle } from './throttle.js';
 
 export interface MigrationDriverOptions {
@@ -72,7 +73,7 @@ export class MigrationDriver {
   private lastProgressMs: number;
   private checkpointBytes = checkpointBytesMax;
   private closed = false;
-  private interruptSleep: () => void = () => undefined;
+  private currentSleep: AbortController | undefined;
   private bytesSent = 0;
   private recordsSent = 0;
   private stallReason = '';
@@ -113,7 +114,7 @@ export class MigrationDriver {
 
   close(): void {
     this.closed = true;
-    this.interruptSleep();
+    this.currentSleep?.abort();
   }
 
   /**
@@ -121,7 +122,7 @@ export class MigrationDriver {
    * migration's desired state.
    */
   wakeUp(): void {
-    this.interruptSleep();
+    this.currentSleep?.abort();
   }
 
   /**
@@ -592,22 +593,13 @@ export class MigrationDriver {
 
   private sleep(ms: number): Promise<void> {
     if (ms <= 0 || this.closed) return Promise.resolve();
-    return new Promise((resolve) => {
-      const cancel = this.options.clock.after(ms, () => {
-        this.interruptSleep = () => undefined;
-        resolve();
-      });
-      this.interruptSleep = () => {
-        cancel();
-        this.interruptSleep = () => undefined;
-        resolve();
-      };
-    });
+    this.currentSleep = new AbortController();
+    return sleep(this.options.clock, ms, this.currentSleep.signal);
   }
 }
 
 function notActivatedError(slot: Slot): KvError {
-  return retryableError(`the target has not activated slot ${slot} yet`);
+  return unavailableError(`the target has not activated slot ${slot} yet`);
 }
 
 function sumField(states: readonly SlotState[], what: 'keys' | 'bytes'): number {

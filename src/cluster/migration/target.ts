@@ -3,8 +3,9 @@
  * from the target's latest replies.
  */
 import type { GroupId } from '../../../raft/index.js';
-import { unavailableError, type KvError } from '../../runtime/errors.js';
+import { unavailableError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
+import { withTimeout } from '../../runtime/waits.js';
 import type { Slot } from '../../slots/slot.js';
 import type { MigrationStep } from '../../shard/migration/migration-step.js';
 import {
@@ -48,10 +49,11 @@ export class MigrationTarget {
     const { clock, shard, stepAtTarget } = this.options;
     const hasExpiring = slots.some((slot) => shard.slotState(slot).expiring);
     const source = { logTimeMs: shard.nowMs, hasExpiring };
-    const reports = await this.withTimeout(
-      timeoutMs,
-      stepAtTarget(target, steps, slots, timeoutMs, source),
-    );
+    // The wait must be bounded, because slots may be frozen meanwhile.
+    const reply = stepAtTarget(target, steps, slots, timeoutMs, source);
+    const reports = await withTimeout(clock, timeoutMs, reply, () => {
+      throw unavailableError('the target does not answer in time');
+    });
     for (const [slot, report] of reports) this.reportedSlotStates.set(slot, report);
     this.lastReplyMs = clock.monotonicMs();
   }
@@ -88,7 +90,7 @@ export class MigrationTarget {
         // The target is about to delete its copy from an earlier migration, so discard the report
         // and ask again.
         this.reportedSlotStates.delete(slot);
-        throw retryableError(`the target has not yet deleted its old copy of slot ${slot}`);
+        throw unavailableError(`the target has not yet deleted its old copy of slot ${slot}`);
       }
       return (
         `the target refuses slot ${slot}: it already has the slot, or has ended this migration; check ` +
@@ -110,22 +112,4 @@ export class MigrationTarget {
   clearReports(): void {
     this.reportedSlotStates.clear();
   }
-
-  /**
-   * Rejects if `work` takes longer than `ms`. The wait must be bounded, because slots may be frozen
-   * meanwhile.
-   */
-  private withTimeout<T>(ms: number, work: Promise<T>): Promise<T> {
-    return new Promise((resolve, reject) => {
-      const cancel = this.options.clock.after(ms, () => {
-        reject(retryableError('the target does not answer in time'));
-      });
-      void work.then(resolve, reject).finally(cancel);
-    });
-  }
-}
-
-/** Creates an error that makes the migration driver retry after a short delay. */
-export function retryableError(message: string): KvError {
-  return unavailableError(message);
 }

@@ -3,6 +3,7 @@
  * leaves time for client requests.
  */
 import type { Clock } from '../../runtime/clock.js';
+import { TokenBucket } from '../../runtime/token-bucket.js';
 
 /**
  * The throttle skips waits of up to this length, because such a short sleep is not worth its
@@ -13,18 +14,16 @@ const waitMsMin = 20;
 const idleCreditMsMax = 100;
 
 export class Throttle {
-  private readonly clock: Clock;
-  /** The bytes sent in excess of the rate as of `updatedMs`. A negative value is unused credit. */
-  private bytesAhead = 0;
-  private updatedMs: number;
+  private readonly bucket: TokenBucket;
+  /** The bytes that were sent since the last call of `waitMs`. */
+  private sentBytes = 0;
 
   constructor(clock: Clock) {
-    this.clock = clock;
-    this.updatedMs = clock.monotonicMs();
+    this.bucket = new TokenBucket(clock, { perSecond: 0, burst: 0 });
   }
 
   add(bytes: number): void {
-    this.bytesAhead += bytes;
+    this.sentBytes += bytes;
   }
 
   /**
@@ -32,14 +31,11 @@ export class Throttle {
    * Call it again after waiting or after a rate change.
    */
   waitMs(bytesPerSecond: number): number {
-    const nowMs = this.clock.monotonicMs();
-    const perMs = bytesPerSecond / 1000;
-    this.bytesAhead = Math.max(
-      this.bytesAhead - (nowMs - this.updatedMs) * perMs,
-      -idleCreditMsMax * perMs,
-    );
-    this.updatedMs = nowMs;
-    const waitMs = this.bytesAhead / perMs;
+    // The burst includes the sent bytes, so that the time spent sending them counts in full.
+    const burst = this.sentBytes + (bytesPerSecond * idleCreditMsMax) / 1000;
+    this.bucket.rate = { perSecond: bytesPerSecond, burst };
+    const waitMs = this.bucket.take(this.sentBytes);
+    this.sentBytes = 0;
     return waitMs > waitMsMin ? waitMs : 0;
   }
 }

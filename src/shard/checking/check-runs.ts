@@ -6,6 +6,7 @@
 import { messageOf, overloadedError } from '../../runtime/errors.js';
 import type { Cancel, Clock } from '../../runtime/clock.js';
 import { timeSliceMs } from '../../runtime/time-slice.js';
+import { nextTick, sleep, withTimeout } from '../../runtime/waits.js';
 import type { Slot } from '../../slots/slot.js';
 import { slotsToSpans, type SlotSpan } from '../../slots/slot-spans.js';
 import { abandonedError } from '../base/shard-errors.js';
@@ -99,14 +100,14 @@ class CheckRun {
   private isClosed = false;
   private restedAtMs: number;
   private cancelIdleTimer: Cancel;
-  private readonly waitingPolls = new Set<() => void>();
+  private readonly whenDone: Promise<unknown>;
 
   constructor(options: CollectionCheckerOptions, request: RunRequest, onClosed: () => void) {
     this.clock = options.clock;
     this.onClosed = onClosed;
     this.restedAtMs = this.clock.monotonicMs();
     this.cancelIdleTimer = this.clock.after(idleMsMax, () => this.close());
-    void checkCollections(options, {
+    this.whenDone = checkCollections(options, {
       ...request,
       pause: () => this.pause(),
       onFinding: (finding) => this.unreadFindings.push(finding),
@@ -117,10 +118,7 @@ class CheckRun {
       },
     })
       .catch((cause: unknown) => (this.error = messageOf(cause)))
-      .finally(() => {
-        this.isDone = true;
-        for (const wake of this.waitingPolls) wake();
-      });
+      .finally(() => (this.isDone = true));
   }
 
   async poll(readCount: number): Promise<CheckProgress> {
@@ -128,7 +126,8 @@ class CheckRun {
     this.cancelIdleTimer();
     this.cancelIdleTimer = this.clock.after(idleMsMax, () => this.close());
     this.readCount += unreadFindings.splice(0, Math.max(0, readCount - this.readCount)).length;
-    if (!this.isDone && unreadFindings.length < findingsPerPollMax) await this.waitForEnd();
+    if (!this.isDone && unreadFindings.length < findingsPerPollMax)
+      await withTimeout(this.clock, pollWaitMs, this.whenDone, () => undefined);
     const hasMore = unreadFindings.length > findingsPerPollMax;
     return {
       findings: unreadFindings.slice(0, findingsPerPollMax),
@@ -146,23 +145,11 @@ class CheckRun {
     this.onClosed();
   }
 
-  private waitForEnd(): Promise<void> {
-    return new Promise((resolve) => {
-      const wake = (): void => {
-        cancel();
-        this.waitingPolls.delete(wake);
-        resolve();
-      };
-      const cancel = this.clock.after(pollWaitMs, wake);
-      this.waitingPolls.add(wake);
-    });
-  }
-
   /** Leaves at least half of the event loop's time to clients. */
   private async pause(): Promise<void> {
     const { clock } = this;
     const workedMs = clock.monotonicMs() - this.restedAtMs;
-    if (workedMs < timeSliceMs) await new Promise<void>((resolve) => clock.atEndOfTick(resolve));
+    if (workedMs < timeSliceMs) await nextTick(clock);
     else await this.rest(Math.min(workedMs, restMsMax));
     while (this.unreadFindings.length > findingsPerPollMax && !this.isClosed)
       await this.rest(restMsMax);
@@ -170,7 +157,7 @@ class CheckRun {
   }
 
   private async rest(ms: number): Promise<void> {
-    await new Promise<void>((resolve) => this.clock.after(ms, resolve));
+    await sleep(this.clock, ms);
     this.restedAtMs = this.clock.monotonicMs();
   }
 }

@@ -10,6 +10,7 @@ import { KiB } from '../../runtime/bytes.js';
 import { KvError, messageOf } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
 import type { Log } from '../../observe/log.js';
+import { Semaphore } from '../../runtime/semaphore.js';
 import type { Slot } from '../../slots/slot.js';
 import { DamageLog } from '../base/damage-log.js';
 import type { CommitPosition, Job } from '../executor/job.js';
@@ -61,8 +62,7 @@ export class FieldSweep {
   private readonly onBacklog: () => void;
   private readonly damageLog: DamageLog;
   private readonly jobsBySlot = new Map<Slot, SlotJobs>();
-  private jobCount = 0;
-  private onJobFinished: (() => void) | undefined;
+  private readonly jobPermits = new Semaphore(jobsMax);
   /** The message of the last unexpected failure, kept to avoid logging it repeatedly. */
   private lastFailure = '';
 
@@ -82,8 +82,7 @@ export class FieldSweep {
    * false if the slot has now reached its own limit.
    */
   async start(slot: Slot, key: Uint8Array): Promise<boolean> {
-    if (this.jobCount >= jobsMax)
-      await new Promise<void>((resolve) => (this.onJobFinished = resolve));
+    if (!this.jobPermits.tryAcquire()) await this.jobPermits.acquire();
     const jobs = this.jobsBySlot.get(slot) ?? { started: 0, finished: 0, hasBacklog: false };
     this.jobsBySlot.set(slot, jobs);
     jobs.started++;
@@ -106,15 +105,13 @@ export class FieldSweep {
   }
 
   private async runJob(slot: Slot, key: Uint8Array, jobs: SlotJobs): Promise<void> {
-    this.jobCount++;
     try {
       const hasMoreToPurge = await this.options.submitJob(this.createJob(key, jobs));
       jobs.hasBacklog ||= hasMoreToPurge || jobs.started >= jobsPerSlotMax;
     } catch (cause) {
       this.logFailure(cause);
     }
-    this.jobCount--;
-    this.onJobFinished?.();
+    this.jobPermits.release();
     if (++jobs.finished < jobs.started) return;
     this.jobsBySlot.delete(slot);
     if (jobs.hasBacklog) this.onBacklog();

@@ -4,9 +4,11 @@
  */
 import type { GroupId } from '../../../raft/index.js';
 import type { ClusterFeatures } from '../../config/level.js';
-import type { Cancel, Clock } from '../../runtime/clock.js';
+import type { Clock } from '../../runtime/clock.js';
 import type { Log } from '../../observe/log.js';
 import { asError } from '../../runtime/errors.js';
+import { PeriodicTask } from '../../runtime/tasks.js';
+import { sleep } from '../../runtime/waits.js';
 import { IndexJob, type IndexedReplica } from './index-job.js';
 
 export interface IndexerOptions {
@@ -38,14 +40,12 @@ interface ReplicaWork {
 export class Indexer {
   private readonly options: IndexerOptions;
   private readonly replicas = new Map<GroupId, ReplicaWork>();
-  private readonly cancelChecks: Cancel;
-  private isRunning = false;
+  private readonly checks: PeriodicTask;
 
   constructor(options: IndexerOptions) {
     this.options = options;
-    this.cancelChecks = options.clock.every(indexCheckIntervalMs, () => {
-      if (!this.isRunning) void this.runUntilIdle();
-    });
+    this.checks = new PeriodicTask(options.clock, indexCheckIntervalMs, () => this.runUntilIdle());
+    this.checks.start();
   }
 
   add(replica: IndexedReplica): void {
@@ -60,21 +60,19 @@ export class Indexer {
   }
 
   close(): void {
-    this.cancelChecks();
+    this.checks.stop();
     this.replicas.clear();
   }
 
   private async runUntilIdle(): Promise<void> {
     const { clock, waitForBulkLimits } = this.options;
-    this.isRunning = true;
     for (let work = this.chooseWork(); work?.job !== undefined; work = this.chooseWork()) {
       const startMs = clock.monotonicMs();
       const bytes = await (work.step = this.runStep(work, work.job));
       const restMs = Math.min(restMsMax, Math.max(1, clock.monotonicMs() - startMs));
-      await new Promise<void>((resolve) => clock.after(restMs, resolve));
+      await sleep(clock, restMs);
       if (bytes > 0) await waitForBulkLimits(bytes);
     }
-    this.isRunning = false;
   }
 
   /**

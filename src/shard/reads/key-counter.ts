@@ -12,6 +12,7 @@ import { messageOf } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
 import type { Log } from '../../observe/log.js';
 import { timeSlice, type Pause } from '../../runtime/time-slice.js';
+import { withTimeout } from '../../runtime/waits.js';
 import type { Slot } from '../../slots/slot.js';
 import { tallyExpiry, type TallyChange } from '../apply/state/expiring-keys.js';
 import { decodeExpiryKey } from '../apply/state/expiry-index.js';
@@ -92,23 +93,17 @@ export class KeyCounter {
 
   private startRebuild(): Promise<void> {
     const { clock, log } = this.options;
-    return new Promise((resolve) => {
-      const cancelTimer = clock.after(rebuildWaitMs, resolve);
-      void this.rebuild()
-        .catch((cause: unknown) => {
-          if (this.isClosed) return;
-          log(
-            'warn',
-            { error: messageOf(cause) },
-            'the keys with a TTL could not be counted: the next INFO tries again',
-          );
-        })
-        .then(() => {
-          cancelTimer();
-          this.rebuildWait = undefined;
-          resolve();
-        });
-    });
+    const rebuilt = this.rebuild()
+      .catch((cause: unknown) => {
+        if (this.isClosed) return;
+        log(
+          'warn',
+          { error: messageOf(cause) },
+          'the keys with a TTL could not be counted: the next INFO tries again',
+        );
+      })
+      .then(() => (this.rebuildWait = undefined));
+    return withTimeout(clock, rebuildWaitMs, rebuilt, () => undefined);
   }
 
   private async rebuild(): Promise<void> {

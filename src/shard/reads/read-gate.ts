@@ -8,6 +8,7 @@
 import type { Group, ReadOutcome } from '../../group/group.js';
 import type { KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
+import { withTimeout } from '../../runtime/waits.js';
 import { isPin } from '../../slots/pins.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
 import { toKeyValue } from '../apply/commands/slot-write-applier.js';
@@ -124,11 +125,8 @@ export class ReadGate {
    * assuming that this node is dead.
    */
   waitForLocks(matches?: (slot: Slot) => boolean): Promise<void> {
-    return new Promise((resolve, reject) => {
-      const cancel = this.clock.after(shardWaitMsMax, () => {
-        reject(slotInUseError());
-      });
-      void this.lockWaits.waitForAll(matches).then(resolve, reject).finally(cancel);
+    return withTimeout(this.clock, shardWaitMsMax, this.lockWaits.waitForAll(matches), () => {
+      throw slotInUseError();
     });
   }
 

@@ -8,6 +8,8 @@
 import { EngineClosed } from '../../../storage/index.js';
 import { asError, type KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
+import { Semaphore } from '../../runtime/semaphore.js';
+import { nextTick } from '../../runtime/waits.js';
 import type { Slot } from '../../slots/slot.js';
 import type { KeyValue } from '../apply/command.js';
 import type { Call } from '../base/call.js';
@@ -140,8 +142,8 @@ export class ShardReads {
   private readonly pendingLocalReads: PendingRead[] = [];
   private keysAwaitingEngine = 0;
   private fetches = 0;
-  /** Settles when the queued reads of expanded strings have ended. They run one at a time, which bounds their memory. */
-  private joining = Promise.resolve();
+  /** Reads of expanded strings run one at a time, which bounds their memory. */
+  private readonly joinMutex = new Semaphore(1);
 
   constructor(sources: ReadDependencies) {
     this.dependencies = sources;
@@ -217,7 +219,7 @@ export class ShardReads {
           else this.answerRead(read, logTimeMs);
         }
         reads = left;
-        if (reads.length > 0) await new Promise<void>(this.dependencies.atEndOfTick);
+        if (reads.length > 0) await nextTick(this.dependencies);
       }
     } catch (error) {
       this.dependencies.onFatal(asError(error));
@@ -242,14 +244,14 @@ export class ShardReads {
   private queueJoin(read: ActiveRead, loadCount: number): void {
     omitLongStrings(read);
     if (read.lookups.some(isUnjoined))
-      this.joining = this.joining.then(() => this.joinStrings(read, loadCount));
+      void this.joinMutex.run(() => this.joinStrings(read, loadCount));
     else this.answerRead(read, this.dependencies.nowMs());
   }
 
   /** Reads the keys that hold expanded strings again, with their chunks. Other reads do not wait for it. */
   private async joinStrings(read: ActiveRead, loadCount: number): Promise<void> {
     const { machine, dependencies } = this;
-    const pause = (): Promise<void> => new Promise(dependencies.atEndOfTick);
+    const pause = (): Promise<void> => nextTick(dependencies);
     try {
       for (const lookup of read.lookups.filter(isUnjoined)) {
         if (read.call.ended) return failRead(read, abandonedError());

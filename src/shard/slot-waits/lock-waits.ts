@@ -7,6 +7,7 @@
  */
 import type { KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
+import { withTimeout } from '../../runtime/waits.js';
 import type { Slot } from '../../slots/slot.js';
 import { TransientMap } from '../../runtime/transient-map.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
@@ -51,16 +52,11 @@ export class LockWaits {
     if (prepared === undefined) return Promise.resolve(undefined);
     const ended = this.waitForRound(prepared.round);
     if (!isMerged) return ended;
-    return new Promise((resolve) => {
-      const cancel = this.clock.after(mergedWaitMsMax, () => {
-        resolve(
-          this.isMakingProgress(prepared.round)
-            ? slotInUseError()
-            : slotLockedError(prepared.round.shard),
-        );
-      });
-      void ended.then(resolve).finally(cancel);
-    });
+    return withTimeout(this.clock, mergedWaitMsMax, ended, () =>
+      this.isMakingProgress(prepared.round)
+        ? slotInUseError()
+        : slotLockedError(prepared.round.shard),
+    );
   }
 
   /** Waits for the current locks of all slots, or of those that match. Rejects with KV_MOVING. */

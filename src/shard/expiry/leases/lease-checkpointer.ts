@@ -10,8 +10,9 @@
 import { MiB, toMapKey } from '../../../runtime/bytes.js';
 import type { ClusterFeatures } from '../../../config/level.js';
 import type { Group } from '../../../group/group.js';
-import type { Cancel, Clock } from '../../../runtime/clock.js';
+import type { Clock } from '../../../runtime/clock.js';
 import { keyspaceCounts } from '../../../observe/keyspace-counts.js';
+import { PeriodicTask } from '../../../runtime/tasks.js';
 import { timeSlice } from '../../../runtime/time-slice.js';
 import type { Slot } from '../../../slots/slot.js';
 import { encodeCheckpointsCommand } from '../../apply/codecs/command-codec.js';
@@ -54,15 +55,17 @@ export class LeaseCheckpointer {
   private readonly submitted = new Map<string, Promise<void>>();
   /** The number of unlogged renewals that are under way for each lease key. */
   private readonly renewalCounts = new Map<string, number>();
-  /** Stops the periodic search for due checkpoints. It is defined only while the replica leads. */
-  private stopSweeps: Cancel | undefined;
-  private isSweeping = false;
+  /** The periodic search for due checkpoints runs only while the replica leads. */
+  private readonly sweeps: PeriodicTask;
 
   constructor(options: LeaseCheckpointerOptions) {
     this.options = options;
+    this.sweeps = new PeriodicTask(options.clock, sweepIntervalMs, () =>
+      this.isActive ? this.sweep().catch(options.onFatal) : undefined,
+    );
     this.batcher = new ProposalBatcher<CheckpointChange, undefined>({
       group: options.group,
-      isLeading: () => this.stopSweeps !== undefined,
+      isLeading: () => this.sweeps.isStarted,
       encode: (changes) => encodeCheckpointsCommand(changes, options.nowMs()),
       measureBytes: measureCheckpoint,
       pickResult: () => undefined,
@@ -70,15 +73,10 @@ export class LeaseCheckpointer {
   }
 
   setLeading(leading: boolean): void {
-    const { clock, onFatal } = this.options;
-    this.stopSweeps?.();
-    this.stopSweeps = undefined;
+    this.sweeps.stop();
     // The waiting changes fail here, so that none of them is proposed in a later term.
     this.batcher.flush();
-    if (!leading) return;
-    this.stopSweeps = clock.every(sweepIntervalMs, () => {
-      if (this.isActive && !this.isSweeping) this.sweep().catch(onFatal);
-    });
+    if (leading) this.sweeps.start();
   }
 
   /** Returns the time until this leader ends the lease, or undefined if it has no timer for it. */
@@ -151,12 +149,11 @@ export class LeaseCheckpointer {
   private get isActive(): boolean {
     const { group, machine, features } = this.options;
     const isCaughtUp = machine.appliedTerm === group.term;
-    return this.stopSweeps !== undefined && isCaughtUp && features.has('leaseCheckpoints');
+    return this.sweeps.isStarted && isCaughtUp && features.has('leaseCheckpoints');
   }
 
   private async sweep(): Promise<void> {
     const { machine, timers } = this.options;
-    this.isSweeping = true;
     await this.visitInSteps(timers.listAll(), (timer, nowMs) => {
       this.resumeTimer(timer);
       if (isDue(timer, chooseIntervalMs(timer), nowMs)) this.save(timer);
@@ -164,7 +161,6 @@ export class LeaseCheckpointer {
     await this.visitInSteps(machine.leaseCheckpoints.listAll(), (checkpoint) => {
       if (this.isObsolete(checkpoint)) this.submit({ kind: 'clear', key: checkpoint.key });
     });
-    this.isSweeping = false;
   }
 
   /**

@@ -7,11 +7,12 @@
 import { EngineClosed, type Engine } from '../../../../storage/index.js';
 import { MiB, startsWith } from '../../../runtime/bytes.js';
 import type { RetentionRule } from '../../../config/watch-retain.js';
-import type { Cancel, Clock } from '../../../runtime/clock.js';
+import type { Clock } from '../../../runtime/clock.js';
 import type { DiskSpace } from '../../../observe/disk-space.js';
 import type { StoredHistorySample } from '../../../observe/history-metrics.js';
 import type { Log } from '../../../observe/log.js';
 import { asError } from '../../../runtime/errors.js';
+import { PeriodicTask } from '../../../runtime/tasks.js';
 import { timeSlice, type Pause } from '../../../runtime/time-slice.js';
 import type { Chain } from './history-codec.js';
 import { ReadTurns } from './read-turns.js';
@@ -75,7 +76,7 @@ export class HistoryRetention {
   private readonly histories = new Set<StoredHistory>();
   private readonly readTurns: ReadTurns;
   private readonly counts = { writtenBytes: 0, copiedBytes: 0, reads: 0, damagedRecords: 0 };
-  private stopTimer: Cancel | undefined;
+  private readonly checks: PeriodicTask;
   /** Holds the prefixes of the rules that are suspended for lack of disk space. */
   private readonly suspended = new Set<Uint8Array>();
   private nextSuspensionAtMs = 0;
@@ -83,6 +84,7 @@ export class HistoryRetention {
 
   constructor(options: RetentionOptions) {
     this.options = options;
+    this.checks = new PeriodicTask(options.clock, trimIntervalMs, this.onTimer);
     this.readTurns = new ReadTurns(options.clock);
   }
 
@@ -111,7 +113,7 @@ export class HistoryRetention {
 
   /** Creates the stored history of the replica whose engine keys begin with `replica`. */
   openHistory(group: number, replica: Uint8Array, generation: number): StoredHistory {
-    const { rules, engine, clock, log, readBytesMax, isSupported } = this.options;
+    const { rules, engine, log, readBytesMax, isSupported } = this.options;
     const host: HistoryHost = {
       engine,
       generation,
@@ -129,14 +131,12 @@ export class HistoryRetention {
       },
       onClosed: () => {
         this.histories.delete(history);
-        if (this.histories.size > 0) return;
-        this.stopTimer?.();
-        this.stopTimer = undefined;
+        if (this.histories.size === 0) this.checks.stop();
       },
     };
     const history = new StoredHistory(host, replica);
     this.histories.add(history);
-    if (rules.length > 0) this.stopTimer ??= clock.every(trimIntervalMs, this.onTimer);
+    if (rules.length > 0) this.checks.start();
     return history;
   }
 

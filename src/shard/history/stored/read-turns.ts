@@ -5,6 +5,7 @@
  */
 import { KiB } from '../../../runtime/bytes.js';
 import type { Clock } from '../../../runtime/clock.js';
+import { Semaphore } from '../../../runtime/semaphore.js';
 import { scannedBytesMax } from './history-tasks.js';
 
 /**
@@ -18,9 +19,7 @@ const scanBytesMin = 64 * KiB;
 
 export class ReadTurns {
   private readonly clock: Clock;
-  /** Holds a function for each waiting read, oldest first, that starts the read. */
-  private readonly waiting = new Set<() => void>();
-  private isTaken = false;
+  private readonly turn = new Semaphore(1);
   private scanBytes = scannedBytesMax;
 
   constructor(clock: Clock) {
@@ -29,8 +28,7 @@ export class ReadTurns {
 
   /** Runs `read` in its turn, with the number of bytes that it may scan. Returns undefined if the turn has not come in time. */
   async run<T>(read: (scanBytes: number) => Promise<T>): Promise<T | undefined> {
-    if (this.isTaken && !(await this.waitForTurn())) return undefined;
-    this.isTaken = true;
+    if (!this.turn.tryAcquire() && !(await this.waitForTurn())) return undefined;
     const startMs = this.clock.monotonicMs();
     try {
       return await read(this.scanBytes);
@@ -38,25 +36,20 @@ export class ReadTurns {
       const factor = Math.min(2, scanMsTarget / (this.clock.monotonicMs() - startMs));
       this.scanBytes = Math.max(scanBytesMin, Math.min(scannedBytesMax, this.scanBytes * factor));
       // Small reads run on the event loop, so the next one starts only after other work has run.
-      this.clock.atEndOfTick(() => {
-        const [startNext] = this.waiting;
-        if (startNext === undefined) this.isTaken = false;
-        else startNext();
-      });
+      this.clock.atEndOfTick(() => this.turn.release());
     }
   }
 
   private waitForTurn(): Promise<boolean> {
     return new Promise((resolve) => {
-      const endWait = (hasTurn = true): void => {
-        cancelTimer();
-        this.waiting.delete(endWait);
-        resolve(hasTurn);
-      };
       const cancelTimer = this.clock.after(turnWaitMsMax, () => {
-        endWait(false);
+        cancelWait();
+        resolve(false);
       });
-      this.waiting.add(endWait);
+      const cancelWait = this.turn.enqueue(() => {
+        cancelTimer();
+        resolve(true);
+      });
     });
   }
 }

@@ -12,6 +12,7 @@ import type { KvError } from '../../../runtime/errors.js';
 import type { Group, ReadOutcome } from '../../../group/group.js';
 import type { Cancel } from '../../../runtime/clock.js';
 import type { Log } from '../../../observe/log.js';
+import { oncePerTick } from '../../../runtime/tasks.js';
 import { noKey } from '../../../slots/slot.js';
 import type { CommandResult } from '../../apply/command.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
@@ -74,7 +75,7 @@ export class Coordinator implements RoundRunner {
   /** True while this coordinator has the node's permit for heavy jobs, or waits for it. */
   private wantsPermit = false;
   private isLeading = false;
-  private isScheduled = false;
+  private readonly scheduleLightRound: () => void;
   private rounds = 0;
   /** Set while the next round waits for the queue to reach a length. */
   private pause: { readonly queueLength: number; readonly cancel: Cancel } | undefined;
@@ -83,6 +84,7 @@ export class Coordinator implements RoundRunner {
     const { machine, limits } = options;
     this.options = { ...options, link: preferOwnShard(options) };
     this.decisions = new Decisions(options);
+    this.scheduleLightRound = oncePerTick(options.clock, () => void this.runLightRound());
     const createQueue = (lane: RoundLane): JobQueue =>
       new JobQueue({
         ...this.options,
@@ -166,14 +168,10 @@ export class Coordinator implements RoundRunner {
   /** Starts a round at the end of this event-loop tick, so that it takes all the tick's jobs. */
   private scheduleRound(): void {
     if (!this.wantsPermit && this.queues.heavy.length > 0) void this.runHeavyRound();
-    if (this.isScheduled || this.running.light !== undefined) return;
+    if (this.running.light !== undefined) return;
     if (this.queues.light.length < (this.pause?.queueLength ?? 1)) return;
     this.endPause();
-    this.isScheduled = true;
-    this.options.clock.atEndOfTick(() => {
-      this.isScheduled = false;
-      void this.runLightRound();
-    });
+    this.scheduleLightRound();
   }
 
   private async runLightRound(): Promise<void> {

@@ -7,7 +7,8 @@
  */
 import type { GroupId } from '../../../../raft/index.js';
 import type { Group } from '../../../group/group.js';
-import type { Cancel, Clock } from '../../../runtime/clock.js';
+import type { Clock } from '../../../runtime/clock.js';
+import { PeriodicTask } from '../../../runtime/tasks.js';
 import { TransientMap } from '../../../runtime/transient-map.js';
 import type { CommandResult } from '../../apply/command.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
@@ -38,10 +39,14 @@ export class Decisions {
   private readonly deliveries = new TransientMap<string, Delivery>();
   private isLeading = false;
   private isForgetting = false;
-  private stopTicks: Cancel | undefined;
+  private readonly ticks: PeriodicTask;
 
   constructor(options: DecisionsOptions) {
     this.options = options;
+    this.ticks = new PeriodicTask(options.clock, intervalMs, () => {
+      for (const each of this.deliveries.values()) this.finish(each);
+      this.forget();
+    });
     options.machine.onRoundEvent((event) => {
       if (!this.isLeading) return;
       // The commit may have been proposed by an earlier leader.
@@ -62,17 +67,12 @@ export class Decisions {
     const delivery = { round, unfinished: new Map(participants.map((shard) => [shard, false])) };
     this.deliveries.set(formatRoundId(round), delivery);
     this.finish(delivery);
-    this.stopTicks ??= this.options.clock.every(intervalMs, () => {
-      for (const each of this.deliveries.values()) this.finish(each);
-      this.forget();
-    });
+    this.ticks.start();
   }
 
   private remove(name: string): void {
     this.deliveries.delete(name);
-    if (this.deliveries.size > 0) return;
-    this.stopTicks?.();
-    this.stopTicks = undefined;
+    if (this.deliveries.size === 0) this.ticks.stop();
   }
 
   private finish({ round, unfinished }: Delivery): void {

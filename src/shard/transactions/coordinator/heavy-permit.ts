@@ -3,14 +3,15 @@
  * such jobs. A job takes the permit before it reserves any slot, so it holds none while it waits.
  */
 import type { Clock } from '../../../runtime/clock.js';
+import { Semaphore } from '../../../runtime/semaphore.js';
+import { nextTick, sleep } from '../../../runtime/waits.js';
 
 export class HeavyPermit {
   private static readonly byClock = new WeakMap<Clock, HeavyPermit>();
   /** The duration of the latest heavy round, which is the estimate for the next one. */
   lastRoundMs = 0;
   private readonly clock: Clock;
-  private readonly waiting: (() => void)[] = [];
-  private isTaken = false;
+  private readonly mutex = new Semaphore(1);
   /** The monotonic time before which the permit is not granted again. */
   private cooldownEndMs = 0;
 
@@ -26,24 +27,14 @@ export class HeavyPermit {
   }
 
   /** Resolves, in the order of the calls, when the caller has the permit. */
-  acquire(): Promise<void> {
-    return new Promise((resolve) => {
-      this.waiting.push(resolve);
-      if (!this.isTaken) this.grantNext();
-    });
+  async acquire(): Promise<void> {
+    if (!this.mutex.tryAcquire()) await this.mutex.acquire();
+    const cooldownMs = Math.ceil(this.cooldownEndMs - this.clock.monotonicMs());
+    await (cooldownMs > 0 ? sleep(this.clock, cooldownMs) : nextTick(this.clock));
   }
 
   release(cooldownMs: number): void {
     this.cooldownEndMs = this.clock.monotonicMs() + cooldownMs;
-    this.grantNext();
-  }
-
-  private grantNext(): void {
-    const next = this.waiting.shift();
-    this.isTaken = next !== undefined;
-    if (next === undefined) return;
-    const cooldownMs = Math.ceil(this.cooldownEndMs - this.clock.monotonicMs());
-    if (cooldownMs > 0) this.clock.after(cooldownMs, next);
-    else this.clock.atEndOfTick(next);
+    this.mutex.release();
   }
 }

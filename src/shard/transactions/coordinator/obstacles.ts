@@ -4,7 +4,8 @@
  */
 import type { ClusterFeatures } from '../../../config/level.js';
 import type { KvError } from '../../../runtime/errors.js';
-import type { Cancel, Clock } from '../../../runtime/clock.js';
+import type { Clock } from '../../../runtime/clock.js';
+import { PeriodicTask } from '../../../runtime/tasks.js';
 import type { TransactionLink } from '../calls.js';
 import { toSetback, type Blockage } from './round-calls.js';
 
@@ -34,11 +35,12 @@ export class Obstacles {
   private readonly options: ObstaclesOptions;
   private readonly onChange: () => void;
   private readonly byName = new Map<string, Obstacle>();
-  private stopTicks: Cancel | undefined;
+  private readonly ticks: PeriodicTask;
 
   /** `onChange` is called when an obstacle is gone, and regularly while there are any. */
   constructor(options: ObstaclesOptions, onChange: () => void) {
     this.options = options;
+    this.ticks = new PeriodicTask(options.clock, probeIntervalMs, () => this.tick());
     this.onChange = onChange;
   }
 
@@ -50,9 +52,7 @@ export class Obstacles {
       const neededAtMs = clock.monotonicMs();
       this.byName.set(name, { name, scope, key, error, neededAtMs, isProbing: false });
     }
-    this.stopTicks ??= clock.every(probeIntervalMs, () => {
-      this.tick();
-    });
+    this.ticks.start();
   }
 
   /** Returns an obstacle in the way of one of the keys. */
@@ -72,8 +72,7 @@ export class Obstacles {
 
   clear(): void {
     this.byName.clear();
-    this.stopTicks?.();
-    this.stopTicks = undefined;
+    this.ticks.stop();
   }
 
   private getNames(key: Uint8Array): Record<Blockage['scope'], string> | undefined {

@@ -4,6 +4,7 @@ import type { ClusterFeatures } from '../../../config/level.js';
 import { toMapKey } from '../../../runtime/bytes.js';
 import type { Clock } from '../../../runtime/clock.js';
 import { transactionCounts } from '../../../observe/transaction-counts.js';
+import { sleep } from '../../../runtime/waits.js';
 import { noKey } from '../../../slots/slot.js';
 import { findGiveUpMs } from '../../../wire/give-up-time.js';
 import { toKvError } from '../../../wire/status.js';
@@ -97,7 +98,7 @@ export class Settlement {
         for (const entry of held) entry.hasWaitedForSkew = true;
         // Their next round accepts skew, so no job that has not waited may join it.
         queue.closeCohort(held);
-        queue.holdUntil(held, new Promise<void>((end) => this.options.clock.after(waitMs, end)));
+        queue.holdUntil(held, sleep(this.options.clock, waitMs));
         queue.closeCohort(entries);
         break;
       }

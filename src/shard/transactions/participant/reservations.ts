@@ -9,6 +9,7 @@
  */
 import type { ClusterFeatures } from '../../../config/level.js';
 import { runAsMicrotask, type Cancel, type Clock } from '../../../runtime/clock.js';
+import { oncePerTick, PeriodicTask } from '../../../runtime/tasks.js';
 import type { Slot } from '../../../slots/slot.js';
 import { TransientMap, TransientSet } from '../../../runtime/transient-map.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
@@ -79,11 +80,12 @@ export class Reservations {
   private readonly exclusions: Exclusions;
   /** Each of these answers a waiting probe if its slot has become free. */
   private readonly probes = new Map<() => void, { readonly round: RoundId; readonly slot: Slot }>();
-  private isAdvanceScheduled = false;
-  private cancelExpiryTimer: Cancel | undefined;
+  /** One timer serves all reservations, and runs only while there are any. */
+  private readonly expiry: PeriodicTask;
 
   constructor(options: ReservationsOptions) {
     this.options = options;
+    this.expiry = new PeriodicTask(options.clock, expiryIntervalMs, () => this.endExpired());
     const { machine, turns } = options;
     this.exclusions = new Exclusions({
       ...options,
@@ -92,14 +94,10 @@ export class Reservations {
         this.advance();
       },
     });
+    // One log entry completes many writes, so a single `advance` in a microtask handles them all.
+    const scheduleAdvance = oncePerTick({ atEndOfTick: runAsMicrotask }, () => this.advance());
     turns.onIdle = () => {
-      // One log entry completes many writes, so a single `advance` handles them all.
-      if (this.isAdvanceScheduled || this.requests.length + this.probes.size === 0) return;
-      this.isAdvanceScheduled = true;
-      runAsMicrotask(() => {
-        this.isAdvanceScheduled = false;
-        this.advance();
-      });
+      if (this.requests.length + this.probes.size > 0) scheduleAdvance();
     };
     machine.onRoundEvent((event) => {
       if (event.kind !== 'finished') return;
@@ -222,8 +220,7 @@ export class Reservations {
     for (const request of this.requests) this.answer(request, { kind: 'wounded' });
     for (const holder of this.holding) this.end(holder);
     this.latestByLane.clear();
-    this.cancelExpiryTimer?.();
-    this.cancelExpiryTimer = undefined;
+    this.expiry.stop();
   }
 
   private findOpen(round: RoundId): Reservation | undefined {
@@ -320,7 +317,7 @@ export class Reservations {
     if (reservation.slots.size === 0) this.holding.add(reservation);
     reservation.slots.add(slot);
     turns.reserve(slot, round);
-    this.scheduleExpiry();
+    this.expiry.start();
   }
 
   private isReady(reservation: Reservation | undefined, slot: Slot): boolean {
@@ -378,19 +375,14 @@ export class Reservations {
     return holders;
   }
 
-  /** One timer serves all reservations, and runs only while there are any. */
-  private scheduleExpiry(): void {
-    const { clock } = this.options;
-    this.cancelExpiryTimer ??= clock.after(expiryIntervalMs, () => {
-      this.cancelExpiryTimer = undefined;
-      const limitMs = clock.monotonicMs() - reservationMsMax;
-      const waiting = new Set(this.requests.map(({ reservation }) => reservation));
-      for (const each of this.latestByLane.values())
-        if (each.state === 'open' && each.renewedAtMs <= limitMs && !waiting.has(each))
-          this.end(each);
-      this.advance();
-      if (this.holders.size > 0) this.scheduleExpiry();
-    });
+  private endExpired(): void {
+    const limitMs = this.options.clock.monotonicMs() - reservationMsMax;
+    const waiting = new Set(this.requests.map(({ reservation }) => reservation));
+    for (const each of this.latestByLane.values())
+      if (each.state === 'open' && each.renewedAtMs <= limitMs && !waiting.has(each))
+        this.end(each);
+    this.advance();
+    if (this.holders.size === 0) this.expiry.stop();
   }
 }
 

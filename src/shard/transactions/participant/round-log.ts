@@ -4,6 +4,7 @@
  */
 import type { Group, ProposeOutcome } from '../../../group/group.js';
 import type { Clock } from '../../../runtime/clock.js';
+import { sleep } from '../../../runtime/waits.js';
 import type { CommandResult } from '../../apply/command.js';
 import {
   encodeCommitCommand,
@@ -96,7 +97,7 @@ export class RoundLog {
     for (;;) {
       const outcome = await propose();
       if (outcome.kind !== 'notApplied' || outcome.reason !== 'overloaded') return outcome;
-      await new Promise<void>((resolve) => this.options.clock.after(finishRetryMs, resolve));
+      await sleep(this.options.clock, finishRetryMs);
     }
   }
 }
