@@ -81,9 +81,9 @@ export interface ShardOptions {
   /** Reaches the other shards of a transaction. */
   readonly link?: TransactionLink;
   /** Returns true if too few replicas of the shard have free disk space. */
-  readonly isDiskFull?: () => boolean;
+  readonly isDiskFull: () => boolean;
   /** Returns the setting `transactionSlotsMax`. */
-  readonly getSlotsMax?: () => number;
+  readonly getSlotsMax: () => number;
   readonly roundLimits?: RoundLimits | undefined;
   readonly valueThresholds?: ValueThresholds | undefined;
 }
@@ -203,7 +203,7 @@ export class Shard {
       now: () => (this.leading ? now() : undefined),
       wallMs: () => clock.wallMs(),
     });
-    const { link = noLink, isDiskFull = () => false, getSlotsMax = () => Infinity } = options;
+    const { link = noLink, isDiskFull, getSlotsMax } = options;
     const rounds = { link, getSlotsMax, limits: options.roundLimits ?? defaultRoundLimits };
     this.transactions = new ShardTransactions({ ...common, ...rounds, gate, isDiskFull, slotLoad });
     this.listenToMachine();

@@ -90,6 +90,8 @@ export class ServedShard {
       initialSlots: () => undefined,
       features: new ClusterFeatures(() => this.level),
       link: this.link,
+      isDiskFull: () => false,
+      getSlotsMax: () => Infinity,
     });
   }
 

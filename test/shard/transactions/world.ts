@@ -265,6 +265,7 @@ export class World {
       initialSlots: () => [{ first: (id - 1) * slotsPerShard, last }],
       features: this.features,
       roundLimits: this.roundLimits,
+      isDiskFull: () => false,
       getSlotsMax: () => this.slotsMax,
     });
     this.replicas.push({ node, group, machine, shard });
