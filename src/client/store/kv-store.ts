@@ -334,9 +334,9 @@ export class KvStore<V> {
    * only within a slot. Redis collections and the keys of locks are skipped. The timeout applies to each page.
    *
    * @example
-   * await kv.put('fruit/apple', 'red');
-   * for await (const { key, value } of kv.list({ prefix: 'fruit/', sorted: true })) {
-   *   console.log(key, value); // fruit/apple red
+   * await kv.put('planet/mars', 'red');
+   * for await (const { key, value } of kv.list({ prefix: 'planet/', sorted: true })) {
+   *   console.log(key, value); // planet/mars red
    * }
    */
   list(options: KeyListOptions & { readonly keysOnly: false }): AsyncGenerator<ListEntry<V>, void>;
