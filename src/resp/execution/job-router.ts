@@ -1,10 +1,7 @@
 /**
- * Runs a Redis job in its slot's executor or in a round, as `chooseJobPath` decides. If its client may
- * use any keys, a job that turns out to leave its slot starts again in a round (rule D177). For example,
- * a script that names a key of another slot is stopped without any effect, and becomes a transaction.
- * A job that is too heavy for one log entry starts again in a round too, on any port (rule D285).
- * A read that finds due hash fields starts again as a write, which logs their expiry (rule D440).
- * A job that finds no memory for a large reply waits here, outside all locks, and starts again (rule D480).
+ * Runs a Redis job in its slot's executor or in a round, as `chooseJobPath` decides, or directly on this
+ * node if it has no keys. An attempt may show that the job needs something else, such as another slot or
+ * more memory. The job then starts again: restart.ts lists the reasons, and `restart` below handles them.
  */
 import type { Clock } from '../../runtime/clock.js';
 import type { Log } from '../../observe/log.js';
@@ -26,18 +23,22 @@ import type { TransactionLink } from '../../shard/transactions/calls.js';
 import { RoundInterrupted, type RoundRunner } from '../../shard/transactions/job.js';
 import { noKey, type Slot } from '../../slots/slot.js';
 import type { Reply } from '../protocol/reply.js';
-import { chooseJobPath, needsRound } from './choose-path.js';
+import { chooseJobPath } from './choose-path.js';
+import { findRestart, RebuildNeededError, type JobAttempt, type Restart } from './restart.js';
 import { createKeyLister, ListingStalled } from './round-listing.js';
 import type { RoutedJob } from '../store/store.js';
-import { HeavyJobError } from '../../shard/executor/job-size.js';
 import { RunQueue } from '../../runtime/run-queue.js';
 import { abandonedError } from '../../shard/base/shard-errors.js';
 import { DamageLog } from '../../shard/base/damage-log.js';
 import { DamagedCollectionError } from '../../shard/values/damage.js';
 import { WorkMeter } from '../../shard/values/work-meter.js';
-import { FieldsDueError } from '../../shard/values/field-expiry/expire-fields.js';
+import { TransactionKeyspace } from '../../shard/values/keyspace.js';
+import { toKvError } from '../../wire/status.js';
 
 type Replies = readonly Reply[];
+
+/** Stands in for the empty key as a start key, because a forwarded job treats an empty one as absent. */
+const keyInSlotZero = Buffer.from('06S');
 
 export interface JobRouterOptions extends Omit<RedisRoundExecutorOptions, 'listKeys'> {
   readonly clock: Clock;
@@ -68,45 +69,71 @@ export class JobRouter {
 
   execute(request: RoutedJob, done: Done<Replies>): void {
     if (request.reservation !== undefined) request.reservation.call = request.call;
-    this.route(request, (error, replies) => {
+    this.start(this.plan(request), done);
+  }
+
+  private plan(request: RoutedJob, originalRead?: RoutedJob): JobAttempt {
+    const { keys } = request.job;
+    const path = keys.length === 0 ? 'noSlot' : chooseJobPath(request.reach, keys, this);
+    return { path, request, originalRead };
+  }
+
+  private start(attempt: JobAttempt, done: Done<Replies>): void {
+    const { path, request, originalRead } = attempt;
+    const settle: Done<Replies> = (error, replies) => {
+      // The client has sent a read, so the expiry of fields does not count as its effect.
+      if (originalRead !== undefined) request.call.markNotApplied();
       if (error instanceof DamagedCollectionError) this.damageLog.add(error);
-      if (error instanceof FieldsDueError) this.restartAsWrite(request, done);
-      else done(error, replies);
-    });
+      const restart = findRestart(attempt, error, replies);
+      if (restart !== undefined && !request.call.ended) return this.restart(restart, attempt, done);
+      // The job may have reserved memory after its caller had gone.
+      if (request.call.ended) request.reservation?.release();
+      done(error, replies);
+    };
+    if (path === 'slot') this.router.execute(request, settle);
+    else if (path === 'round') {
+      const run = (runner: RoundRunner): Promise<Replies> => this.runInRound(request, runner);
+      this.router.coordinate(Object.assign({ run }, request), settle);
+    } else
+      this.runWithoutKeys(request).then(
+        (replies) => settle(undefined, replies),
+        (cause: unknown) => settle(toKvError(cause), undefined),
+      );
   }
 
-  /**
-   * Runs a read as a write, so that it can expire hash fields. It changes nothing else, so it is
-   * retried after an unknown outcome until the call's deadline.
-   */
-  private restartAsWrite(read: RoutedJob, done: Done<Replies>): void {
-    this.route({ ...read, isRead: false }, (error, replies) => {
-      read.call.markNotApplied();
-      if (error instanceof DamagedCollectionError) this.damageLog.add(error);
-      if (error?.code === 'KV_UNKNOWN_OUTCOME' && !read.call.ended) this.execute(read, done);
-      else done(error, replies);
-    });
+  private restart(restart: Restart, attempt: JobAttempt, done: Done<Replies>): void {
+    const { path, request, originalRead } = attempt;
+    const { job, call, reservation } = request;
+    switch (restart.kind) {
+      case 'roundNeeded':
+      case 'listingStalled':
+        return this.start({ path: 'round', request, originalRead }, done);
+      case 'heavy': {
+        // A heavy job may queue behind other heavy jobs. It releases its reply memory first, so
+        // that other large replies need not wait for it.
+        reservation?.release();
+        const heavy = { ...request, job: { ...job, isHeavy: true } };
+        return this.start({ path: 'round', request: heavy, originalRead }, done);
+      }
+      case 'memoryNeeded':
+        // The keys of one slot may have been separated by a pin during the wait.
+        return reservation?.suspendCall(call, () =>
+          this.start(path === 'slot' ? this.plan(request, originalRead) : attempt, done),
+        );
+      case 'fieldsDue':
+        return this.start(this.plan({ ...request, isRead: false }, request), done);
+      case 'expiryUnknown':
+        return this.start(this.plan(restart.read), done);
+      case 'slotNeeded': {
+        const startKey = restart.key.length > 0 ? restart.key : keyInSlotZero;
+        return done(new RebuildNeededError({ startKey }), undefined);
+      }
+      case 'scriptsNeeded':
+        return done(new RebuildNeededError({ sendsHashes: false }), undefined);
+    }
   }
 
-  private route(request: RoutedJob, done: Done<Replies>): void {
-    const { reach, job } = request;
-    if (chooseJobPath(reach, job.keys, this) === 'round') this.coordinate(request, done);
-    else
-      this.router.execute(request, (error, replies) => {
-        if (error instanceof ReplyMemoryError)
-          request.reservation?.suspendCall(request.call, () => this.route(request, done));
-        else if (error instanceof HeavyJobError) {
-          // A heavy job may queue behind other heavy jobs. It releases its reply memory first, so
-          // that other large replies need not wait for it.
-          request.reservation?.release();
-          this.coordinate({ ...request, job: { ...job, isHeavy: true } }, done);
-        } else if (error !== undefined && reach !== 'oneSlot' && needsRound(job, error))
-          this.coordinate(request, done);
-        else done(error, replies);
-      });
-  }
-
-  /** Creates a meter for the work before a job is executed. It rejects once the caller has gone. */
+  /** Creates a meter for work outside the executors. It rejects once the caller has gone. */
   createWorkMeter(call: Call): WorkMeter {
     return new WorkMeter(async () => {
       await RunQueue.of(this.clock).writes.wait();
@@ -119,13 +146,18 @@ export class JobRouter {
     return this.router.findSlot(key);
   }
 
-  private coordinate(request: RoutedJob, done: Done<Replies>): void {
-    const run = (runner: RoundRunner): Promise<Replies> => this.runInRound(request, runner);
-    this.router.coordinate(Object.assign({ run }, request), (error, replies) => {
-      if (error instanceof ReplyMemoryError)
-        request.reservation?.suspendCall(request.call, () => this.coordinate(request, done));
-      else done(error, replies);
+  private async runWithoutKeys({ job, call }: RoutedJob): Promise<Replies> {
+    const keyspace = new TransactionKeyspace({
+      nowMs: this.clock.wallMs(),
+      found: [],
+      random: Math.random,
+      work: this.createWorkMeter(call),
     });
+    const replies = await job.execute(keyspace);
+    // A client that has been told that its job had no effect must not see the job's messages.
+    if (call.ended) throw abandonedError();
+    job.onCommitted?.();
+    return replies;
   }
 
   private runInRound(request: RoutedJob, runner: RoundRunner): Promise<Replies> {
@@ -161,9 +193,9 @@ export class JobRouter {
         // coordinator would only overload that node.
         if (cause instanceof RoundInterrupted && cause.cause instanceof ReplyMemoryError)
           throw cause.cause;
-        if (!(cause instanceof ListingStalled)) throw cause;
-        await cause.waitForPage();
-        return this.runInRound(request, runner);
+        // This wait is part of the attempt, so that the router retries a transient error in it.
+        if (cause instanceof ListingStalled) await cause.waitForPage();
+        throw cause;
       });
   }
 }

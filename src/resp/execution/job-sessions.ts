@@ -18,6 +18,7 @@ import { receiptBytesMax } from '../../shard/executor/job-receipts.js';
 import type { JobSession } from '../../shard/executor/job.js';
 import { encodeReply, type Reply, type RespVersion } from '../protocol/reply.js';
 import type { RedisJobRequest, Store } from '../store/store.js';
+import { RebuildNeededError } from './restart.js';
 
 const sessionIdBytes = 16;
 /** The number of lost leaders after which a job or its inquiry fails with an unknown outcome. */
@@ -117,6 +118,7 @@ export async function executeExactlyOnce(
       idleSessions.push(ticket);
       return replies;
     } catch (cause) {
+      if (cause instanceof RebuildNeededError) idleSessions.push(ticket);
       if (!route.isForwarded || !isReplyLost(cause)) throw cause;
       if (!request.isRead) {
         const replies = await inquire(store, build({ ...ticket, isInquiry: true }), cause);

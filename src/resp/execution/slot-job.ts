@@ -28,7 +28,6 @@ import {
   checkFieldExpiryLevel,
   expireDueFields,
 } from '../../shard/values/field-expiry/expire-fields.js';
-import { SlotNeededError } from '../../shard/values/key-source.js';
 import { WrongTypeError, type TransactionKeyspace } from '../../shard/values/keyspace.js';
 import { rewriteSparseCollections } from '../../shard/values/sparse-collections.js';
 import { ElementBudget } from '../../shard/values/stored-elements.js';
@@ -68,6 +67,7 @@ import { createWorkMeter, type RedisJobRequest } from '../store/store.js';
 import { requireWithinBudget, upgradeRemedy } from '../../config/job-budget.js';
 import { lightJob } from '../../shard/executor/job-size.js';
 import { cheapStepUnits } from '../../shard/values/work-meter.js';
+import { RebuildNeededError } from './restart.js';
 import { JobCommands, type JobCommand } from './job-commands.js';
 import { encodeCommands } from '../protocol/large-requests.js';
 import { measureArgv } from '../protocol/command-reader.js';
@@ -191,14 +191,6 @@ async function prepareLargeJob(slotJob: SlotJob, context: CommandContext): Promi
   };
 }
 
-async function resendWithSources(
-  slotJob: SlotJob,
-  context: CommandContext,
-): Promise<readonly Reply[]> {
-  const job = { ...slotJob, sendsHashes: false };
-  return sendJob(job.encoded === undefined ? job : await prepareLargeJob(job, context), context);
-}
-
 /** Sends a job of a client that caches keys, and tells its tracking what the job has changed. */
 async function sendTrackedJob(
   slotJob: SlotJob,
@@ -237,19 +229,13 @@ function sendJob(slotJob: SlotJob, context: CommandContext): Promise<readonly Re
   };
   const hasReceipt = plainPort?.allowsAnyKeys === true || (slotJob.database ?? 0) > 0;
   const replies = hasReceipt ? executeExactlyOnce(store, build) : store.executeJob(build());
-  return replies.then(
-    (result) => (result === scriptsNeeded ? resendWithSources(slotJob, context) : result),
-    (cause: unknown) => {
-      // A script without keys starts on this node, and starts again in the slot of its first key.
-      if (!(cause instanceof SlotNeededError)) throw cause;
-      const startKey = cause.key.length > 0 ? cause.key : keyInSlotZero;
-      return sendJob({ ...slotJob, startKey }, context);
-    },
-  );
+  return replies.catch(async (cause: unknown) => {
+    if (!(cause instanceof RebuildNeededError)) throw cause;
+    const job = { ...slotJob, ...cause.changes };
+    const isEncodingStale = job.encoded !== undefined && job.sendsHashes !== sendsHashes;
+    return sendJob(isEncodingStale ? await prepareLargeJob(job, context) : job, context);
+  });
 }
-
-/** Stands in for the empty key as a start key, because a forwarded job treats an empty one as absent. */
-const keyInSlotZero = Buffer.from('06S');
 
 function describePlainPort(context: CommandContext): PlainPort | undefined {
   if (context.cluster !== undefined) return undefined;

@@ -24,7 +24,6 @@ import {
   type WriteOutcome,
   type WriteResults,
 } from '../../router/messages/outcomes.js';
-import { ReplyMemoryError } from '../../router/memory/reply-memory.js';
 import { coordinateWrite } from '../../router/round-writes.js';
 import { readSnapshot, type SnapshotValues } from '../../router/snapshot-read.js';
 import type {
@@ -37,7 +36,6 @@ import type { Call } from '../../shard/base/call.js';
 import { mayHaveExpired } from '../../shard/reads/key-check.js';
 import type { ReadResult, ScanPage } from '../../shard/shard.js';
 import type { Awaitable } from '../../runtime/awaitable.js';
-import { TransactionKeyspace } from '../../shard/values/keyspace.js';
 import { hasWallClockTtl } from '../../shard/writes/wall-clock-ttl.js';
 import { findDatabase } from '../../slots/databases.js';
 import { noKey, type Slot } from '../../slots/slot.js';
@@ -323,7 +321,7 @@ export class Store {
     const { router, jobs } = this.options;
     const { keys, blocking } = request.job;
     const { reservation } = request;
-    const [first] = keys;
+    const [first = noKey] = keys;
     const afterRelay = (replies: readonly Reply[]): Awaitable<readonly Reply[]> => {
       reservation?.release();
       return request.waitForRelay?.()?.then(() => replies) ?? replies;
@@ -332,54 +330,26 @@ export class Store {
       reservation?.release();
       throw cause;
     };
-    if (first === undefined) return this.executeWithoutKeys(request).then(afterRelay, onFailure);
     const destination = router.findDestination(first);
-    return this.callWithDeadline<readonly Reply[]>(
-      Object.assign(this.describeWait(first, request.timeoutMs, blocking?.timeoutMs), {
-        isAbandoned: request.isAbandoned,
-      }),
-      (call, done, fail) => {
-        // A blocking command waits for a leader as long as it would wait for an element, so it
-        // survives a slow election.
-        const routingOptions = buildRoutingOptions(
-          call,
-          router,
-          this.chooseWaitMs(first, blocking?.timeoutMs),
-        );
-        jobs.execute(Object.assign(routingOptions, request, { destination }), (error, result) => {
-          if (result === undefined) fail(error ?? missingResultError());
-          else done(result);
-        });
-      },
-    ).then(afterRelay, onFailure);
-  }
-
-  private async executeWithoutKeys(request: RedisJobRequest): Promise<readonly Reply[]> {
-    const { job, reservation, isAbandoned } = request;
-    for (;;) {
-      const keyspace = new TransactionKeyspace({
-        nowMs: this.options.clock.wallMs(),
-        found: [],
-        random: Math.random,
-        work: createWorkMeter(this),
+    const wait: CommandWait = {
+      hasLeader: () => keys.length === 0 || router.mayHaveLeader(this.slotOf(first)),
+      timeoutMs: request.timeoutMs,
+      blockingMs: blocking?.timeoutMs,
+      isAbandoned: request.isAbandoned,
+    };
+    return this.callWithDeadline<readonly Reply[]>(wait, (call, done, fail) => {
+      // A blocking command waits for a leader as long as it would wait for an element, so it
+      // survives a slow election.
+      const routingOptions = buildRoutingOptions(
+        call,
+        router,
+        this.chooseWaitMs(first, blocking?.timeoutMs),
+      );
+      jobs.execute(Object.assign(routingOptions, request, { destination }), (error, result) => {
+        if (result === undefined) fail(error ?? missingResultError());
+        else done(result);
       });
-      try {
-        const replies = await job.execute(keyspace);
-        job.onCommitted?.();
-        return replies;
-      } catch (cause) {
-        if (!(cause instanceof ReplyMemoryError) || reservation === undefined) throw cause;
-      }
-      await this.callWithDeadline<void>({ hasLeader: () => true, isAbandoned }, (call, done) => {
-        reservation.call = call;
-        reservation.wait(() => {
-          // This call exists only to give the wait a deadline. It is detached before it ends,
-          // because the reservation of an ended call is reclaimed.
-          reservation.call = undefined;
-          done();
-        });
-      });
-    }
+    }).then(afterRelay, onFailure);
   }
 
   /** Returns how long a request for this key waits for a leader. */
@@ -388,13 +358,9 @@ export class Store {
     return isPlain ? plainLeaderWaitMs + (blockingMs ?? 0) : (blockingMs ?? leaderWaitMs);
   }
 
-  private describeWait(
-    key: Uint8Array = noKey,
-    timeoutMs?: number,
-    blockingMs?: number,
-  ): CommandWait {
+  private describeWait(key: Uint8Array = noKey, timeoutMs?: number): CommandWait {
     const hasLeader = (): boolean => this.options.router.mayHaveLeader(this.slotOf(key));
-    return { hasLeader, timeoutMs, blockingMs };
+    return { hasLeader, timeoutMs };
   }
 
   private callWithDeadline<T>(

@@ -33,7 +33,10 @@ function listAttempts(line: string, allowsAnyKeys: boolean, error?: KvError): re
     link: noLink,
     log: () => undefined,
   };
-  new JobRouter(router as unknown as Router, options).execute(request as never, () => undefined);
+  new JobRouter(router as unknown as Router, options).execute(
+    { ...request, call: {} } as never,
+    () => undefined,
+  );
   return attempts;
 }
 

@@ -256,6 +256,29 @@ describe('a Redis job that restarts', () => {
       node.rival.release();
     });
 
+  it('keeps using one session for scripts without keys', async () => {
+    await node.send(keylessScript, fates.noReceipt);
+    await node.send(keylessScript, fates.noReceipt);
+    expect(node.forwarded[1]?.session?.id).to.deep.equal(node.forwarded[0]?.session?.id);
+  });
+
+  it('publishes nothing if it has no keys and times out while it runs', async () => {
+    const result = node.send(largeScript);
+    node.clock.jump(2 * commandTimeoutMs);
+    expect(await result).to.include({ code: 'KV_DEADLINE', outcome: 'notApplied' });
+    expect(await node.send(largeScript)).to.have.length(1);
+    expect(node.published).to.deep.equal(['m']);
+  });
+
+  it('makes no further attempt after its deadline', async () => {
+    const late: Fate = (request) => {
+      node.clock.jump(2 * commandTimeoutMs);
+      return fates.otherSlot(request, node);
+    };
+    expect(await node.send(script, late)).to.include({ code: 'KV_DEADLINE' });
+    expect(node.attempts).to.deep.equal(['slot write']);
+  });
+
   it('D140: asks for the receipt of its last attempt', async () => {
     const readReceipt: Fate = (request) => [...node.forward(request), ...replies];
     const lost = [fates.scriptsNeeded, fates.heavy, fates.replyLost];

@@ -1,0 +1,96 @@
+/**
+ * The reasons for which a Redis job starts again from its first command. `findRestart` recognises them,
+ * and `JobRouter.restart` handles them.
+ *
+ * Invariant: a job restarts only after an attempt in which its commands had no effect. For example, a
+ * script that increments a counter and then names a key of another slot restarts in a round, and the
+ * counter grows by one.
+ *
+ * docs/internals/life-of-a-request.md also lists the places that repeat a job for other reasons, such as
+ * a conflict or a lost leader.
+ */
+import { ReplyMemoryError } from '../../router/memory/reply-memory.js';
+import { KvError } from '../../runtime/errors.js';
+import { HeavyJobError } from '../../shard/executor/job-size.js';
+import { FieldsDueError } from '../../shard/values/field-expiry/expire-fields.js';
+import { SlotNeededError } from '../../shard/values/key-source.js';
+import type { Reply } from '../protocol/reply.js';
+import type { RoutedJob } from '../store/store.js';
+import { needsRound } from './choose-path.js';
+import { scriptsNeeded } from './forwarded-scripts.js';
+import { ListingStalled } from './round-listing.js';
+
+/** Each reason states why it cannot recur forever. Besides, no job restarts once its call has ended. */
+export type Restart =
+  /**
+   * The job needs a key of another slot (D177), or its keys have large values that only a round can leave
+   * unread. It moves to a round, where this reason does not arise.
+   */
+  | { readonly kind: 'roundNeeded' }
+  /**
+   * The job is too large for one log entry (D285), or its keys keep expiring before it commits. On any
+   * port, it moves to a round of its own, where this reason does not arise.
+   */
+  | { readonly kind: 'heavy' }
+  /**
+   * The job has found no memory for a large reply, and waits for it outside all locks (D480). Its second
+   * wait is for the largest reply, which it cannot outgrow.
+   */
+  | { readonly kind: 'memoryNeeded' }
+  /** A read has found due hash fields. It becomes a write, which logs their expiry and goes on (D440). */
+  | { readonly kind: 'fieldsDue' }
+  /**
+   * Such a write has an unknown outcome. It has at most expired fields, so it becomes a read again. Only
+   * the call's deadline ends this loop, but each turn needs another lost leader or connection.
+   */
+  | { readonly kind: 'expiryUnknown'; readonly read: RoutedJob }
+  /**
+   * A shard was too slow to list its keys within the job's round, and has answered since. The wait for
+   * that answer fails shortly before the call's deadline (D190).
+   */
+  | { readonly kind: 'listingStalled' }
+  /** A script without keys has named its first one. It moves to that key's slot, and then has a key. */
+  | { readonly kind: 'slotNeeded'; readonly key: Uint8Array }
+  /** The leader lacks a script that was sent as a hash (D271). From then on, the job carries the sources. */
+  | { readonly kind: 'scriptsNeeded' };
+
+/** How a job is tried once. */
+export interface JobAttempt {
+  readonly path: 'noSlot' | 'slot' | 'round';
+  readonly request: RoutedJob;
+  /** Set while a read runs as a write, in order to expire hash fields. */
+  readonly originalRead: RoutedJob | undefined;
+}
+
+/** Returns why a job must start again after an attempt, or undefined if the attempt's result is final. */
+export function findRestart(
+  { path, request, originalRead }: JobAttempt,
+  error: KvError | undefined,
+  replies: readonly Reply[] | undefined,
+): Restart | undefined {
+  if (error === undefined) return replies === scriptsNeeded ? { kind: 'scriptsNeeded' } : undefined;
+  if (error instanceof ReplyMemoryError) return { kind: 'memoryNeeded' };
+  if (error instanceof FieldsDueError && request.isRead) return { kind: 'fieldsDue' };
+  if (error.code === 'KV_UNKNOWN_OUTCOME' && originalRead)
+    return { kind: 'expiryUnknown', read: originalRead };
+  // These two are not KvErrors, so they arrive wrapped by `toKvError`.
+  if (error.cause instanceof ListingStalled) return { kind: 'listingStalled' };
+  if (error.cause instanceof SlotNeededError) return { kind: 'slotNeeded', key: error.cause.key };
+  if (path !== 'slot') return undefined;
+  if (error instanceof HeavyJobError) return { kind: 'heavy' };
+  const mayLeave = request.reach !== 'oneSlot';
+  return mayLeave && needsRound(request.job, error) ? { kind: 'roundNeeded' } : undefined;
+}
+
+/**
+ * Makes `sendJob` build a job again with these changes, on the client's node. `JobRouter` cannot make
+ * them itself, because an inquiry after a lost reply is built there too, and must match its job (D286).
+ */
+export class RebuildNeededError extends KvError {
+  readonly changes: { readonly startKey: Uint8Array } | { readonly sendsHashes: false };
+
+  constructor(changes: RebuildNeededError['changes']) {
+    super('the job must be built again', { code: 'KV_INTERNAL', outcome: 'notApplied' });
+    this.changes = changes;
+  }
+}
