@@ -1,9 +1,7 @@
 import { expect } from 'chai';
 import { Call } from '../../src/shard/base/call.js';
 import type { Engine } from '../../storage/index.js';
-import { defaultLimits } from '../../src/config/limits.js';
 import { timeSliceMs } from '../../src/runtime/time-slice.js';
-import { buildJobRequest } from '../../src/resp/execution/slot-job.js';
 import type { Job } from '../../src/shard/executor/optimistic-executor.js';
 import { lingerMsMax } from '../../src/shard/writes/linger-policy.js';
 import type { Shard } from '../../src/shard/shard.js';
@@ -16,6 +14,7 @@ import { run } from './support/redis-commands.js';
 import { Replica, WholeShard } from './support/replica.js';
 import { ServedShard } from './support/served-shard.js';
 import { DirectRound } from './transactions/direct-round.js';
+import { buildTestJob } from '../resp/support/test-job.js';
 
 const keys = Array.from({ length: 300 }, (_, n) => `key-${n}`);
 /** One read may begin just before the slice ends. */
@@ -257,7 +256,7 @@ describe('a job that reads a large collection', () => {
   /** Starts LRANGE, and calls `onStart` once it is executing. */
   function readList(onStart: () => void, call: Call): Promise<unknown> {
     const commands = ['lrange list 0 -1'.split(' ').map((word) => Buffer.from(word))];
-    const { job } = buildJobRequest({ commands, version: 2 }, defaultLimits);
+    const { job } = buildTestJob({ commands, version: 2 });
     const execute: typeof job.execute = (keyspace) => {
       onStart();
       return job.execute(keyspace);

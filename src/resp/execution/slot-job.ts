@@ -75,7 +75,7 @@ import { measureArgv } from '../protocol/command-reader.js';
 /** What the handlers of one run of a job work on. */
 interface JobRun {
   readonly keyspace: TransactionKeyspace;
-  readonly job: JobContext | undefined;
+  readonly job: JobContext;
   readonly reservation: ReplyReservation | undefined;
   /** True while nothing that the job does or reports depends on the old state of its keys. */
   isBlind: boolean;
@@ -250,50 +250,52 @@ export interface JobOrigin {
 }
 
 /**
- * Builds the request that executes a job locally or forwards it. Without `origin`, the job reaches
- * only its declared keys. Throws KvError for an unknown command or too many keys.
+ * Builds the request that executes a job locally or forwards it. Throws KvError for an unknown command
+ * or too many keys.
  */
 export function buildJobRequest(
   slotJob: SlotJob,
   limits: ApiLimits,
-  origin?: JobOrigin,
+  { host, getPermissions }: JobOrigin,
 ): RedisJobRequest {
   const { database = 0, resolved = new JobCommands(database, slotJob.commands) } = slotJob;
   const { steps } = resolved;
   const loadsKeys = steps.some(({ command }) =>
     command.kind === 'slot' ? command.loadsKeys : !command.publishes,
   );
-  const permissions = loadsKeys ? origin?.getPermissions() : undefined;
+  const permissions = loadsKeys ? getPermissions() : undefined;
   const startKey = database === 0 ? slotJob.startKey : getDatabasePrefix(database);
   const needsStartKey = resolved.keys.length === 0 && loadsKeys && startKey !== undefined;
   const keys = needsStartKey ? [Buffer.from(startKey)] : resolved.keys;
-  checkKeyCount(keys.length, limits, origin?.host);
+  checkKeyCount(keys.length, limits, host);
   const blocking = slotJob.wait && buildBlockingOptions(resolved, slotJob.wait);
   const reach = findReach(steps, database, slotJob.plainPort?.allowsAnyKeys === true);
   const first = reach === 'oneSlot' ? 0 : findFirstKey(slotJob, steps, keys);
-  const reservation = createReservation(slotJob, limits, origin?.host);
+  const reservation =
+    host.replyMemory &&
+    new ReplyReservation(host.replyMemory, limits.largeReplyBytesMax, slotJob.wait?.signal);
   let job: JobContext | undefined;
   let wasBlind = false;
   let appendReport: (() => void) | undefined;
   return {
     job: {
       keys: first === 0 ? keys : keys.slice(first).concat(keys.slice(0, first)),
-      canRestartInRound: origin !== undefined,
+      canRestartInRound: true,
       isHeavy: blocking === undefined && isHeavy(steps, keys),
       hasWrittenBlindly: () => wasBlind,
       loadsKeys,
       listValueKeys: () => resolved.valueKeys,
       execute: async (keyspace) => {
         // Each run has its own outbox, so the messages of an earlier run are dropped (rule D112).
-        job = origin && createJobContext(slotJob, origin.host, permissions, limits);
-        keyspace.features = ClusterFeatures.at(origin?.host.features.level ?? 0);
+        job = createJobContext(slotJob, host, permissions, limits);
+        keyspace.features = ClusterFeatures.at(host.features.level);
         const run = { keyspace, job, reservation, isBlind: false };
         const endReport =
           slotJob.wantChanges === true ? await beginChangeReport(keys, keyspace) : undefined;
         const replies = await runJob(blocking?.findWaitingSteps?.() ?? steps, run, slotJob, limits);
         wasBlind = run.isBlind;
         checkChangedKeys(keys, keyspace, limits);
-        if (origin !== undefined) checkFieldExpiryLevel(keyspace, origin.host.features);
+        checkFieldExpiryLevel(keyspace, host.features);
         const buildReport =
           endReport && replies.length === steps.length ? await endReport() : undefined;
         appendReport = buildReport && (() => replies.push(buildReport()));
@@ -330,21 +332,11 @@ function createJobContext(
   return { permissions, limits, plainPort, scripts: plainPort && peers?.scripts, info, outbox };
 }
 
-function createReservation(
-  { wait }: SlotJob,
-  { largeReplyBytesMax }: ApiLimits,
-  host: JobHost | undefined,
-): ReplyReservation | undefined {
-  return (
-    host?.replyMemory && new ReplyReservation(host.replyMemory, largeReplyBytesMax, wait?.signal)
-  );
-}
-
 /** Throws KvError if a job declares too many keys. */
-function checkKeyCount(count: number, limits: ApiLimits, host: JobHost | undefined): void {
+function checkKeyCount(count: number, limits: ApiLimits, host: JobHost): void {
   if (count <= limits.batchLengthMax) return;
   checkSize('number of keys', count, limits.redisArgumentsMax, '--batch-length-max');
-  if (host?.features.has('largeCommits') !== true)
+  if (!host.features.has('largeCommits'))
     throw overLimitError(
       'number of keys',
       count,
@@ -395,7 +387,7 @@ async function runJob(
   let replies: Reply[];
   keyspace.database = slotJob.database ?? 0;
   keyspace.limits = limits;
-  keyspace.onEvent = job?.outbox.createEventListener();
+  keyspace.onEvent = job.outbox.createEventListener();
   // A write is not blind if a notification or change report reveals whether its key existed.
   run.isBlind =
     keyspace.reach === 'anySlot' && keyspace.onEvent === undefined && slotJob.wantChanges !== true;
@@ -411,7 +403,7 @@ async function runJob(
   // A job with a large reply ends its batch. A batch runs again if one of its jobs gets no reply
   // memory, so each later job could otherwise make this one repeat its work.
   if (reservation !== undefined && reservation.bytes > 0) keyspace.chargeMemory(Infinity);
-  keyspace.chargeMemory(job?.outbox.bytes ?? 0);
+  keyspace.chargeMemory(job.outbox.bytes);
   checkSize(
     'size of a value in bytes',
     keyspace.findLongestStringBytes(),

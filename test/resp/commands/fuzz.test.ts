@@ -1,12 +1,11 @@
 import { expect } from 'chai';
 import { Random } from '../../../raft/random.js';
-import { defaultLimits } from '../../../src/config/limits.js';
 import { KvError } from '../../../src/runtime/errors.js';
 import { commands } from '../../../src/resp/commands/command-table.js';
-import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { Call } from '../../../src/shard/base/call.js';
 import { ServedShard } from '../../shard/support/served-shard.js';
 import { cases } from '../../support/cases.js';
+import { buildTestJob } from '../support/test-job.js';
 
 const keys = ['{1}k', '{1}l', '{1}m'];
 /** Boundary values for numeric arguments. */
@@ -108,10 +107,7 @@ describe('a Redis data command with random arguments', () => {
       const command = [Buffer.from(name), ...picked];
       const said = command.join(' ');
       try {
-        const { job: work, isRead } = buildJobRequest(
-          { commands: [command], version: 3 },
-          defaultLimits,
-        );
+        const { job: work, isRead } = buildTestJob({ commands: [command], version: 3 });
         if (work.keys.some((key) => key.byteLength === 0 || key.byteLength > 100)) continue;
         const done = isRead
           ? served.shard.executeReadOnly(work)

@@ -1,6 +1,4 @@
 import { expect } from 'chai';
-import { defaultLimits } from '../../../src/config/limits.js';
-import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { TransactionKeyspace } from '../../../src/shard/values/keyspace.js';
 import { ListValue } from '../../../src/shard/values/list-value.js';
 import { StoredCollection } from '../../shard/values/stored-collection.js';
@@ -8,6 +6,7 @@ import type { RedisValue } from '../../support/redis-client.js';
 import { expectReplies } from '../support/expect-replies.js';
 import { expectSameReplies } from '../support/random-commands.js';
 import { isInstalled, RealRedis } from '../support/real-redis.js';
+import { buildTestJob } from '../support/test-job.js';
 
 /** Scenarios of commands and expected replies. Each runs in order on one keyspace. */
 const stories: Readonly<
@@ -136,7 +135,7 @@ describe('Redis commands on lists', () => {
       ['LTRIM l 1 0', 0],
     ] as const) {
       const command = line.split(' ').map((word) => Buffer.from(word));
-      const { job: work } = buildJobRequest({ commands: [command], version: 2 }, defaultLimits);
+      const { job: work } = buildTestJob({ commands: [command], version: 2 });
       const found = [[Buffer.from('l'), { value: list.value, expiresAtMs: 0 }]] as const;
       await work.execute(new TransactionKeyspace({ nowMs: 1, random: () => 0, found }));
       expect(await list.store(), line).to.equal(records);

@@ -1,9 +1,7 @@
 import { Readable } from 'node:stream';
 import { expect } from 'chai';
-import { defaultLimits } from '../../../src/config/limits.js';
 import { findCommand } from '../../../src/resp/commands/command-table.js';
 import { buildPagedReply } from '../../../src/resp/commands/support/paged-reply.js';
-import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import {
   array,
   bulk,
@@ -19,6 +17,7 @@ import { countPagePairs } from '../../shard/support/page-counter.js';
 import { run } from '../../shard/support/redis-commands.js';
 import { ServedShard } from '../../shard/support/served-shard.js';
 import { parse, type RedisValue } from '../../support/redis-client.js';
+import { buildTestJob } from '../support/test-job.js';
 
 const listMembers = (from: number, length: number): string[] =>
   Array.from({ length }, (_, n) => `m${1000 + from + n}`);
@@ -60,7 +59,7 @@ describe('reads of large collections', function () {
     ...lines: string[]
   ): Promise<RedisValue | undefined> {
     const commands = lines.map((line) => line.split(' ').map((word) => Buffer.from(word)));
-    const { job } = buildJobRequest({ commands, version: 2 }, defaultLimits);
+    const { job } = buildTestJob({ commands, version: 2 });
     const execute: typeof job.execute = (keyspace) => {
       keyspace
         .find(Buffer.from('{s}a'), 'set')
@@ -95,7 +94,7 @@ describe('reads of large collections', function () {
         toWords('sadd {t}most a b'),
       ];
       const command = findCommand(toWords(line)[0]);
-      const { job } = buildJobRequest({ commands, version: 2 }, defaultLimits);
+      const { job } = buildTestJob({ commands, version: 2 });
       let last: Reply | undefined;
       const execute: typeof job.execute = async (keyspace) => {
         const replies = await job.execute(keyspace);

@@ -1,12 +1,11 @@
 import { expect } from 'chai';
-import { defaultLimits } from '../../../src/config/limits.js';
-import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { encodeReply } from '../../../src/resp/protocol/reply.js';
 import { Call } from '../../../src/shard/base/call.js';
 import { ServedShard } from '../../shard/support/served-shard.js';
 import { keyOn, World } from '../../shard/transactions/world.js';
 import { parse, type RedisValue } from '../../support/redis-client.js';
 import { WorldRedis } from '../support/world-redis.js';
+import { buildTestJob } from '../support/test-job.js';
 
 const listNumbers = (from: number, to: number): string[] =>
   Array.from({ length: to - from }, (_, n) => String(from + n));
@@ -22,7 +21,7 @@ describe('a collection with one record per element', function () {
   /** Executes the commands as one transaction, and returns the last reply. */
   async function run(...lines: readonly (readonly string[])[]): Promise<RedisValue | undefined> {
     const commands = lines.map((words) => words.map((word) => Buffer.from(word)));
-    const { job } = buildJobRequest({ commands, version: 2 }, defaultLimits);
+    const { job } = buildTestJob({ commands, version: 2 });
     const [replies] = await Promise.all([served.shard.execute(job, new Call()), served.settle()]);
     return replies.map((each) => parse(encodeReply(each, 2).toString('latin1'), 0)?.value).at(-1);
   }
@@ -30,10 +29,7 @@ describe('a collection with one record per element', function () {
   /** Returns the collection id of the key `k`, or "packed". */
   async function findLayout(): Promise<string> {
     const key = Buffer.from('k');
-    const { job } = buildJobRequest(
-      { commands: [[Buffer.from('DEL'), key]], version: 2 },
-      defaultLimits,
-    );
+    const { job } = buildTestJob({ commands: [[Buffer.from('DEL'), key]], version: 2 });
     let layout = 'absent';
     const execute: typeof job.execute = (keyspace) => {
       const value = keyspace.get(key);

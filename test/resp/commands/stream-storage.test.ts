@@ -1,9 +1,7 @@
 import { crc32 } from 'node:zlib';
 import { expect } from 'chai';
 import { Random } from '../../../raft/random.js';
-import { defaultLimits } from '../../../src/config/limits.js';
 import { KvError } from '../../../src/runtime/errors.js';
-import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { encodeReply } from '../../../src/resp/protocol/reply.js';
 import { Call } from '../../../src/shard/base/call.js';
 import { slotOf } from '../../../src/slots/slot.js';
@@ -11,6 +9,7 @@ import { ServedShard } from '../../shard/support/served-shard.js';
 import { cases } from '../../support/cases.js';
 import { parse, type RedisValue } from '../../support/redis-client.js';
 import { MemoryRedis } from '../support/memory-redis.js';
+import { buildTestJob } from '../support/test-job.js';
 
 const range = (first: number, last: number): number[] =>
   Array.from({ length: last - first + 1 }, (_, at) => first + at);
@@ -26,7 +25,7 @@ describe('a stream', function () {
   /** Executes the commands as one transaction, and returns their replies or that of its failure. */
   async function run(commands: readonly string[]): Promise<readonly RedisValue[]> {
     const argvs = commands.map((text) => text.split(' ').map((word) => Buffer.from(word)));
-    const { job } = buildJobRequest({ commands: argvs, version: 2 }, defaultLimits);
+    const { job } = buildTestJob({ commands: argvs, version: 2 });
     try {
       const [replies] = await Promise.all([served.shard.execute(job, new Call()), served.settle()]);
       return replies.map(

@@ -1,10 +1,9 @@
 import { expect } from 'chai';
 import { Call } from '../../../src/shard/base/call.js';
 import { batchDelayMsMax } from '../../../src/shard/base/proposal-batcher.js';
-import { defaultLimits } from '../../../src/config/limits.js';
-import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { bytes, put, write } from '../../shard/support/command-texts.js';
 import { ServedShard } from '../../shard/support/served-shard.js';
+import { buildTestJob } from '../support/test-job.js';
 
 describe('a leader with entries in flight', () => {
   let served: ServedShard;
@@ -12,7 +11,7 @@ describe('a leader with entries in flight', () => {
 
   function hset(key: string): Promise<unknown> {
     const commands = [['hset', key, 'f', 'v'].map((word) => Buffer.from(word))];
-    const { job } = buildJobRequest({ commands, version: 2 }, defaultLimits);
+    const { job } = buildTestJob({ commands, version: 2 });
     return served.shard.execute(job, new Call()).catch((error: unknown) => error);
   }
 

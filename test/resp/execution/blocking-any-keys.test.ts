@@ -1,7 +1,6 @@
 import { expect } from 'chai';
-import { defaultLimits } from '../../../src/config/limits.js';
 import { KvError } from '../../../src/runtime/errors.js';
-import { buildJobRequest, type WaitOptions } from '../../../src/resp/execution/slot-job.js';
+import type { WaitOptions } from '../../../src/resp/execution/slot-job.js';
 import { encodeReply } from '../../../src/resp/protocol/reply.js';
 import { Call } from '../../../src/shard/base/call.js';
 import type { Job } from '../../../src/shard/executor/job.js';
@@ -13,6 +12,7 @@ import { cases } from '../../support/cases.js';
 import { ManualClock } from '../../support/manual-clock.js';
 import { parse, type RedisValue } from '../../support/redis-client.js';
 import { isString } from '../../../src/shard/values/value.js';
+import { buildTestJob } from '../support/test-job.js';
 
 const toName = (key: Uint8Array): string => Buffer.from(key).toString();
 const unavailable = new KvError('no leader', { code: 'KV_UNAVAILABLE', outcome: 'notApplied' });
@@ -51,7 +51,7 @@ class MemoryRounds {
   async ask(command: string, options?: Partial<WaitOptions>): Promise<RedisValue> {
     const commands = [command.split(' ').map((word) => Buffer.from(word))];
     const wait = { ms: 5000, waitedMs: 0, ...options };
-    const { job } = buildJobRequest({ commands, version: 2, wait }, defaultLimits);
+    const { job } = buildTestJob({ commands, version: 2, wait });
     try {
       const replies = await this.blocked.execute(job, new Call(), this.runInRound);
       const text = replies.map((reply) => encodeReply(reply, 2).toString()).join('');

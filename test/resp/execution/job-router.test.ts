@@ -1,9 +1,7 @@
 import { expect } from 'chai';
-import { defaultLimits } from '../../../src/config/limits.js';
 import { KvError } from '../../../src/runtime/errors.js';
 import { JobRouter } from '../../../src/resp/execution/job-router.js';
 import { attachSession } from '../../../src/resp/execution/job-sessions.js';
-import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import type { RedisJobRequest } from '../../../src/resp/store/store.js';
 import type { Router, Done } from '../../../src/router/router.js';
 import { crossSlotError } from '../../../src/shard/base/shard-errors.js';
@@ -11,6 +9,7 @@ import { noLink } from '../../../src/shard/transactions/shard-transactions.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { ManualClock } from '../../support/manual-clock.js';
 import { createSeededRandom } from '../../support/seeded-random.js';
+import { buildTestJob } from '../support/test-job.js';
 
 /** Lists the ways in which a command is tried, if the attempt in one slot fails with `error`. */
 function listAttempts(line: string, allowsAnyKeys: boolean, error?: KvError): readonly string[] {
@@ -25,7 +24,7 @@ function listAttempts(line: string, allowsAnyKeys: boolean, error?: KvError): re
   };
   const commands = [line.split(' ').map((word) => Buffer.from(word))];
   const plainPort = { allowsAnyKeys, defaultDatabase: 0 };
-  const request = buildJobRequest({ commands, version: 2, plainPort }, defaultLimits);
+  const request = buildTestJob({ commands, version: 2, plainPort });
   const options = {
     random: createSeededRandom(),
     atEndOfTick: setImmediate,
@@ -58,7 +57,7 @@ describe('the route of a Redis job', () => {
     const build = (names: string): RedisJobRequest => {
       const commands = [...names].map((name) => [Buffer.from('INCR'), Buffer.from(name)]);
       const plainPort = { allowsAnyKeys: true, defaultDatabase: 0 };
-      return buildJobRequest({ commands, version: 2, plainPort }, defaultLimits);
+      return buildTestJob({ commands, version: 2, plainPort });
     };
     // The slots of a to e are 15495, 3300, 7365, 11298 and 15363.
     expect(build('acbde').job.keys.join('')).to.equal('bdeac');

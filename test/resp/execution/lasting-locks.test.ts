@@ -1,10 +1,8 @@
 import { expect } from 'chai';
 import { Attempts } from '../../../src/client/attempts.js';
 import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
-import { defaultLimits } from '../../../src/config/limits.js';
 import type { KvError } from '../../../src/runtime/errors.js';
 import { stopwatch } from '../../../src/resp/scripts/lua-interpreter.js';
-import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { nilArray } from '../../../src/resp/protocol/reply.js';
 import { Router } from '../../../src/router/router.js';
 import { notLeaderError } from '../../../src/router/forwarding/delivery-errors.js';
@@ -17,6 +15,7 @@ import { lock, store } from '../../shard/support/planted-locks.js';
 import { RecordedCall, ServedShard } from '../../shard/support/served-shard.js';
 import { ManualClock } from '../../support/manual-clock.js';
 import { ShardRedis } from '../support/shard-redis.js';
+import { buildTestJob } from '../support/test-job.js';
 
 const key = bytes('k');
 
@@ -83,7 +82,7 @@ describe('a request for a slot that stays unavailable', () => {
   function start(served: ServedShard, line: string, withinMs: number): RecordedCall<unknown> {
     const commands = [line.split(' ').map((word) => Buffer.from(word))];
     const wait = line.startsWith('blpop') ? { ms: 5000, waitedMs: 0 } : undefined;
-    const { job } = buildJobRequest({ commands, version: 2, wait }, defaultLimits);
+    const { job } = buildTestJob({ commands, version: 2, wait });
     const call = Object.assign(new RecordedCall(), {
       deadlineMs: served.clock.monotonicMs() + withinMs,
     });
@@ -151,7 +150,7 @@ describe('a job with many slow scripts', () => {
     const served = ServedShard.leading();
     const lines = ['SET {k}a 1', 'COPY {k}a {k}b', 'COPY {k}a {k}c'];
     const commands = lines.map((line) => line.split(' ').map((word) => Buffer.from(word)));
-    const { job } = buildJobRequest({ commands, version: 2 }, defaultLimits);
+    const { job } = buildTestJob({ commands, version: 2 });
     let nowMs = 0;
     Object.assign(stopwatch, { monotonicMs: () => (nowMs += 18_000) });
     const failure = await served.shard.execute(job, new Call()).catch((error: unknown) => error);

@@ -1,9 +1,7 @@
 import { expect } from 'chai';
 import { Random } from '../../../raft/random.js';
-import { defaultLimits } from '../../../src/config/limits.js';
 import { KvError } from '../../../src/runtime/errors.js';
 import type { Reply } from '../../../src/resp/protocol/reply.js';
-import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { isTransientError } from '../../../src/router/router.js';
 import { Call } from '../../../src/shard/base/call.js';
 import type { Job } from '../../../src/shard/shard.js';
@@ -15,6 +13,7 @@ import { ServedShard } from '../../shard/support/served-shard.js';
 import { emptyStepArgs } from '../../shard/support/step-args.js';
 import { reportOf } from '../../shard/support/two-shards.js';
 import { cases } from '../../support/cases.js';
+import { buildTestJob } from '../support/test-job.js';
 
 const keys = ['{t}a', '{t}b', '{t}c'];
 /** Other clients write this key constantly, so jobs that read it conflict and are retried. */
@@ -26,7 +25,7 @@ type Replies = readonly Reply[];
 function workOf(words: readonly string[]): Job<Replies> {
   const commands = [words.map((word) => Buffer.from(word))];
   const wait = { ms: 1e9, waitedMs: 0 };
-  return buildJobRequest({ commands, version: 2, wait }, defaultLimits).job;
+  return buildTestJob({ commands, version: 2, wait }).job;
 }
 
 const textOf = (reply: Reply | undefined): string | undefined =>

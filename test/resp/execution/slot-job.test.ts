@@ -1,16 +1,15 @@
 import { expect } from 'chai';
-import { defaultLimits } from '../../../src/config/limits.js';
 import { encodeReply, type Reply } from '../../../src/resp/protocol/reply.js';
 import { decodeReply } from '../../../src/resp/protocol/reply-reader.js';
-import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { TransactionKeyspace } from '../../../src/shard/values/keyspace.js';
+import { buildTestJob } from '../support/test-job.js';
 
 const key = Buffer.from('k');
 const wordsOf = (line: string): Buffer[] => line.split(' ').map((word) => Buffer.from(word));
 
 /** Executes commands on one key that holds a string, and returns their replies. */
 async function replies(value: Buffer, ...lines: readonly string[]): Promise<readonly Reply[]> {
-  const work = buildJobRequest({ commands: lines.map(wordsOf), version: 2 }, defaultLimits);
+  const work = buildTestJob({ commands: lines.map(wordsOf), version: 2 });
   const found = [[key, { value, expiresAtMs: 0 }]] as const;
   return work.job.execute(new TransactionKeyspace({ nowMs: 1, random: () => 0, found }));
 }

@@ -1,6 +1,4 @@
 import { expect } from 'chai';
-import { defaultLimits } from '../../../src/config/limits.js';
-import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { Call } from '../../../src/shard/base/call.js';
 import { slotCount } from '../../../src/slots/slot.js';
 import { freezeScriptTime } from '../../resp/support/world-redis.js';
@@ -8,6 +6,7 @@ import { RedisClient } from '../../support/redis-client.js';
 import { lock, persist } from '../support/planted-locks.js';
 import { damageCases, fillSortedSet, fillStream } from './damage-cases.js';
 import { DamagedShard, words } from './damaged-shard.js';
+import { buildTestJob } from '../../resp/support/test-job.js';
 
 const refusal =
   /^-ERR the key "k" is damaged: .+ run `quorate cluster check --deep --repair`, or delete the key$/;
@@ -95,7 +94,7 @@ describe('a write to a damaged collection', function () {
     await shard.run(fillSortedSet(200));
     await shard.hideMembersAbove('k', 1);
     const commands = [['ZREM', 'k', 'm7'].map((word) => Buffer.from(word))];
-    const { job } = buildJobRequest({ commands, version: 2 }, defaultLimits);
+    const { job } = buildTestJob({ commands, version: 2 });
     // An exclusive job first waits for the entries in flight, among which is the lock.
     served.group.atOnce = false;
     const failing = served.shard

@@ -1,14 +1,13 @@
 import { expect } from 'chai';
-import { defaultLimits } from '../../../src/config/limits.js';
-import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { Call } from '../../../src/shard/base/call.js';
 import { run } from '../support/redis-commands.js';
 import { ServedShard } from '../support/served-shard.js';
+import { buildTestJob } from '../../resp/support/test-job.js';
 
 function blockingPop(served: ServedShard): Promise<unknown> {
   const commands = [['blpop', 'q', '1'].map((word) => Buffer.from(word))];
   const wait = { ms: 1000, waitedMs: 0 };
-  const { job } = buildJobRequest({ commands, version: 2, wait }, defaultLimits);
+  const { job } = buildTestJob({ commands, version: 2, wait });
   return served.shard.execute(job, new Call()).catch((error: unknown) => error);
 }
 

@@ -1,7 +1,5 @@
 /** A pin moves a collection's records in several log entries, between which a slow read can take its snapshot. */
 import { expect } from 'chai';
-import { defaultLimits } from '../../../src/config/limits.js';
-import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { Call } from '../../../src/shard/base/call.js';
 import type { PinStep } from '../../../src/shard/migration/pin-step.js';
 import { slotCount, slotOf, toSlotOrPin } from '../../../src/slots/slot.js';
@@ -9,6 +7,7 @@ import { bytes } from '../support/command-texts.js';
 import { carryOf, pinAt } from '../support/pinning.js';
 import { run } from '../support/redis-commands.js';
 import { ServedShard } from '../support/served-shard.js';
+import { buildTestJob } from '../../resp/support/test-job.js';
 
 const key = bytes('{s}hash');
 const pin = { slot: toSlotOrPin(slotCount), key, isPrefix: false };
@@ -44,7 +43,7 @@ describe('a job whose snapshot has only some records of a collection', () => {
         return getMany(...args);
       };
       const commands = [setAllFields.split(' ').map((word) => Buffer.from(word))];
-      const { job } = buildJobRequest({ commands, version: 2 }, defaultLimits);
+      const { job } = buildTestJob({ commands, version: 2 });
       let runs = 0;
       const execute: typeof job.execute = async (keyspace) => {
         const replies = await job.execute(keyspace);

@@ -1,6 +1,4 @@
 import { expect } from 'chai';
-import { defaultLimits } from '../../../src/config/limits.js';
-import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { encodeReply, type Reply } from '../../../src/resp/protocol/reply.js';
 import type { Part } from '../../../src/shard/apply/transactions/part.js';
 import { encodeValue } from '../../../src/shard/apply/codecs/value-codec.js';
@@ -15,6 +13,7 @@ import { slotOf } from '../../../src/slots/slot.js';
 import { parse } from '../../support/redis-client.js';
 import { bytes, text } from '../support/command-texts.js';
 import { createSeededRandom } from '../../support/seeded-random.js';
+import { buildTestJob } from '../../resp/support/test-job.js';
 
 const executor = new RedisRoundExecutor({
   random: createSeededRandom(),
@@ -75,7 +74,7 @@ async function execute(
   const decode = (reply: Reply): unknown => parse(encodeReply(reply, 2).toString(), 0)?.value;
   const jobs = lines.map((line): RedisRoundJob => {
     const commands = line.split(', ').map((each) => each.split(' ').map((w) => Buffer.from(w)));
-    const { job, isRead, growsData } = buildJobRequest({ commands, version: 2 }, defaultLimits);
+    const { job, isRead, growsData } = buildTestJob({ commands, version: 2 });
     return {
       job,
       growsData,

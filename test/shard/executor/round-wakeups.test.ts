@@ -1,7 +1,5 @@
 import { expect } from 'chai';
-import { defaultLimits } from '../../../src/config/limits.js';
 import { JobRouter } from '../../../src/resp/execution/job-router.js';
-import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { encodeReply, type Reply } from '../../../src/resp/protocol/reply.js';
 import type { Router, Done, JobRequest, RoundRequest } from '../../../src/router/router.js';
 import { Call } from '../../../src/shard/base/call.js';
@@ -11,6 +9,7 @@ import { toKvError } from '../../../src/wire/status.js';
 import { parse } from '../../support/redis-client.js';
 import { keyOn, World } from '../transactions/world.js';
 import { createSeededRandom } from '../../support/seeded-random.js';
+import { buildTestJob } from '../../resp/support/test-job.js';
 
 type Replies = readonly Reply[];
 
@@ -52,7 +51,7 @@ describe('blocked Redis clients on three shards', () => {
     const commands = lines.map((line) => line.split(' ').map((word) => Buffer.from(word)));
     const plainPort = { allowsAnyKeys: true, defaultDatabase: 0 };
     const wait = { ms: 60_000, waitedMs: 0 };
-    const request = buildJobRequest({ commands, version: 2, plainPort, wait }, defaultLimits);
+    const request = buildTestJob({ commands, version: 2, plainPort, wait });
     const call = new Call();
     const received: string[] = [];
     jobs.execute({ ...request, call } as never, (error, replies = []) => {

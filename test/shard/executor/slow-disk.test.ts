@@ -1,11 +1,10 @@
 import { expect } from 'chai';
 import { Call } from '../../../src/shard/base/call.js';
 import { MemoryEngine, type SnapshotPageOptions } from '../../../storage/index.js';
-import { defaultLimits } from '../../../src/config/limits.js';
-import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { run } from '../support/redis-commands.js';
 import { Replica } from '../support/replica.js';
 import { ServedShard } from '../support/served-shard.js';
+import { buildTestJob } from '../../resp/support/test-job.js';
 
 /** An engine that lets a test act while a read waits for the disk. Each hook runs once. */
 class WaitingEngine extends MemoryEngine {
@@ -79,7 +78,7 @@ describe('Redis commands whose reads wait for the disk', () => {
   it('stop reading a large collection once their request has ended', async () => {
     await run(served, `rpush list ${Array.from({ length: 5000 }, (_, n) => n).join(' ')}`);
     const commands = ['lrange list 0 -1'.split(' ').map((word) => Buffer.from(word))];
-    const { job } = buildJobRequest({ commands, version: 2 }, defaultLimits);
+    const { job } = buildTestJob({ commands, version: 2 });
     const call = new Call();
     engine.duringPrefetch = () => Promise.resolve(call.end());
     const outcome = await served.shard.executeReadOnly(job, call).catch((error: unknown) => error);

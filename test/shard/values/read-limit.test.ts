@@ -8,9 +8,8 @@ import { ElementReader } from '../../../src/shard/values/stored-elements.js';
 import type { CollectionMetadata } from '../../../src/shard/values/value.js';
 import { instanceRange, MemoryEngine, replicaPrefix } from '../../../storage/index.js';
 import { TransactionKeyspace } from '../../../src/shard/values/keyspace.js';
-import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
-import { defaultLimits } from '../../../src/config/limits.js';
 import { jobBudget } from '../../../src/config/job-budget.js';
+import { buildTestJob } from '../../resp/support/test-job.js';
 
 /** The engine has none of the elements, so only the size in the metadata can exceed a limit. */
 function describeCollection(size: number): CollectionMetadata & { readonly reader: ElementReader } {
@@ -69,7 +68,7 @@ describe('a command on a large collection', () => {
       work: metadata.reader,
     });
     const commands = [line.split(' ').map((word) => Buffer.from(word))];
-    const { job } = buildJobRequest({ commands, version: 2 }, defaultLimits);
+    const { job } = buildTestJob({ commands, version: 2 });
     return job.execute(keyspace).then(() => 'done', String);
   }
 

@@ -1,0 +1,24 @@
+/** Builds Redis jobs for tests that have no connection. */
+import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
+import { defaultLimits } from '../../../src/config/limits.js';
+import { buildJobRequest, type SlotJob } from '../../../src/resp/execution/slot-job.js';
+import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
+import type { RedisJobRequest } from '../../../src/resp/store/store.js';
+
+const host = {
+  features: ClusterFeatures.at(supportedClusterLevel),
+  broker: new PubSubBroker(() => undefined),
+  info: () => ({}),
+};
+
+/**
+ * Builds a job that reaches only its declared keys. It stays in its slot even if it is heavy, because
+ * most tests submit it directly to a shard, where nothing would restart it.
+ */
+export function buildTestJob(slotJob: SlotJob): RedisJobRequest {
+  const request = buildJobRequest(slotJob, defaultLimits, {
+    host,
+    getPermissions: () => undefined,
+  });
+  return { ...request, job: { ...request.job, canRestartInRound: false } };
+}
