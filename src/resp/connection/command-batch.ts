@@ -16,10 +16,10 @@ import { toKvError } from '../../wire/status.js';
 import { extractKeys, type CommandContext, type SlotCommand } from '../definition/command.js';
 import { dispatchBatch, dispatchCommandAsync } from '../execution/dispatch.js';
 import { keepsConnectionOrder } from '../definition/plain-port.js';
+import { executeSlotJob } from '../execution/send-job.js';
 import type { Argv } from '../protocol/arguments.js';
 import { connectionClosedReply, kvErrorToReply } from '../protocol/errors.js';
 import type { Reply } from '../protocol/reply.js';
-import { executeSlotJob } from '../execution/slot-job.js';
 import { lightJob } from '../../shard/executor/job-size.js';
 
 interface BatchedCommand {

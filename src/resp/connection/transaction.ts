@@ -25,6 +25,7 @@ import { createCommandBuilder } from '../commands/support/command-builder.js';
 import { dispatchCommandAsync } from '../execution/dispatch.js';
 import { allowsAnyKeys } from '../definition/plain-port.js';
 import { findRedirect } from '../execution/redirects.js';
+import { executeSlotJob } from '../execution/send-job.js';
 import type { Argv } from '../protocol/arguments.js';
 import { measureArgv, type ReaderLimits } from '../protocol/command-reader.js';
 import { decodeReply } from '../protocol/reply-reader.js';
@@ -40,7 +41,6 @@ import {
   smallReplyBytesMax,
   type Reply,
 } from '../protocol/reply.js';
-import { executeSlotJob } from '../execution/slot-job.js';
 import { findCacheableKeys } from './cacheable-keys.js';
 import { jobBudget, oneEntryLimits, upgradeRemedy } from '../../config/job-budget.js';
 import { findJobHandler } from '../execution/job-commands.js';

@@ -10,7 +10,7 @@ import { toKvError } from '../../wire/status.js';
 import { parseTimeoutArg, type Argv } from '../protocol/arguments.js';
 import type { BlockingSpec, CommandContext, SlotCommand } from '../definition/command.js';
 import { isNil, nilArray, type Reply } from '../protocol/reply.js';
-import { executeSlotJob } from './slot-job.js';
+import { executeSlotJob } from './send-job.js';
 
 const pollTimeoutMs = 5000;
 

@@ -24,7 +24,7 @@ import {
   type Attempt,
 } from './fast-paths.js';
 import { awaitAllParts, callbackToPromise } from '../store/partial-failure.js';
-import { executeSlotJob } from './slot-job.js';
+import { executeSlotJob } from './send-job.js';
 
 export interface DispatchContext extends CommandContext {
   /** Replaces `choosePath`, so that a test can force a path. A node never sets this field. */

@@ -4,7 +4,7 @@ import { defaultLimits as limits } from '../../../src/config/limits.js';
 import type { CommandRequest } from '../../../proto/messages.js';
 import { JobRouter } from '../../../src/resp/execution/job-router.js';
 import { ListingStalled } from '../../../src/resp/execution/round-listing.js';
-import { executeSlotJob } from '../../../src/resp/execution/slot-job.js';
+import { executeSlotJob } from '../../../src/resp/execution/send-job.js';
 import { Store, type RoutedJob } from '../../../src/resp/store/store.js';
 import { bulk, type Reply } from '../../../src/resp/protocol/reply.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';

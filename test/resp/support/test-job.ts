@@ -1,7 +1,8 @@
 /** Builds Redis jobs for tests that have no connection. */
 import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
 import { defaultLimits } from '../../../src/config/limits.js';
-import { buildJobRequest, type SlotJob } from '../../../src/resp/execution/slot-job.js';
+import { buildJobRequest } from '../../../src/resp/execution/build-job.js';
+import type { SlotJob } from '../../../src/resp/execution/slot-job.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import type { RedisJobRequest } from '../../../src/resp/store/store.js';
 

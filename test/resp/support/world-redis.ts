@@ -1,9 +1,10 @@
 /** Redis jobs of the plain port on the three shards of the transaction tests' world. */
 import { allPermissions, type UserPermissions } from '../../../src/auth/access.js';
 import { defaultLimits } from '../../../src/config/limits.js';
+import { buildJobRequest } from '../../../src/resp/execution/build-job.js';
 import { attachSession } from '../../../src/resp/execution/job-sessions.js';
 import { createKeyLister } from '../../../src/resp/execution/round-listing.js';
-import { buildJobRequest, type SlotJob } from '../../../src/resp/execution/slot-job.js';
+import type { SlotJob } from '../../../src/resp/execution/slot-job.js';
 import { encodeReply, type Reply } from '../../../src/resp/protocol/reply.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import { KeyspaceNotifier } from '../../../src/resp/pubsub/keyspace-notifier.js';

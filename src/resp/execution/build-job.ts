@@ -1,0 +1,220 @@
+/**
+ * Turns a job's description into the request that `JobRouter` executes: its keys, its reach, and the
+ * functions that run or forward it. The client's node does this, and so does a node that receives the job.
+ */
+import type { UserPermissions } from '../../auth/access.js';
+import { ClusterFeatures } from '../../config/level.js';
+import { type ApiLimits, defaultRequestBytesMax } from '../../config/limits.js';
+import { invalid } from '../../runtime/errors.js';
+import { checkKey, isValidKey, overLimitError } from '../../router/messages/convert.js';
+import { ReplyReservation } from '../../router/memory/reply-memory.js';
+import type { BlockingOptions } from '../../shard/executor/blocked-jobs.js';
+import { checkFieldExpiryLevel } from '../../shard/values/field-expiry/expire-fields.js';
+import type { TransactionKeyspace } from '../../shard/values/keyspace.js';
+import { getDatabasePrefix } from '../../slots/databases.js';
+import { slotOf } from '../../slots/slot.js';
+import type { JobContext, JobHost } from '../definition/command.js';
+import { bulk, isNil, type Reply } from '../protocol/reply.js';
+import { Outbox } from '../pubsub/outbox.js';
+import { beginChangeReport } from '../tracking/change-report.js';
+import { findReach } from './choose-path.js';
+import type { RedisJobRequest } from '../store/store.js';
+import { upgradeRemedy } from '../../config/job-budget.js';
+import { lightJob } from '../../shard/executor/job-size.js';
+import { JobCommands, type JobCommand } from './job-commands.js';
+import { measureArgv } from '../protocol/command-reader.js';
+import { buildForwardedRequest, type SlotJob, type WaitOptions } from './slot-job.js';
+import { checkSize, runJob } from './run-job.js';
+
+/**
+ * A job with fewer keys than this is coordinated by the shard of its first key. At cluster level 5,
+ * commands are counted instead of keys; see `findFirstKey`.
+ */
+const longJobLengthMin = 5;
+
+/** A command with more arguments is assumed to be heavy, which saves a first attempt as a light job. */
+export const lightArgumentsMax = 10_000;
+
+/** The node that builds a job, and the user for whom it does so. */
+export interface JobOrigin {
+  readonly host: JobHost;
+  /** Returns undefined if the permissions are unknown. Called only for a job that needs them. */
+  readonly getPermissions: () => UserPermissions | undefined;
+}
+
+/**
+ * Builds the request that executes a job locally or forwards it. Throws KvError for an unknown command
+ * or too many keys.
+ */
+export function buildJobRequest(
+  slotJob: SlotJob,
+  limits: ApiLimits,
+  { host, getPermissions }: JobOrigin,
+): RedisJobRequest {
+  const { database = 0, resolved = new JobCommands(database, slotJob.commands) } = slotJob;
+  const { steps } = resolved;
+  const loadsKeys = steps.some(({ command }) =>
+    command.kind === 'slot' ? command.loadsKeys : !command.publishes,
+  );
+  const permissions = loadsKeys ? getPermissions() : undefined;
+  const startKey = database === 0 ? slotJob.startKey : getDatabasePrefix(database);
+  const needsStartKey = resolved.keys.length === 0 && loadsKeys && startKey !== undefined;
+  const keys = needsStartKey ? [Buffer.from(startKey)] : resolved.keys;
+  checkKeyCount(keys.length, limits, host);
+  const blocking = slotJob.wait && buildBlockingOptions(resolved, slotJob.wait);
+  const reach = findReach(steps, database, slotJob.plainPort?.allowsAnyKeys === true);
+  const first = reach === 'oneSlot' ? 0 : findFirstKey(slotJob, steps, keys);
+  const reservation =
+    host.replyMemory &&
+    new ReplyReservation(host.replyMemory, limits.largeReplyBytesMax, slotJob.wait?.signal);
+  let job: JobContext | undefined;
+  let wasBlind = false;
+  let appendReport: (() => void) | undefined;
+  return {
+    job: {
+      keys: first === 0 ? keys : keys.slice(first).concat(keys.slice(0, first)),
+      canRestartInRound: true,
+      isHeavy: blocking === undefined && isHeavy(steps, keys),
+      hasWrittenBlindly: () => wasBlind,
+      loadsKeys,
+      listValueKeys: () => resolved.valueKeys,
+      execute: async (keyspace) => {
+        // Each run has its own outbox, so the messages of an earlier run are dropped (rule D112).
+        job = createJobContext(slotJob, host, permissions, limits);
+        keyspace.features = ClusterFeatures.at(host.features.level);
+        const run = { keyspace, job, reservation, isBlind: false };
+        const endReport =
+          slotJob.wantChanges === true ? await beginChangeReport(keys, keyspace) : undefined;
+        const replies = await runJob(blocking?.findWaitingSteps?.() ?? steps, run, slotJob, limits);
+        wasBlind = run.isBlind;
+        checkChangedKeys(keys, keyspace, limits);
+        checkFieldExpiryLevel(keyspace, host.features);
+        const buildReport =
+          endReport && replies.length === steps.length ? await endReport() : undefined;
+        appendReport = buildReport && (() => replies.push(buildReport()));
+        if (slotJob.wantPosition === true)
+          replies.push(...buildHistoryPositionReply(keys, keyspace));
+        return replies;
+      },
+      onCommitted: (position) => {
+        job?.outbox.send(position);
+        appendReport?.();
+      },
+      isExclusive: slotJob.watchedAt?.some((position) => position !== '') === true,
+      blocking,
+    },
+    timeoutMs: slotJob.timeoutMs,
+    waitForRelay: () => job?.outbox.waitForRelay(),
+    reach,
+    reservation,
+    // Only the leader keeps blocked jobs, even those that only read.
+    isRead:
+      blocking === undefined && steps.every(({ command }) => command.flags.includes('readonly')),
+    growsData: steps.some(({ command }) => command.kind === 'slot' && command.needsDiskSpace),
+    buildForwarded: (terms) => buildForwardedRequest(slotJob, permissions?.grant, first, terms),
+  };
+}
+
+function createJobContext(
+  { plainPort }: SlotJob,
+  { broker, notifier, info, peers }: JobHost,
+  permissions: UserPermissions | undefined,
+  limits: ApiLimits,
+): JobContext {
+  const outbox = new Outbox(broker, notifier, limits.redisRequestBytesMax);
+  return { permissions, limits, plainPort, scripts: plainPort && peers?.scripts, info, outbox };
+}
+
+/** Throws KvError if a job declares too many keys. */
+function checkKeyCount(count: number, limits: ApiLimits, host: JobHost): void {
+  if (count <= limits.batchLengthMax) return;
+  checkSize('number of keys', count, limits.redisArgumentsMax, '--batch-length-max');
+  if (!host.features.has('largeCommits'))
+    throw overLimitError(
+      'number of keys',
+      count,
+      limits.batchLengthMax,
+      `raise --batch-length-max, ${upgradeRemedy}`,
+    );
+}
+
+function isHeavy(steps: readonly JobCommand[], keys: readonly Buffer[]): boolean {
+  // A light job commits in one log entry, whose read set lists every key that the job names, even one
+  // that exceeds the key size limit. If the names would not fit, the job must commit in pieces.
+  if (measureArgv(keys) > defaultRequestBytesMax) return true;
+  return keys.length > lightJob.keys || steps.some(({ argv }) => argv.length > lightArgumentsMax);
+}
+
+/**
+ * Returns the index of the key that picks the coordinator. In a long job, that is the key with the lowest
+ * hash slot, so that such jobs mostly share a coordinator and its rounds. With different coordinators,
+ * their rounds would often conflict. The choice ignores the slot map, so a retry finds its receipt.
+ */
+function findFirstKey(
+  { firstKey }: SlotJob,
+  steps: readonly JobCommand[],
+  keys: readonly Buffer[],
+): number {
+  if (typeof firstKey === 'number') {
+    if (firstKey > keys.length) throw invalid(`the commands have no key number ${firstKey}`);
+    return firstKey - 1;
+  }
+  const command = steps[0]?.command;
+  // A blocking command waits at the leader of its own first key, in one queue with similar commands.
+  const mayBlock = command?.kind === 'slot' && command.blocking !== undefined;
+  const { length } = firstKey === 'choose' && !mayBlock ? keys : steps;
+  if (length < longJobLengthMin) return 0;
+  const slots = keys.map((key) => slotOf(key));
+  return slots.reduce((best, slot, n) => (slot < (slots[best] ?? slot) ? n : best), 0);
+}
+
+/**
+ * Throws KvError if a job has changed an empty or oversized key (rule D234). Any command may name
+ * such a key, and finds it absent.
+ */
+function checkChangedKeys(
+  keys: readonly Buffer[],
+  keyspace: TransactionKeyspace,
+  limits: ApiLimits,
+): void {
+  for (const key of keys)
+    if (!isValidKey(key, limits) && keyspace.getRevision(key) < 0) checkKey(key, limits);
+}
+
+function buildHistoryPositionReply(
+  keys: readonly Buffer[],
+  keyspace: TransactionKeyspace,
+): readonly Reply[] {
+  const { position } = keyspace;
+  const hasMissingKey = keys.some((key) => keyspace.getRevision(key) === 0);
+  return hasMissingKey && position !== undefined ? [bulk(position)] : [];
+}
+
+interface JobBlocking extends BlockingOptions<readonly Reply[]> {
+  /** Returns the steps of a blocking stream read, whose handler changes once the job has been blocked. */
+  readonly findWaitingSteps?: () => readonly JobCommand[];
+}
+
+function buildBlockingOptions(
+  { steps: [step], keys }: JobCommands,
+  wait: WaitOptions,
+): JobBlocking | undefined {
+  const blocking = step?.command.kind === 'slot' ? step.command.blocking : undefined;
+  if (step === undefined || blocking === undefined) return undefined;
+  const { argv } = step;
+  let hasBlocked = wait.waitedMs > 0;
+  const isEmpty = ([reply]: readonly Reply[]): boolean => {
+    const mustBlock = reply !== undefined && isNil(reply);
+    hasBlocked ||= mustBlock;
+    return mustBlock;
+  };
+  const { ms: timeoutMs, waitedMs, signal, measureElapsedMs } = wait;
+  const options = { timeoutMs, waitedMs, signal, measureElapsedMs, type: blocking.type, isEmpty };
+  if (blocking.type !== 'stream') return { keys: keys.slice(0, blocking.keysMax), ...options };
+  return {
+    ...options,
+    keys,
+    isReady: blocking.createReadinessCheck(argv, keys),
+    findWaitingSteps: () => [{ ...step, execute: hasBlocked ? blocking.resume : blocking.begin }],
+  };
+}
