@@ -255,7 +255,7 @@ export class OptimisticExecutor {
     const { machine, turns } = this.options;
     // The batch already has its turn, so no round overtakes it during this wait (D171).
     await machine.runQueue.writes.wait();
-    let remaining = dequeueBatch(queue);
+    let remaining: readonly QueuedJob[] = queue.splice(0, takeJobsWithinLimits(queue).length);
     for (let attempts = 1; remaining.length > 0 && !machine.locks.has(slot); attempts++) {
       if (attempts > conflictsBeforeLock) turns.beginExclusive(slot);
       remaining = await this.attemptBatch(slot, remaining);
@@ -667,11 +667,6 @@ async function tryLoad(keyspace: TransactionKeyspace, { keys }: QueuedJob): Prom
 
 function notLeaderError(): KvError {
   return writeError({ kind: 'notApplied', reason: 'notLeader' });
-}
-
-/** Removes the next batch from the queue and returns it. */
-function dequeueBatch(queue: QueuedJob[]): readonly QueuedJob[] {
-  return queue.splice(0, takeJobsWithinLimits(queue).length);
 }
 
 /** Returns the longest prefix of `jobs` within the batch limits, but at least one job. */

@@ -11,6 +11,7 @@
 import { toMapKey } from '../../../runtime/bytes.js';
 import type { Clock } from '../../../runtime/clock.js';
 import { asError } from '../../../runtime/errors.js';
+import { sleep } from '../../../runtime/waits.js';
 import { Call } from '../../base/call.js';
 import type { AwaitRequest, TransactionCalls, TransactionLink } from '../calls.js';
 import type { TransactionKeyspace } from '../../values/keyspace.js';
@@ -202,7 +203,7 @@ export class BlockedRoundJobs {
         if ((await this.awaitChange(request)) === 'changed') break;
     } catch {
       // If the failure persists, the waiter's round meets it too, and reports it.
-      await new Promise<void>((resolve) => this.clock.after(awaitRetryMs, resolve));
+      await sleep(this.clock, awaitRetryMs);
     }
     this.awaited.delete(name);
     this.wakeFirst(key);

@@ -8,6 +8,7 @@
  */
 import { KeyKind } from '../../../../storage/index.js';
 import { asError } from '../../../runtime/errors.js';
+import { nextTick } from '../../../runtime/waits.js';
 import { noKey, type Slot } from '../../../slots/slot.js';
 import type { Part } from '../../apply/transactions/part.js';
 import { hasExpiryBy } from '../../apply/state/stored-values.js';
@@ -45,11 +46,10 @@ export interface RedisRoundExecutorOptions {
   readonly listKeys: KeyLister;
 }
 
-/**
- * A job's keys are predicted after it has made this many calls for them. The number grows after each
- * prediction, so a job whose keys cannot be predicted runs only a few times.
- */
-const [firstFetchesMax, fetchesGrowth] = [32, 8];
+/** A job's keys are predicted after it has made this many calls for them. */
+const firstFetchesMax = 32;
+/** Each prediction multiplies the allowed calls, so a job whose keys cannot be predicted runs only a few times. */
+const fetchesGrowth = 8;
 
 interface Failure {
   readonly job: RedisRoundJob;
@@ -115,9 +115,9 @@ export class RedisRoundExecutor implements RoundExecutor<RedisRoundJob> {
     entries: Map<string, RoundEntry>,
     fetchesMax: number,
   ): RoundKeyspace {
-    const { random, thresholds, atEndOfTick, listKeys } = this.options;
+    const { random, thresholds, listKeys } = this.options;
     const yieldToLoop = async (): Promise<void> => {
-      await new Promise<void>(atEndOfTick);
+      await nextTick(this.options);
       if (reader.signal.aborted) throw new RoundInterrupted('the round was interrupted');
       // One caller's timeout must not make the other jobs run again (D240).
       if (jobs.every(({ call }) => call.ended)) throw abandonedError();

@@ -20,10 +20,14 @@ import {
 } from '../../values/stored-elements.js';
 import { advanceSearch, rankPageLength, type RankSearch } from '../../values/ranks/rank-search.js';
 
-/** Limits the elements that are fetched together, by number and by their average size. */
-const [fetchedElementsMax, fetchedBytesMax] = [2000, MiB];
+/** One call fetches at most this many elements. */
+const fetchedElementsMax = 2000;
+/** A call fetches fewer elements if they would exceed this size, judging by their average. */
+const fetchedBytesMax = MiB;
 /** After this many calls for single elements, each further call also reads a page ahead. */
-const [singleFetchesMax, readAheadLength] = [1024, 128];
+const singleFetchesMax = 1024;
+/** A page that is read ahead has at most this many elements. */
+const readAheadLength = 128;
 
 export interface RoundElementsOptions extends Omit<OpenOptions, 'revision'> {
   readonly slot: SlotSnapshot;

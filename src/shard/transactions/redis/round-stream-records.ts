@@ -15,7 +15,10 @@ import {
 import { findIdPrefix } from '../../values/stream/stream-codec.js';
 import { RoundElements } from './round-elements.js';
 
-const [windowLengthMax, windowBytesMax] = [128, 32 * KiB];
+/** A window has at most this many records. */
+const windowLengthMax = 128;
+/** A window has fewer records if they would exceed this size, judging by their average. */
+const windowBytesMax = 32 * KiB;
 
 /** All records from `from` up to, but not including, `to`. */
 interface Window {
