@@ -20,9 +20,12 @@ interface MonitoredCommand extends ShownCommand {
   readonly wallMs: number;
 }
 
-/** These limits bound the work that monitoring adds to one command. */
+/** This limit and those of a line bound the work that monitoring adds to one command. */
 export const monitorsMax = 32;
-const [lineArgumentsMax, lineBytesMax] = [256, 32 * KiB];
+/** A line shows at most this many arguments of its command. */
+const lineArgumentsMax = 256;
+/** The arguments of a line get equal shares of this size, and longer ones are truncated. */
+const lineBytesMax = 32 * KiB;
 
 export class Monitors {
   private readonly monitorsById = new Map<number, Monitor>();

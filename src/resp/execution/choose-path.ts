@@ -100,11 +100,10 @@ type SlotFinder = Pick<PathContext['store'], 'slotOf'>;
 
 export const jobPath: Path = { kind: 'job' };
 
-/**
- * A larger snapshot read or one-phase commit is left to a job, which yields to other clients and
- * enforces the limits.
- */
-const [fastKeysMax, onePhaseBytesMax] = [1000, MiB];
+/** A snapshot read or one-phase commit with more keys is left to a job, which yields to other clients. */
+const fastKeysMax = 1000;
+/** A larger one-phase commit is left to a job, which enforces the size limits. */
+const onePhaseBytesMax = MiB;
 
 /** Chooses the path of one command, or of a batch of slot commands that do not block. */
 export function choosePath(commands: readonly Invocation[], context: PathContext): Path {

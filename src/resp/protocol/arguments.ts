@@ -10,7 +10,8 @@ export const syntaxError = 'ERR syntax error';
 export const notIntegerError = 'ERR value is not an integer or out of range';
 export const notFloatError = 'ERR value is not a valid float';
 
-const [longMin, longMax] = [-(2n ** 63n), 2n ** 63n - 1n];
+const longMin = -(2n ** 63n);
+const longMax = 2n ** 63n - 1n;
 
 /**
  * Parses a signed 64-bit integer in canonical form, without a plus sign or leading zeros. Returns

@@ -47,7 +47,11 @@ const declaredArgumentCountMax = 1024 * 1024;
 
 const newline = 0x0a;
 const carriageReturn = 0x0d;
-const [asterisk, dollar, minus, zero, nine] = [0x2a, 0x24, 0x2d, 0x30, 0x39];
+const asterisk = 0x2a;
+const dollar = 0x24;
+const minus = 0x2d;
+const zero = 0x30;
+const nine = 0x39;
 /** Up to this size, a byte loop copies faster than a native call into Node. */
 const loopCopyBytesMax = 48;
 const lengthDigitsMax = 12;

@@ -8,10 +8,19 @@
  */
 import { cheapStepUnits, tightLoopUnits, type WorkMeter } from '../../shard/values/work-meter.js';
 
-const [star, question, open, close, caret, dash, escape] = Buffer.from('*?[]^-\\');
+const star = '*'.charCodeAt(0);
+const question = '?'.charCodeAt(0);
+const open = '['.charCodeAt(0);
+const close = ']'.charCodeAt(0);
+const caret = '^'.charCodeAt(0);
+const dash = '-'.charCodeAt(0);
+const escape = '\\'.charCodeAt(0);
 
-/** The rows of a glob's table that follow those of the 256 byte values. */
-const [invertedRow, starRow, rowCount] = [256, 257, 258];
+/** This row of a glob's table, for `?` and `[^...]`, follows those of the 256 byte values. */
+const invertedRow = 256;
+/** The last row of a glob's table is for the stars. */
+const starRow = 257;
+const rowCount = starRow + 1;
 /** `filter` may yield after this many bytes of a text. */
 const sliceBytes = 1024;
 /** `matchesWithin` consults its budget after this many bytes. */

@@ -1,10 +1,14 @@
 /** Collects the bytes of a reply in blocks, so that its small parts need no buffer of their own. */
 import { KiB } from '../../runtime/bytes.js';
 
-const [blockBytesMin, blockBytesMax] = [64, 64 * KiB];
+/** The first block is small, because most replies are. */
+const blockBytesMin = 64;
+/** The spare room of each further block doubles up to this size. */
+const blockBytesMax = 64 * KiB;
 /** A larger value is copied only once, by `finish`. */
 const copiedBytesMax = KiB;
-const [carriageReturn, newline] = [0x0d, 0x0a];
+const carriageReturn = 0x0d;
+const newline = 0x0a;
 /** The headers of short strings are formatted only once. */
 const bulkHeaders = Array.from({ length: 256 }, (_, length) => `$${length}`);
 

@@ -33,8 +33,10 @@ interface Batch<Q, A> {
   bytes: number;
 }
 
-/** The size limits of one batch. A request that exceeds the byte limit is sent alone. */
-const [countMax, bytesMax] = [256, 64 * KiB];
+/** A batch has at most this many requests. */
+const countMax = 256;
+/** A batch has at most this size, but a larger request is sent alone. */
+const bytesMax = 64 * KiB;
 
 export class RequestBatcher<Q, A> {
   private readonly options: RequestBatcherOptions<Q, A>;

@@ -25,12 +25,20 @@ const helpLines = [
   '    These lines.',
 ];
 
-/**
- * Redis' default limits for its compact encodings: the number of elements per type, and the size of
- * one element.
- */
-const [hashSizeMax, setSizeMax, sortedSetSizeMax, elementBytesMax] = [512, 512, 128, 64];
-const [listpackSetSizeMax, listpackListBytesMax] = [128, 8 * KiB];
+// The following limits are Redis' defaults for its compact encodings.
+
+/** A hash with more fields is reported as a `hashtable`. */
+const hashSizeMax = 512;
+/** A set of integers with more members is no longer reported as an `intset`. */
+const setSizeMax = 512;
+/** A sorted set with more members is reported as a `skiplist`. */
+const sortedSetSizeMax = 128;
+/** A hash, set or sorted set with a longer element is not reported as a `listpack`. */
+const elementBytesMax = 64;
+/** A set with more members is not reported as a `listpack`. */
+const listpackSetSizeMax = 128;
+/** A larger list is reported as a `quicklist`. */
+const listpackListBytesMax = 8 * KiB;
 const embstrBytesMax = 44;
 
 const isInteger = (bytes: Buffer): boolean =>

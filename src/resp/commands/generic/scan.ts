@@ -27,8 +27,10 @@ import { checkKeysReplySize, keysInJob, randomkeyInJob, scanInJob } from './scan
 const define = createCommandBuilder('generic');
 
 const keysPerPageMax = 10_000;
-/** SCAN asks for no further page once it has taken this long, or has this many bytes of keys. */
-const [scanMsMax, scanBytesMax] = [500, MiB];
+/** SCAN asks for no further page once it has taken this long. */
+const scanMsMax = 500;
+/** SCAN asks for no further page once it has this many bytes of keys. */
+const scanBytesMax = MiB;
 /** RANDOMKEY reads this many consecutive keys, and picks one of them at random. */
 const randomKeyCandidates = 32;
 const numberedDatabaseCandidates = 1000;

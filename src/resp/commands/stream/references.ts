@@ -25,8 +25,12 @@ export type ReferencePolicy = 'KEEPREF' | 'DELREF' | 'ACKED';
 export const isReferencePolicy = (name: string): name is ReferencePolicy =>
   name === 'KEEPREF' || name === 'DELREF' || name === 'ACKED';
 
-/** The replies of XDELEX and XACKDEL for one id. */
-const [notFound, deleted, stillReferenced] = [integer(-1), integer(1), integer(2)];
+/** XDELEX replies this for an id without an entry, and XACKDEL for one that is not pending. */
+const notFound = integer(-1);
+/** XDELEX and XACKDEL reply this for an entry that they have deleted. */
+const deleted = integer(1);
+/** With ACKED, this is the reply for an entry that stays because a group still needs it. */
+const stillReferenced = integer(2);
 
 async function isReferenced(groups: readonly ConsumerGroup[], id: StreamId): Promise<boolean> {
   for (const group of groups)

@@ -39,11 +39,6 @@ export interface CommandBuilder {
   readonly node: DefineCommand<NodeCommand>;
 }
 
-/**
- * The default value when handlers destructure their arguments. The arity check guarantees that
- * required arguments are present, but the type checker cannot know that.
- */
-
 /** Returns the functions that define the commands of one Redis group. */
 export function createCommandBuilder(group: CommandGroup): CommandBuilder {
   // Each literal lists every field, so that all commands of a kind share one V8 hidden class.

@@ -85,7 +85,10 @@ type LexBound = (score: number) => RangeBound;
 /** Resolves a parsed range against a sorted set, and returns which members to select. */
 type RangeResolver = (set: SortedSetValue) => Awaitable<Selection>;
 
-const [exclusiveMarker, inclusiveMarker] = Buffer.from('([');
+/** A bound that starts with this byte is not part of the range. */
+const exclusiveMarker = '('.charCodeAt(0);
+/** A lexicographical bound that starts with this byte is part of the range. */
+const inclusiveMarker = '['.charCodeAt(0);
 
 /** Parses a score bound, such as `1.5` (inclusive), `(1.5` (exclusive) or `-inf`. */
 function parseScoreBound(arg: Buffer, isUpperBound: boolean): RangeBound {
