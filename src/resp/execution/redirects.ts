@@ -5,6 +5,7 @@
  * While a slot has no leader, this node waits for an election instead of returning an error,
  * because client libraries pass such errors to the application or give up too soon.
  */
+import { sleep } from '../../runtime/waits.js';
 import { isPin } from '../../slots/pins.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
 import type { ClusterTopology } from '../cluster/cluster-topology.js';
@@ -75,9 +76,7 @@ async function waitForLeader(
 ): Promise<Reply | undefined> {
   const deadlineMs = clock.monotonicMs() + leaderWaitMs;
   while (clock.monotonicMs() < deadlineMs) {
-    await new Promise<void>((resolve) => {
-      clock.after(leaderPollIntervalMs, resolve);
-    });
+    await sleep(clock, leaderPollIntervalMs);
     // A client that has disconnected may already have resent the command to another node.
     if (caller.isDisconnected) break;
     const route = findRoute();

@@ -16,7 +16,7 @@ import type {
 } from '../../../proto/messages.js';
 import { KiB, noBytes } from '../../runtime/bytes.js';
 import { recordValueBytesMax } from '../../config/limits.js';
-import type { Cancel } from '../../runtime/clock.js';
+import { PeriodicTask } from '../../runtime/tasks.js';
 import { rpc } from '../../wire/rpc.js';
 import { LoadedScripts, type LoadedScript } from '../scripts/loaded-scripts.js';
 import { sha1hex } from '../scripts/lua-library.js';
@@ -47,27 +47,24 @@ export class ScriptReplicator {
   private readonly startedAtMs: number;
   /** The node with which this one has last compared its scripts. */
   private comparedNode: number;
-  private isComparing = false;
-  private stopComparing: Cancel | undefined;
+  private readonly comparisons: PeriodicTask;
 
   constructor(options: ScriptReplicatorOptions) {
     this.options = options;
     const { clock, node } = options.calls.options;
     this.startedAtMs = clock.wallMs();
     this.comparedNode = node;
+    this.comparisons = new PeriodicTask(clock, antiEntropyIntervalMs, () =>
+      this.loaded.latestTime === 0 ? undefined : this.compareWithNextNode(),
+    );
   }
 
   start(): void {
-    const { clock } = this.options.calls.options;
-    this.stopComparing = clock.every(antiEntropyIntervalMs, () => {
-      if (this.isComparing || this.loaded.latestTime === 0) return;
-      this.isComparing = true;
-      void this.compareWithNextNode().finally(() => (this.isComparing = false));
-    });
+    this.comparisons.start();
   }
 
   close(): void {
-    this.stopComparing?.();
+    this.comparisons.stop();
   }
 
   /** Stores a script on all responsive nodes. */

@@ -10,7 +10,8 @@
  * is unresponsive. A failed check drops that node's counts. Without subscribers, nothing is sent.
  */
 import type { CheckSubscriberCountsRequest } from '../../../proto/messages.js';
-import type { Cancel } from '../../runtime/clock.js';
+import { PeriodicTask } from '../../runtime/tasks.js';
+import { withTimeout } from '../../runtime/waits.js';
 import { rpc } from '../../wire/rpc.js';
 import type { PubSubBroker } from '../pubsub/broker.js';
 import { peerTimeoutMs, type PeerCalls } from './peer-calls.js';
@@ -31,36 +32,35 @@ export class SubscriptionReplicator {
   private readonly peers = new Map<number, Peer>();
   /** The first check of each node, while it is in flight. */
   private readonly firstChecks = new Set<Promise<void>>();
-  /** Defined from `start` until `close`. */
-  private stopChecks: Cancel | undefined;
+  private readonly checks: PeriodicTask;
 
   constructor(calls: PeerCalls, broker: PubSubBroker) {
     this.calls = calls;
     this.broker = broker;
+    this.checks = new PeriodicTask(calls.options.clock, checkIntervalMs, () => {
+      this.updatePeers();
+      for (const [node, peer] of this.peers)
+        if (this.needsCheck(node, peer)) void this.check(node, peer);
+    });
   }
 
   start(): void {
     this.broker.onCountChanged = (kind, name) => {
       for (const { sender } of this.peers.values()) sender.sendChange(kind, name);
     };
-    this.stopChecks = this.calls.options.clock.every(checkIntervalMs, () => {
-      this.updatePeers();
-      for (const [node, peer] of this.peers)
-        if (this.needsCheck(node, peer)) void this.check(node, peer);
-    });
+    this.checks.start();
     this.updatePeers();
   }
 
   close(): void {
-    this.stopChecks?.();
-    this.stopChecks = undefined;
+    this.checks.stop();
     for (const { sender } of this.peers.values()) sender.stop();
     this.peers.clear();
   }
 
   /** Called after each topology change, which may add or remove nodes, or raise the cluster level. */
   updatePeers(): void {
-    if (this.stopChecks === undefined) return;
+    if (!this.checks.isStarted) return;
     const nodes = new Set(this.calls.listPeers());
     this.broker.remote.retainNodes(nodes);
     for (const [node, { sender }] of this.peers) {
@@ -93,10 +93,7 @@ export class SubscriptionReplicator {
     // The second wait covers the subscriptions that were confirmed while the node was still unresponsive.
     const sent = sender.waitUntilSent()?.then(() => sender.waitUntilSent());
     if (sent === undefined) return;
-    await new Promise<void>((resolve) => {
-      const cancel = this.calls.options.clock.after(copyWaitMsMax, resolve);
-      void sent.then(cancel).then(resolve);
-    });
+    await withTimeout(this.calls.options.clock, copyWaitMsMax, sent, () => undefined);
   }
 
   private addPeer(node: number): void {

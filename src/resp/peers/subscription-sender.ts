@@ -7,6 +7,7 @@
  */
 import type { SubscriberCount } from '../../../proto/messages.js';
 import { KiB } from '../../runtime/bytes.js';
+import { nextTick } from '../../runtime/waits.js';
 import { rpc } from '../../wire/rpc.js';
 import type { PubSubBroker } from '../pubsub/broker.js';
 import { subscriptionKinds, type SubscriptionKind } from '../pubsub/subscription-kinds.js';
@@ -122,7 +123,7 @@ export class SubscriptionSender {
     if (this.isSending) return;
     this.isSending = true;
     // The changes of one event-loop tick share a batch.
-    await new Promise<void>((resolve) => this.calls.options.clock.atEndOfTick(resolve));
+    await nextTick(this.calls.options.clock);
     while (this.stream !== undefined && (!this.stream.isCopied || this.stream.changes.size > 0))
       await this.sendBatch(this.stream);
     this.isSending = false;

@@ -13,6 +13,7 @@ import type { Clock } from '../../runtime/clock.js';
 import { redisFlowCounts } from '../../observe/keyspace-counts.js';
 import type { RpcForwarder } from '../../router/forwarding/forwarder.js';
 import { Semaphore } from '../../runtime/semaphore.js';
+import { nextTick, sleep, withTimeout } from '../../runtime/waits.js';
 import { Call } from '../../shard/base/call.js';
 import { WorkMeter } from '../../shard/values/work-meter.js';
 import { rpc } from '../../wire/rpc.js';
@@ -121,15 +122,12 @@ export class PubSubRelay {
   }
 
   /** Gives the queued messages a short time to be sent, and stops probing. Called at shutdown. */
-  close(): Promise<void> {
+  async close(): Promise<void> {
     this.isClosed = true;
     const sending = [...this.queuesByAddress.values()].flatMap((queue) =>
       queue.isReachable ? (queue.sending ?? []) : [],
     );
-    return new Promise((resolve) => {
-      const cancel = this.options.clock.after(closeTimeoutMs, resolve);
-      void Promise.all(sending).then(cancel).then(resolve);
-    });
+    await withTimeout(this.options.clock, closeTimeoutMs, Promise.all(sending), () => undefined);
   }
 
   private get isCongested(): boolean {
@@ -145,7 +143,7 @@ export class PubSubRelay {
   private async sendQueue(address: string, queue: PeerQueue): Promise<void> {
     const { clock, features } = this.options;
     // The messages of one event-loop tick share one RPC.
-    await new Promise<void>((resolve) => clock.atEndOfTick(resolve));
+    await nextTick(clock);
     for (let failures = 0; queue.messages.length > 0;) {
       const batch = queue.peekBatch();
       const end = queue.sequence + batch.length;
@@ -167,7 +165,7 @@ export class PubSubRelay {
   private async probeUntilReachable(address: string, queue: PeerQueue): Promise<void> {
     const { clock, addresses } = this.options;
     while (!this.isClosed && addresses().includes(address)) {
-      await new Promise<void>((resolve) => clock.after(probeIntervalMs, resolve));
+      await sleep(clock, probeIntervalMs);
       const end = queue.sequence + queue.messages.length;
       queue.isReachable = await this.sendBatch(address, queue, []);
       if (queue.isReachable) return;
@@ -186,9 +184,7 @@ export class PubSubRelay {
     head: Uint8Array,
     commands: readonly { readonly words: readonly Buffer[] }[],
   ): Promise<Buffer> {
-    const work = new WorkMeter(
-      () => new Promise((resolve) => this.options.clock.atEndOfTick(resolve)),
-    );
+    const work = new WorkMeter(() => nextTick(this.options.clock));
     return this.encodingMutex.run(() =>
       encodeCommands(
         commands.map(({ words }) => words),

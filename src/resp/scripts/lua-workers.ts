@@ -9,6 +9,7 @@ import { once } from 'node:events';
 import { Worker } from 'node:worker_threads';
 import { systemClock } from '../../runtime/clock.js';
 import type { Pause } from '../../runtime/time-slice.js';
+import { nextTick } from '../../runtime/waits.js';
 import type { LuaResult } from './lua-interpreter.js';
 import type {
   EarlyArgument,
@@ -109,7 +110,7 @@ async function postRequest(worker: Worker, { script, timeLeftMs }: ThreadRequest
     if (text.length < MiB) continue;
     worker.postMessage([index, text] satisfies EarlyArgument);
     args[index] = '';
-    await new Promise<void>((resolve) => systemClock.atEndOfTick(resolve));
+    await nextTick(systemClock);
   }
   worker.postMessage({ script: { ...script, args }, timeLeftMs } satisfies ThreadRequest);
 }

@@ -9,6 +9,8 @@
 import type { ShardReplicationReply } from '../../../proto/messages.js';
 import { KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
+import { Backoff } from '../../runtime/retry.js';
+import { sleep } from '../../runtime/waits.js';
 
 export interface ReplicaWaitsOptions {
   readonly clock: Pick<Clock, 'monotonicMs' | 'after'>;
@@ -44,12 +46,12 @@ export class ReplicaWaits {
     const getRemainingMs = (): number => deadlineMs - clock.monotonicMs();
     const targets = new Map<number, number>();
     let [count, pollMs] = [0, Math.max(timeoutMs, firstPollMs)];
-    for (let pauseMs = 1; pollMs > 0 && signal?.aborted !== true; pollMs = getRemainingMs()) {
+    const pauses = new Backoff(1, pauseMsMax);
+    for (; pollMs > 0 && signal?.aborted !== true; pollMs = getRemainingMs()) {
       const poll = await this.waitAtMost(pollMs, signal, this.poll());
       if (poll !== undefined) count = Math.max(count, countFollowers(poll, targets));
       if (count >= wanted || getRemainingMs() <= 0) break;
-      await this.waitAtMost(Math.min(pauseMs, getRemainingMs()), signal);
-      pauseMs = Math.min(2 * pauseMs, pauseMsMax);
+      await sleep(clock, Math.min(pauses.nextMs(), getRemainingMs()), signal);
     }
     return count;
   }
@@ -76,11 +78,11 @@ export class ReplicaWaits {
     return new Map(await Promise.all(answers));
   }
 
-  /** Resolves with the result of `work`, or with undefined after the delay or an abort. */
+  /** Resolves with the result of `work`, or with undefined after the delay or a later abort. */
   private waitAtMost<T>(
     delayMs: number,
     signal: AbortSignal | undefined,
-    work?: Promise<T>,
+    work: Promise<T>,
   ): Promise<T | undefined> {
     return new Promise((resolve, reject) => {
       const end = (result?: T): void => {
@@ -88,13 +90,10 @@ export class ReplicaWaits {
         signal?.removeEventListener('abort', giveUp);
         resolve(result);
       };
-      const giveUp = (): void => {
-        end();
-      };
+      const giveUp = (): void => end();
       const cancel = this.options.clock.after(Math.min(delayMs, timerDelayMsMax), giveUp);
       signal?.addEventListener('abort', giveUp);
-      if (signal?.aborted === true) giveUp();
-      work?.then(end, reject);
+      work.then(end, reject);
     });
   }
 }
