@@ -3,7 +3,6 @@
  * Redis commands. The plain port, which forwards commands instead of redirecting clients, opens
  * only if the operator configures it.
  */
-import type { ConnectedClient } from '../resp/clients/client-state.js';
 import { KiB, MiB } from '../runtime/bytes.js';
 import { formatAddress, parseAddress, redisPortOffset, type Address } from '../config/address.js';
 import { divideMemory } from '../config/memory-budget.js';
@@ -63,14 +62,13 @@ export class RedisPorts {
   readonly buffers: BufferBudget;
   readonly peers: RedisPeers;
   private readonly options: RedisPortsOptions;
-  private readonly commandContext: RespListenerOptions['context'];
+  private readonly commandContext: Omit<RespListenerOptions['context'], 'keyCount'>;
   private readonly sentinel: Sentinel | undefined;
   private plainListener: RespListener | undefined;
   private clusterListener: RespListener | undefined;
   private sentinelListener: RespListener | undefined;
   private readonly info: RedisReport;
-  private readonly clients: ClientRegistry<ConnectedClient>;
-  private readonly slowLog: SlowLog;
+  private readonly clients: ClientRegistry;
   private isOpen = false;
   private stopPermissionChecks: Cancel = () => undefined;
   /** The attempt to open the Redis Cluster port, which is made only once. */
@@ -85,11 +83,9 @@ export class RedisPorts {
     const bytesMax = redisInputBytes + redisRunningBytes + redisOutputBytes / 2;
     const { admission, replyMemory } = services;
     this.buffers = new BufferBudget({ bytesMax, clock, log, admission, replyMemory });
-    const { meters } = components.infrastructure;
-    const { node } = components.infrastructure;
+    const { meters, node } = components.infrastructure;
     this.clients = new ClientRegistry(createClientIdSource(node, () => clock.wallMs()));
     const parameters = new ConfigParameters();
-    this.slowLog = new SlowLog(parameters);
     this.info = new RedisReport(clock, meters.commandCounts, node);
     const listenAddress = config.redisPlainAddress;
     const getListener = (): RespListener | undefined => this.plainListener;
@@ -111,6 +107,10 @@ export class RedisPorts {
       replyMemory,
       scanCursors: new ScanCursors(),
       parameters,
+      clients: this.clients,
+      slowLog: new SlowLog(parameters),
+      defaultDatabase: 0,
+      plainOrder: 'slot',
       accessControl: components.accessControl,
       features: components.view.features,
       isFlushEnabled: config.redisFlush,
@@ -312,10 +312,9 @@ export class RedisPorts {
 
   private listen(
     address: Address,
-    context: Partial<RespListenerOptions['context']> = {},
+    context: Partial<RespListenerOptions['context']>,
   ): Promise<RespListener> {
-    const { limits } = this.options.services;
-    const { keyCounts } = this.options.services;
+    const { limits, keyCounts } = this.options.services;
     const keyCount = new LatestValue(this.options.components.clock, () =>
       context.cluster === undefined
         ? keyCounts.countInCluster({ withExpiring: true })
@@ -337,8 +336,6 @@ export class RedisPorts {
       },
       buffers: this.buffers,
       context: { ...this.commandContext, ...context, keyCount },
-      clients: this.clients,
-      slowLog: this.slowLog,
       connectionsMax,
       budget: this.options.components.infrastructure.budget,
     });

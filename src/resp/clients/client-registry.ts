@@ -3,71 +3,27 @@
  * connections here, and INFO takes its figures about them from here.
  */
 import type { Socket } from 'node:net';
+import type { ConnectedClient } from './client-state.js';
 import { Monitors } from './monitors.js';
-
-/** The facts about a connection that exist only for CLIENT LIST. Times are monotonic. */
-export interface ClientDetails {
-  readonly connectedAtMs: number;
-  lastInputAtMs: number;
-  /** The name of the latest command, such as `get` or `client|list`. */
-  lastCommand: string;
-  libraryName: string;
-  libraryVersion: string;
-  /** True after CLIENT NO-EVICT ON. The flag is only reported, and exempts no client from a limit. */
-  isNoEvict: boolean;
-  /** True after CLIENT NO-TOUCH ON. The flag is only reported, because keys have no access time. */
-  isNoTouch: boolean;
-}
-
-export function createClientDetails(nowMs: number): ClientDetails {
-  return {
-    connectedAtMs: nowMs,
-    lastInputAtMs: nowMs,
-    lastCommand: 'NULL',
-    libraryName: '',
-    libraryVersion: '',
-    isNoEvict: false,
-    isNoTouch: false,
-  };
-}
-
-/** The memory that a connection holds for its commands and replies. */
-export interface ClientBuffers {
-  /** The memory of the input whose commands have not started. */
-  readonly inputBytes: number;
-  /** The number of replies that are not yet written to the socket. */
-  readonly replies: number;
-  /** The size of the replies that the client has not read. */
-  readonly replyBytes: number;
-}
-
-interface RegisteredClient {
-  readonly id: number;
-  readonly socket: Socket;
-  readonly isBlocked: boolean;
-  readonly subscriptions: { readonly isActive: boolean };
-  readonly transaction: { readonly watchedCount: number };
-}
 
 /** Scripts can invent error codes, so only this many are counted by name. */
 const errorCodesMax = 128;
 
-export class ClientRegistry<Client extends RegisteredClient> {
+export class ClientRegistry {
   readonly monitors = new Monitors();
-  private readonly clients = new Map<number, Client>();
+  private readonly clients = new Map<number, ConnectedClient>();
   private readonly issueId: () => number;
   /** The totals since the last reset. The byte counts omit the open connections. */
   private totals = { connections: 0, rejected: 0, errors: 0, inputBytes: 0, outputBytes: 0 };
   private readonly errorsByCode = new Map<string, number>();
 
-  /** `issueId` returns ascending ids. By default they count from 1, and are unique only in this registry. */
-  constructor(issueId?: () => number) {
-    let lastId = 0;
-    this.issueId = issueId ?? ((): number => ++lastId);
+  /** `issueId` returns ascending ids. */
+  constructor(issueId: () => number) {
+    this.issueId = issueId;
   }
 
   /** Registers the connection that `create` builds with a new id, until its socket closes. */
-  add<C extends Client>(socket: Socket, create: (id: number) => C): C {
+  add<C extends ConnectedClient>(socket: Socket, create: (id: number) => C): C {
     const client = create(this.issueId());
     this.clients.set(client.id, client);
     this.totals.connections++;
@@ -80,13 +36,13 @@ export class ClientRegistry<Client extends RegisteredClient> {
     return client;
   }
 
-  find(id: number): Client | undefined {
+  find(id: number): ConnectedClient | undefined {
     const client = this.clients.get(id);
     return client?.socket.destroyed === false ? client : undefined;
   }
 
   /** Returns the open connections, oldest first. */
-  list(): readonly Client[] {
+  list(): readonly ConnectedClient[] {
     return [...this.clients.values()].filter(({ socket }) => !socket.destroyed);
   }
 

@@ -8,8 +8,6 @@ import { formatEndpoint, type ClientRegistry } from './client-registry.js';
 import type { ConnectedClient } from './client-state.js';
 import { defaultUserName, type Login } from './login.js';
 
-export type Clients = ClientRegistry<ConnectedClient>;
-
 /** Returns the filter for all connections that a user may see (rule D120). */
 export function createVisibilityFilter(login: Login): RedisClientFilter {
   const owner = login.findVisibleOwner();
@@ -30,7 +28,7 @@ const allows = (values: readonly string[], getValue: () => string | undefined): 
 
 /** Returns the connections that match the filter: in the order of its ids, or else oldest first. */
 export function selectClients(
-  clients: Clients,
+  clients: ClientRegistry,
   filter: RedisClientFilter,
   nowMs: number,
 ): readonly ConnectedClient[] {
@@ -56,7 +54,7 @@ export function killClient(victim: ConnectedClient): void {
 
 /** Resolves to true if the connection was blocked, and has received the timeout or the error. */
 export async function unblockClient(
-  clients: Clients,
+  clients: ClientRegistry,
   { id, withError }: UnblockRedisClientRequest,
 ): Promise<boolean> {
   const reply = withError ? error('UNBLOCKED client unblocked via CLIENT UNBLOCK') : nilArray;

@@ -3,10 +3,45 @@ import type { Socket } from 'node:net';
 import type { Reply, RespVersion } from '../protocol/reply.js';
 import type { Subscriptions } from '../pubsub/subscriptions.js';
 import type { ClientTracking, TrackedConnection } from '../tracking/client-tracking.js';
-import type { ClientBuffers, ClientDetails } from './client-registry.js';
 import type { Login } from './login.js';
 import type { Monitor } from './monitors.js';
 import type { ReplyMode } from './reply-mode.js';
+
+/** The facts about a connection that exist only for CLIENT LIST. Times are monotonic. */
+export interface ClientDetails {
+  readonly connectedAtMs: number;
+  lastInputAtMs: number;
+  /** The name of the latest command, such as `get` or `client|list`. */
+  lastCommand: string;
+  libraryName: string;
+  libraryVersion: string;
+  /** True after CLIENT NO-EVICT ON. The flag is only reported, and exempts no client from a limit. */
+  isNoEvict: boolean;
+  /** True after CLIENT NO-TOUCH ON. The flag is only reported, because keys have no access time. */
+  isNoTouch: boolean;
+}
+
+export function createClientDetails(nowMs: number): ClientDetails {
+  return {
+    connectedAtMs: nowMs,
+    lastInputAtMs: nowMs,
+    lastCommand: 'NULL',
+    libraryName: '',
+    libraryVersion: '',
+    isNoEvict: false,
+    isNoTouch: false,
+  };
+}
+
+/** The memory that a connection holds for its commands and replies. */
+export interface ClientBuffers {
+  /** The memory of the input whose commands have not started. */
+  readonly inputBytes: number;
+  /** The number of replies that are not yet written to the socket. */
+  readonly replies: number;
+  /** The size of the replies that the client has not read. */
+  readonly replyBytes: number;
+}
 
 /** The MULTI and WATCH state of a connection. */
 export interface TransactionState {

@@ -21,12 +21,12 @@ export class Login {
    * certificate, and while access control is off.
    */
   user: string | undefined;
-  private readonly accessControl: AccessControl | undefined;
+  private readonly accessControl: AccessControl;
   private readonly socket: Socket;
   private caller: Caller | undefined;
   private token: string | undefined;
 
-  constructor(control: AccessControl | undefined, socket: Socket) {
+  constructor(control: AccessControl, socket: Socket) {
     this.accessControl = control;
     this.socket = socket;
   }
@@ -36,7 +36,7 @@ export class Login {
    * is needed.
    */
   get isRequired(): boolean {
-    return this.accessControl?.isEnabled === true;
+    return this.accessControl.isEnabled;
   }
 
   /**
@@ -44,11 +44,10 @@ export class Login {
    * the client is not authenticated or its token was revoked.
    */
   getPermissions(): UserPermissions | undefined {
-    const { accessControl } = this;
-    if (accessControl?.isEnabled !== true) return undefined;
+    if (!this.isRequired) return undefined;
     this.hasCertificateExpired = false;
     try {
-      const access = this.getCaller(accessControl).access(this.token);
+      const access = this.getCaller().access(this.token);
       this.user = access?.user;
       return access;
     } catch (error) {
@@ -59,10 +58,7 @@ export class Login {
 
   /** Returns whether the client has valid credentials, or needs none. */
   get isAuthenticated(): boolean {
-    const { accessControl } = this;
-    return (
-      accessControl?.isEnabled !== true || this.getCaller(accessControl).isAuthenticated(this.token)
-    );
+    return !this.isRequired || this.getCaller().isAuthenticated(this.token);
   }
 
   /** Returns whether the client may read a stored key now. It may not if its token was revoked. */
@@ -70,7 +66,8 @@ export class Login {
     return this.isAuthenticated && this.getPermissions()?.covers('read', key) !== false;
   }
 
-  private getCaller(control: AccessControl): Caller {
+  private getCaller(): Caller {
+    const control = this.accessControl;
     return (this.caller ??= new Caller(control, () => control.identify(this.socket)));
   }
 

@@ -80,7 +80,7 @@ const info: NodeHandler = (_, { clients, client, store }) => {
 };
 
 function checkUserExists(name: string, { accessControl, client }: CommandContext): void {
-  const users = accessControl?.options.permissions()?.users ?? [];
+  const users = accessControl.options.permissions()?.users ?? [];
   const exists = name === defaultUserName || users.some((user) => user.name === name);
   // Only a caller who may see the user's connections learns whether the user exists.
   if (!exists && client.login.createOwnerFilter()(name))

@@ -95,7 +95,7 @@ const quit: NodeHandler = (_, { client }) => {
   return ok;
 };
 
-const reset: NodeHandler = (_, { client, clients, defaultDatabase = 0 }) => {
+const reset: NodeHandler = (_, { client, clients, defaultDatabase }) => {
   clients.monitors.remove(client.id);
   client.database = defaultDatabase;
   client.transaction.reset();

@@ -23,7 +23,7 @@ export function parseDatabaseArg(arg: Buffer | undefined): number {
 function resolveSelect([arg]: readonly Buffer[], context: CommandContext): number {
   if (context.cluster !== undefined && parseIntegerArg(arg) !== 0)
     throw new CommandError('ERR SELECT is not allowed in cluster mode');
-  const database = parseDatabaseArg(arg) || (context.defaultDatabase ?? 0);
+  const database = parseDatabaseArg(arg) || context.defaultDatabase;
   const levelError = findDatabaseLevelError(database, context.features);
   if (levelError !== undefined) throw new CommandError(`ERR ${levelError.message}`);
   return database;

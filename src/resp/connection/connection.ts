@@ -11,7 +11,13 @@
 import type { Socket } from 'node:net';
 import { noBytes } from '../../runtime/bytes.js';
 import { estimateCost } from '../../router/admission/admission-queue.js';
-import type { ClientState, ConnectedClient } from '../clients/client-state.js';
+import {
+  createClientDetails,
+  type ClientBuffers,
+  type ClientDetails,
+  type ClientState,
+  type ConnectedClient,
+} from '../clients/client-state.js';
 import type { Argv } from '../protocol/arguments.js';
 import { AdmissionControl } from './admission.js';
 import type { BufferBudget } from './buffers/buffer-budget.js';
@@ -37,12 +43,7 @@ import {
 import { dispatchCommand } from '../execution/dispatch.js';
 import { findDatabaseLevelError } from '../definition/database-level.js';
 import { keepsConnectionOrder } from '../definition/plain-port.js';
-import {
-  createClientDetails,
-  formatEndpoint,
-  type ClientBuffers,
-  type ClientDetails,
-} from '../clients/client-registry.js';
+import { formatEndpoint } from '../clients/client-registry.js';
 import { WaitingCommands } from './waiting-commands.js';
 import { queuedRepliesPerKey, subscriberBufferBytesMin, type ConnectionLimits } from './limits.js';
 import { Login } from '../clients/login.js';
@@ -121,7 +122,7 @@ export class RespConnection implements ConnectedClient {
       context,
       limits,
       buffers,
-      tryAdmit = () => true,
+      tryAdmit,
     }: {
       readonly context: Omit<CommandContext, 'client'>;
       readonly limits: ConnectionLimits;
@@ -130,12 +131,12 @@ export class RespConnection implements ConnectedClient {
        * Called once, when the client has authenticated. Returns false if the node is at its
        * connection limit.
        */
-      readonly tryAdmit?: () => boolean;
+      readonly tryAdmit: () => boolean;
     },
   ) {
     this.id = id;
     this.socket = socket;
-    this.database = this.defaultDatabase = context.defaultDatabase ?? 0;
+    this.database = this.defaultDatabase = context.defaultDatabase;
     // The spread comes last, because a property after a spread would give each connection's context
     // its own V8 hidden class.
     this.context = { client: this, ...context };
@@ -387,7 +388,7 @@ export class RespConnection implements ConnectedClient {
       this.queueReply(error('ERR this port is for Redis clients, not for HTTP'));
     } else if (command === undefined) this.rejectCommand(name, formatUnknownCommandError(argv));
     else if (!matchesArity(command, argv)) {
-      this.context.onArityError?.(name);
+      this.context.onArityError(name);
       this.rejectCommand(name, `ERR wrong number of arguments for '${name}' command`);
     } else if (this.version === 2 && this.subscriptions.isActive && !command.allowedWhileSubscribed)
       // A subscribed RESP2 client could not distinguish this command's reply from a pub/sub
@@ -471,11 +472,11 @@ export class RespConnection implements ConnectedClient {
     const expectedBytes = this.flow.beginCommand(argumentBytes, values);
     const cost = estimateCost(Math.max(1, keys.length), argumentBytes);
     const cohort = this.flow.queue?.begin(cost);
-    const recordResult = this.context.onCommand?.(command.name, isBlocked);
+    const recordResult = this.context.onCommand(command.name, isBlocked);
     const { user } = this.login;
     const done = (answer: Reply): void => {
       const { slowLog, wallMs } = this.context;
-      const durationMs = recordResult?.(this.countError(answer)) ?? 0;
+      const durationMs = recordResult(this.countError(answer));
       // The time that a blocking command waits for data is not a latency.
       if (slowLog.isSlow(durationMs) && !isBlocked)
         slowLog.add({ command, argv, client: this, user, durationMs, wallMs: wallMs() });

@@ -8,8 +8,6 @@ import type { ConnectionBudget } from '../../auth/connection-budget.js';
 import { formatAddress, type Address } from '../../config/address.js';
 import type { CommandContext } from '../definition/command.js';
 import { BufferBudget } from './buffers/buffer-budget.js';
-import { SlowLog } from '../clients/slow-log.js';
-import { ClientRegistry } from '../clients/client-registry.js';
 import { RespConnection } from './connection.js';
 import type { ConnectionLimits } from './limits.js';
 import { systemClock } from '../../runtime/clock.js';
@@ -19,10 +17,7 @@ import { enableSharedReads } from '../../wire/shared-reads.js';
 
 export interface RespListenerOptions {
   readonly address: Address;
-  readonly context: Omit<CommandContext, 'client' | 'clients' | 'slowLog'>;
-  /** The registry and the slow log that the ports of a node share. By default, the port has its own. */
-  readonly clients?: CommandContext['clients'];
-  readonly slowLog?: SlowLog;
+  readonly context: Omit<CommandContext, 'client'>;
   readonly limits: ConnectionLimits;
   /** The most authenticated connections that the port accepts. */
   readonly connectionsMax?: number;
@@ -61,8 +56,6 @@ export class RespListener {
 
   private constructor({
     context,
-    clients = new ClientRegistry(),
-    slowLog = new SlowLog(context.parameters),
     limits,
     connectionsMax = Infinity,
     buffers = new BufferBudget({ bytesMax: Infinity, clock: systemClock, log: silentLog }),
@@ -70,7 +63,7 @@ export class RespListener {
     budget,
   }: RespListenerOptions) {
     const admitted = new Set<Socket>();
-    const options = { context: { ...context, clients, slowLog }, limits, buffers };
+    const { clients } = context;
     const batch = new AcceptBatch(systemClock);
     const server = createServer(socketOptions, (socket) => {
       enableSharedReads(socket);
@@ -90,7 +83,7 @@ export class RespListener {
         return hasCapacity;
       };
       const create = (id: number): RespConnection =>
-        new RespConnection(socket, id, { ...options, tryAdmit });
+        new RespConnection(socket, id, { context, limits, buffers, tryAdmit });
       this.open.set(socket, clients.add(socket, create));
       this.openedMs.set(socket, systemClock.monotonicMs());
       socket.on('close', () => {

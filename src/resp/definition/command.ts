@@ -7,7 +7,7 @@
 import type { AccessControl, UserPermissions } from '../../auth/access.js';
 import type { ClusterFeatures } from '../../config/level.js';
 import type { ApiLimits } from '../../config/limits.js';
-import type { ClientState, ConnectedClient } from '../clients/client-state.js';
+import type { ClientState } from '../clients/client-state.js';
 import type { Argv } from '../protocol/arguments.js';
 import type { KeyspaceNotifier } from '../pubsub/keyspace-notifier.js';
 import type { Outbox } from '../pubsub/outbox.js';
@@ -49,15 +49,15 @@ export interface CommandContext {
     | 'executeJob'
     | 'monotonicMs'
     | 'waitForTurn'
-  > &
-    Partial<Pick<Store, 'leads'>>;
+    | 'leads'
+  >;
   /** Bounds the large replies of the jobs that run on this node. */
-  readonly replyMemory?: ReplyMemory | undefined;
+  readonly replyMemory: ReplyMemory;
   readonly broker: PubSubBroker;
-  /** Publishes keyspace notifications. If this field is absent, they cannot be enabled. */
-  readonly notifier?: KeyspaceNotifier | undefined;
-  /** Serves client-side caching. If this field is absent, it cannot be enabled. */
-  readonly tracker?: Tracker;
+  /** Publishes keyspace notifications. */
+  readonly notifier: KeyspaceNotifier;
+  /** Serves client-side caching. */
+  readonly tracker: Tracker;
   /** The SCAN cursors that this node remembers, shared by all connections. */
   readonly scanCursors: ScanCursors;
   readonly client: ClientState;
@@ -67,9 +67,9 @@ export interface CommandContext {
    */
   readonly cluster?: ClusterTopology | undefined;
   /** The database that database 0 means on this port (`--redis-plain-database`). */
-  readonly defaultDatabase?: number;
-  /** The value of `--redis-plain-order`. Without it, commands are ordered by slot. */
-  readonly plainOrder?: 'connection' | 'slot';
+  readonly defaultDatabase: number;
+  /** The value of `--redis-plain-order` on the plain port. The other ports order commands by slot. */
+  readonly plainOrder: 'connection' | 'slot';
   readonly features: ClusterFeatures;
   /** The commands of the Sentinel port. The other ports have all commands, and leave this field undefined. */
   readonly commands?: ReadonlyMap<string, Command>;
@@ -80,27 +80,27 @@ export interface CommandContext {
   /** Returns this node's sections of the INFO reply. */
   readonly info: () => Readonly<Record<string, InfoSection>>;
   /** Provides the key count of each database for INFO, which counts the same keys as DBSIZE. */
-  readonly keyCount?: LatestValue<readonly DatabaseSize[]>;
+  readonly keyCount: LatestValue<readonly DatabaseSize[]>;
   /** Returns the wall-clock time in Unix milliseconds. */
   readonly wallMs: () => number;
   /** The connections of this node. */
-  readonly clients: ClientRegistry<ConnectedClient>;
+  readonly clients: ClientRegistry;
   readonly slowLog: SlowLog;
-  /** Counts followers for WAIT. If this field is absent, there are none. */
-  readonly replicaWaits?: ReplicaWaits;
+  /** Counts followers for WAIT. */
+  readonly replicaWaits: ReplicaWaits;
   /**
    * Called when a command starts. The returned function is called with the command's error code, or
    * with '' on success, and returns the command's duration in milliseconds.
    */
-  readonly onCommand?: (name: string, isBlocking: boolean) => (error: string) => number;
+  readonly onCommand: (name: string, isBlocking: boolean) => (error: string) => number;
   /** Called when a command is rejected for having the wrong number of arguments. */
-  readonly onArityError?: (name: string) => void;
+  readonly onArityError: (name: string) => void;
   /** Resets the command statistics that INFO reports. */
-  readonly resetStats?: () => void;
+  readonly resetStats: () => void;
   /** The parameters of CONFIG GET and CONFIG SET, shared by all connections. */
   readonly parameters: ConfigParameters;
-  /** Authenticates users. If this field is absent, no permissions are checked. */
-  readonly accessControl?: AccessControl | undefined;
+  /** Authenticates users. */
+  readonly accessControl: AccessControl;
   /** True if FLUSHALL and FLUSHDB are enabled. */
   readonly isFlushEnabled: boolean;
   /**
@@ -108,12 +108,12 @@ export interface CommandContext {
    * no key left, and rejects with KvError. With a numbered `database`, a slot that holds keys of
    * another database is left alone.
    */
-  readonly flushSlots?: (
+  readonly flushSlots: (
     slots: readonly SlotSpan[],
     database?: number,
   ) => Promise<readonly SlotSpan[]>;
   /** Keeps transactions away from the slots of a flush. */
-  readonly flushFences?: Pick<FlushFences, 'run'>;
+  readonly flushFences: Pick<FlushFences, 'run'>;
   /** Counts the keys of a database. Rejects with KvError. */
   readonly countKeys: (database: number) => Promise<number>;
 }

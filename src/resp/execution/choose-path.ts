@@ -92,7 +92,7 @@ export interface PathContext extends Pick<CommandContext, 'cluster' | 'features'
     readonly database: number;
     readonly tracking: { readonly settings: object | undefined };
   };
-  readonly notifier?: { readonly isEnabled: boolean } | undefined;
+  readonly notifier: { readonly isEnabled: boolean };
   readonly store: Pick<CommandContext['store'], 'limits' | 'slotOf' | 'leads'>;
 }
 
@@ -194,12 +194,12 @@ function planCommit(
   if (!fitsFastPath(keys, store.limits) || countBytes(operations) > onePhaseBytesMax)
     return undefined;
   const slots = new Set(keys.map((key) => store.slotOf(key)));
-  if (store.leads?.(keys[0] ?? noKey, slots) !== true) return undefined;
+  if (!store.leads(keys[0] ?? noKey, slots)) return undefined;
   // Keys of different slots differ, so most pipelines need no comparison of their keys.
   const writes = slots.size < keys.length ? coalesceWrites(operations) : keepWrites(operations);
   if (writes === undefined) return undefined;
   // Each write of a repeated key has its own keyspace notification, which only a job can publish.
-  if (notifier?.isEnabled === true && writes.operations.length < keys.length) return undefined;
+  if (notifier.isEnabled && writes.operations.length < keys.length) return undefined;
   return { kind: 'onePhase', writes, starts };
 }
 
@@ -233,7 +233,7 @@ function moveToDatabase(operations: readonly KeyOperation[], database: number): 
 /** Returns true for a put with a TTL that may go to an older leader, which would not convert it (D71). */
 function mayLoseTtl(operation: KeyOperation, { store, features }: PathContext): boolean {
   if (!hasWallClockTtl(operation)) return false;
-  return !features.has('wallClockTtl') && store.leads?.(operation.key) !== true;
+  return !features.has('wallClockTtl') && !store.leads(operation.key);
 }
 
 function fitsFastPath(keys: readonly Uint8Array[], limits: ApiLimits): boolean {

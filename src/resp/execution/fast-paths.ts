@@ -92,7 +92,7 @@ function toStringReply(
 ): Reply {
   countLookup(entry !== undefined);
   if (entry !== undefined) return bulk(entry.value);
-  notifier?.publish('keymiss', key);
+  notifier.publish('keymiss', key);
   return nil;
 }
 

@@ -10,12 +10,8 @@ import type { UnaryMethod, UnaryMethods } from '../../router/calls/unary.js';
 import { decodeRequest } from '../../wire/decode-request.js';
 import { rpc } from '../../wire/rpc.js';
 import { toKvError } from '../../wire/status.js';
-import {
-  killClient,
-  selectClients,
-  unblockClient,
-  type Clients,
-} from '../clients/client-selection.js';
+import type { ClientRegistry } from '../clients/client-registry.js';
+import { killClient, selectClients, unblockClient } from '../clients/client-selection.js';
 import type { PubSubBroker } from '../pubsub/broker.js';
 import { clearScriptCache, scriptCache } from '../scripts/script-cache.js';
 import type { SentinelGroup } from './sentinel-group.js';
@@ -30,7 +26,7 @@ export interface RedisPeersOptions extends PeerCallsOptions {
   readonly limits: Pick<ApiLimits, 'valueBytesMax'>;
   readonly broker: PubSubBroker;
   /** The connections of this node, on both ports. */
-  readonly clients: Clients;
+  readonly clients: ClientRegistry;
 }
 
 const noSentinel = { sentinelAddress: '', plainAddress: '', servingSinceMs: 0 };

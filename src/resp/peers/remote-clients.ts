@@ -15,7 +15,8 @@ import type {
 import { rpc } from '../../wire/rpc.js';
 import { describeClient } from '../clients/client-description.js';
 import { mayHaveIssued } from '../clients/client-ids.js';
-import { selectClients, type Clients } from '../clients/client-selection.js';
+import type { ClientRegistry } from '../clients/client-registry.js';
+import { selectClients } from '../clients/client-selection.js';
 import { CommandError } from '../protocol/errors.js';
 import type { PeerCalls } from './peer-calls.js';
 import type { PeerClients } from './peers.js';
@@ -87,7 +88,7 @@ export class RemoteClients implements PeerClients {
 
 /** Serves one page of another node's CLIENT LIST, in the order of the ids. */
 export function listClientPage(
-  clients: Clients,
+  clients: ClientRegistry,
   { filter, afterId }: { readonly filter: RedisClientFilter; readonly afterId: number },
   nowMs: number,
 ): ListRedisClientsReply {

@@ -9,7 +9,7 @@
 import type { RedisInvalidation, SendInvalidationsReply } from '../../../proto/messages.js';
 import { KiB, MiB, toMapKey } from '../../runtime/bytes.js';
 import { rpc } from '../../wire/rpc.js';
-import type { Clients } from '../clients/client-selection.js';
+import type { ClientRegistry } from '../clients/client-registry.js';
 import {
   pushRedirected,
   type Invalidation,
@@ -109,7 +109,7 @@ function splitInvalidation(
 
 /** Delivers the invalidations that another node has sent to connections of this one. */
 export function deliverInvalidations(
-  clients: Clients,
+  clients: ClientRegistry,
   invalidations: readonly RedisInvalidation[],
 ): SendInvalidationsReply {
   const lostIds = new Set<number>();

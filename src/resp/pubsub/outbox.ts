@@ -20,18 +20,14 @@ type OutboxItem =
 
 export class Outbox {
   private readonly broker: PubSubBroker;
-  private readonly notifier: KeyspaceNotifier | undefined;
+  private readonly notifier: KeyspaceNotifier;
   private readonly items: OutboxItem[] = [];
   /** Limits the channels and payloads of one job together. */
   private readonly bytesMax: number;
   private messageCount = 0;
   bytes = 0;
 
-  constructor(
-    broker: PubSubBroker,
-    notifier: KeyspaceNotifier | undefined,
-    requestBytesMax: number,
-  ) {
+  constructor(broker: PubSubBroker, notifier: KeyspaceNotifier, requestBytesMax: number) {
     this.bytesMax = Math.max(requestBytesMax, oldRequestBytesMax);
     this.notifier = notifier;
     this.broker = broker;
@@ -60,7 +56,7 @@ export class Outbox {
   /** Returns the function that adds keyspace notifications, or undefined while they are off. */
   createEventListener(): ((event: KeyspaceEvent, key: Uint8Array) => void) | undefined {
     const { notifier, items } = this;
-    if (notifier?.isEnabled !== true) return undefined;
+    if (!notifier.isEnabled) return undefined;
     return (event, key) => {
       if (notifier.wants(event) && items.length < eventsMax)
         items.push({ kind: 'event', event, key });
@@ -74,9 +70,9 @@ export class Outbox {
 
   send(position?: CommitPosition): void {
     if (this.items.length === 0) return;
-    if (position !== undefined) this.notifier?.publishUpTo(position);
+    if (position !== undefined) this.notifier.publishUpTo(position);
     for (const item of this.items.splice(0))
       if (item.kind === 'message') this.broker.publish(item.message);
-      else this.notifier?.publish(item.event, item.key);
+      else this.notifier.publish(item.event, item.key);
   }
 }

@@ -74,9 +74,9 @@ export class ClientTracking implements TrackingClient {
   /** The permissions under which the cache was filled. */
   private permissions: UserPermissions | undefined;
   private readonly connection: TrackedConnection;
-  private readonly tracker: Tracker | undefined;
+  private readonly tracker: Tracker;
 
-  constructor(connection: TrackedConnection, tracker: Tracker | undefined) {
+  constructor(connection: TrackedConnection, tracker: Tracker) {
     this.connection = connection;
     this.tracker = tracker;
   }
@@ -96,7 +96,6 @@ export class ClientTracking implements TrackingClient {
 
   /** Turns tracking on, or changes its settings. Rejects with KvError. */
   async enable(settings: TrackingSettings): Promise<void> {
-    if (this.tracker === undefined) throw new Error('this port has no tracker');
     if (this.settings === undefined) this.permissions = this.connection.login.getPermissions();
     await this.tracker.add(this, () => {
       if (this.connection.socket.destroyed) return false;
@@ -109,7 +108,7 @@ export class ClientTracking implements TrackingClient {
 
   disable(): void {
     if (this.settings === undefined) return;
-    this.tracker?.remove(this);
+    this.tracker.remove(this);
     this.settings = undefined;
     this.prefixes.clear();
     this.hasCachingException = this.isRedirectBroken = false;
@@ -129,11 +128,11 @@ export class ClientTracking implements TrackingClient {
   trackKeys(keys: readonly Buffer[]): void {
     const mode = this.settings?.mode;
     if (mode === 'bcast' || (mode === 'optin') !== this.hasCachingException) return;
-    this.tracker?.trackKeys(this, keys);
+    this.tracker.trackKeys(this, keys);
   }
 
   flush(): void {
-    this.tracker?.flush(this);
+    this.tracker.flush(this);
   }
 
   /** Returns the function that takes a write's effect on each key, or undefined if tracking is off. */
@@ -141,7 +140,7 @@ export class ClientTracking implements TrackingClient {
     storedKeys: readonly Uint8Array[],
     isBlocking = false,
   ): ((changes: readonly OwnChange[]) => void) | undefined {
-    return this.settings && this.tracker?.beginWrite(this, storedKeys, isBlocking);
+    return this.settings && this.tracker.beginWrite(this, storedKeys, isBlocking);
   }
 
   /** Flushes the cache if the permissions have changed, because they decide what the client is told. */

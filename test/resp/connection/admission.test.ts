@@ -1,22 +1,13 @@
 import { once } from 'node:events';
 import { expect } from 'chai';
 import { ConnectionBudget } from '../../../src/auth/connection-budget.js';
-import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
-import { defaultLimits } from '../../../src/config/limits.js';
-import { ScanCursors } from '../../../src/resp/store/scan-cursors.js';
-import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
-import { ConfigParameters } from '../../../src/resp/config/config-parameters.js';
 import { RespListener } from '../../../src/resp/connection/resp-listener.js';
-import { slotOf } from '../../../src/slots/slot.js';
 import { rightsOf, TestControl, tokenOf } from '../../auth/sample-permissions.js';
 import { RedisClient, type RedisValue } from '../../support/redis-client.js';
+import { createTestContext } from '../support/command-context.js';
 
 const auth = `AUTH ${tokenOf('ann')}`;
 const certificate = { kind: 'user', name: 'ann', expiresAtMs: 10 } as const;
-
-function unused(): never {
-  throw new Error('no command of these tests uses keys');
-}
 
 describe('admission of Redis clients', () => {
   let state: ConstructorParameters<typeof TestControl>[0];
@@ -38,29 +29,7 @@ describe('admission of Redis clients', () => {
         unreadBytesMax: 1e6,
         stallTimeoutMs: silentMsMax,
       },
-      context: {
-        features: ClusterFeatures.at(supportedClusterLevel),
-        store: {
-          slotOf,
-          limits: defaultLimits,
-          monotonicMs: () => 0,
-          waitForTurn: () => Promise.resolve(),
-          executeJob: unused,
-          read: unused,
-          write: unused,
-          scan: unused,
-          readSnapshot: unused,
-          commitInOnePhase: unused,
-        },
-        scanCursors: new ScanCursors(),
-        broker: new PubSubBroker(() => undefined),
-        info: () => ({}),
-        wallMs: () => 0,
-        parameters: new ConfigParameters(),
-        accessControl: new TestControl(state),
-        isFlushEnabled: false,
-        countKeys: unused,
-      },
+      context: createTestContext({ accessControl: new TestControl(state) }),
     });
   }
 

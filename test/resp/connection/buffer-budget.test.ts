@@ -1,8 +1,5 @@
 import { expect } from 'chai';
-import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
 import { KiB, MiB } from '../../../src/runtime/bytes.js';
-import { ScanCursors } from '../../../src/resp/store/scan-cursors.js';
-import { ConfigParameters } from '../../../src/resp/config/config-parameters.js';
 import {
   BufferBudget,
   stalledMsMax,
@@ -10,11 +7,11 @@ import {
 } from '../../../src/resp/connection/buffers/buffer-budget.js';
 import { reservationMsMax } from '../../../src/resp/connection/buffers/flow-control.js';
 import { RespListener } from '../../../src/resp/connection/resp-listener.js';
-import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import { AdmissionQueue, tickCostMax } from '../../../src/router/admission/admission-queue.js';
 import { waitUntil } from '../../api/client-port.js';
 import { HeldTicks, ManualClock } from '../../support/manual-clock.js';
 import { RedisClient } from '../../support/redis-client.js';
+import { createTestContext } from '../support/command-context.js';
 import { HeldStore, passTurns } from '../support/held-store.js';
 
 const limits = {
@@ -63,17 +60,7 @@ describe('the memory budget of Redis connections', () => {
       address: { host: '127.0.0.1', port: 0 },
       limits: { ...limits, unreadBytesMax },
       buffers,
-      context: {
-        features: ClusterFeatures.at(supportedClusterLevel),
-        store,
-        scanCursors: new ScanCursors(),
-        broker: new PubSubBroker(() => undefined),
-        info: () => ({}),
-        wallMs: () => 0,
-        parameters: new ConfigParameters(),
-        isFlushEnabled: false,
-        countKeys: () => Promise.resolve(0),
-      },
+      context: createTestContext({ store }),
     });
   }
 

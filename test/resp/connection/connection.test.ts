@@ -1,11 +1,7 @@
 import { once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from 'chai';
-import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
 import { KvError, type ErrorCode, type Outcome } from '../../../src/runtime/errors.js';
-import { ConfigParameters } from '../../../src/resp/config/config-parameters.js';
-import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
-import { ScanCursors } from '../../../src/resp/store/scan-cursors.js';
 import {
   RespListener,
   type RespListenerOptions,
@@ -13,6 +9,7 @@ import {
 import { toSlotOrPin } from '../../../src/slots/slot.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { waitUntil } from '../../api/client-port.js';
+import { createTestContext } from '../support/command-context.js';
 import { HeldStore, limits, passTurns } from '../support/held-store.js';
 
 const valueBytes = 1000;
@@ -35,21 +32,13 @@ describe('a Redis connection', () => {
   const listenerOptions = (): RespListenerOptions => ({
     address: { host: '127.0.0.1', port: 0 },
     limits,
-    context: {
-      features: ClusterFeatures.at(supportedClusterLevel),
+    context: createTestContext({
       store,
-      scanCursors: new ScanCursors(),
-      broker: new PubSubBroker(() => undefined),
-      info: () => ({}),
-      wallMs: () => 0,
       onCommand: (name) => (problem) => {
         counted.push(`${name} ${problem}`.trim());
         return 0;
       },
-      parameters: new ConfigParameters(),
-      isFlushEnabled: false,
-      countKeys: () => Promise.resolve(0),
-    },
+    }),
   });
 
   beforeEach(async () => {

@@ -1,12 +1,10 @@
 import { expect } from 'chai';
 import { ClusterFeatures } from '../../../src/config/level.js';
 import { KvError } from '../../../src/runtime/errors.js';
-import { ScanCursors } from '../../../src/resp/store/scan-cursors.js';
-import { ConfigParameters } from '../../../src/resp/config/config-parameters.js';
 import { RespListener } from '../../../src/resp/connection/resp-listener.js';
-import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import { waitUntil } from '../../api/client-port.js';
 import { RedisClient } from '../../support/redis-client.js';
+import { createTestContext } from '../support/command-context.js';
 import { HeldStore, limits, passTurns } from '../support/held-store.js';
 
 const noLeader = new KvError('no leader', { code: 'KV_UNAVAILABLE', outcome: 'notApplied' });
@@ -24,18 +22,7 @@ describe('a pipeline on the plain port', () => {
     listener = await RespListener.open({
       address: { host: '127.0.0.1', port: 0 },
       limits: { ...limits, keysInFlightMax },
-      context: {
-        store,
-        plainOrder,
-        features: new ClusterFeatures(() => level),
-        scanCursors: new ScanCursors(),
-        broker: new PubSubBroker(() => undefined),
-        info: () => ({}),
-        wallMs: () => 0,
-        parameters: new ConfigParameters(),
-        isFlushEnabled: false,
-        countKeys: () => Promise.resolve(0),
-      },
+      context: createTestContext({ store, plainOrder, features: new ClusterFeatures(() => level) }),
     });
     client = new RedisClient(listener.port);
   }

@@ -1,19 +1,14 @@
 import { expect } from 'chai';
 import { Caller } from '../../../src/auth/access.js';
-import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
-import { defaultLimits } from '../../../src/config/limits.js';
 import { checkPermission } from '../../../src/resp/definition/permissions.js';
 import type { CommandPermission } from '../../../src/resp/definition/command.js';
 import { commands } from '../../../src/resp/commands/command-table.js';
-import { ScanCursors } from '../../../src/resp/store/scan-cursors.js';
-import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
-import { ConfigParameters } from '../../../src/resp/config/config-parameters.js';
 import { RespListener } from '../../../src/resp/connection/resp-listener.js';
 import type { RedisJobRequest } from '../../../src/resp/store/store.js';
 import { TransactionKeyspace } from '../../../src/shard/values/keyspace.js';
-import { slotOf } from '../../../src/slots/slot.js';
 import { rightsOf, TestControl, tokenOf } from '../../auth/sample-permissions.js';
 import { RedisClient } from '../../support/redis-client.js';
+import { createTestContext, createTestStore } from '../support/command-context.js';
 
 /** The permission that each command requires. Add every new command here. */
 const expected: Readonly<Record<CommandPermission, string>> = {
@@ -254,13 +249,8 @@ describe('a Redis client with access control enabled', () => {
         keysInFlightMax: 16,
         unreadBytesMax: 100_000,
       },
-      context: {
-        features: ClusterFeatures.at(supportedClusterLevel),
-        store: {
-          slotOf,
-          limits: defaultLimits,
-          monotonicMs: () => 0,
-          waitForTurn: () => Promise.resolve(),
+      context: createTestContext({
+        store: createTestStore({
           readSnapshot: () => Promise.resolve(undefined),
           commitInOnePhase: () => Promise.resolve(undefined),
           executeJob: work,
@@ -282,16 +272,9 @@ describe('a Redis client with access control enabled', () => {
               logTimeMs: 0,
             });
           },
-        },
-        scanCursors: new ScanCursors(),
-        broker: new PubSubBroker(() => undefined),
-        info: () => ({}),
-        wallMs: () => 0,
-        parameters: new ConfigParameters(),
+        }),
         accessControl: control,
-        isFlushEnabled: false,
-        countKeys: () => Promise.resolve(0),
-      },
+      }),
     });
     client = new RedisClient(listener.port);
   });

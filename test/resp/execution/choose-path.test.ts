@@ -14,6 +14,7 @@ import { slotOf, type Slot } from '../../../src/slots/slot.js';
 /** The plain port of a node that leads the only shard. */
 const leader: PathContext = {
   plainOrder: 'connection',
+  notifier: { isEnabled: false },
   features: ClusterFeatures.at(supportedClusterLevel),
   client: { database: 0, tracking: { settings: undefined } },
   store: { limits: defaultLimits, slotOf, leads: () => true },

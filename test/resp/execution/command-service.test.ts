@@ -7,11 +7,11 @@ import {
   createCommandMethod,
   type CommandMethodOptions,
 } from '../../../src/resp/execution/command-service.js';
-import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import { CallMemory } from '../../../src/router/memory/call-memory.js';
 import type { UnaryMethod } from '../../../src/router/calls/unary.js';
 import { Call } from '../../../src/shard/base/call.js';
 import { rpc } from '../../../src/wire/rpc.js';
+import { createTestContext } from '../support/command-context.js';
 import { ShardRedis } from '../support/shard-redis.js';
 
 const own = [Buffer.from('{a}own')];
@@ -20,11 +20,10 @@ const access = UserPermissions.fromGrant(grant, () => undefined);
 
 function createMethod(server: ShardRedis, onDenied: CommandMethodOptions['onDenied']): UnaryMethod {
   return createCommandMethod({
+    ...createTestContext(),
     router: server.router,
     jobs: server.jobs,
     limits: defaultLimits,
-    broker: new PubSubBroker(() => undefined),
-    info: () => ({}),
     onDenied,
     features: new ClusterFeatures(() => server.served.level),
   });

@@ -1,7 +1,5 @@
 import { Socket } from 'node:net';
 import { expect } from 'chai';
-import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
-import { defaultLimits } from '../../../src/config/limits.js';
 import { groupId, nodeId, replicaId } from '../../../raft/index.js';
 import { ClusterView } from '../../../src/cluster/cluster-view.js';
 import {
@@ -9,23 +7,21 @@ import {
   type PinRecord,
   type ShardRecord,
 } from '../../../src/meta/topology/topology.js';
+import { createClientDetails } from '../../../src/resp/clients/client-state.js';
 import { clusterCommands } from '../../../src/resp/commands/cluster.js';
 import { ClusterTopology, type Peer } from '../../../src/resp/cluster/cluster-topology.js';
 import type { CommandContext } from '../../../src/resp/definition/command.js';
 import { commands } from '../../../src/resp/commands/command-table.js';
-import { ConfigParameters } from '../../../src/resp/config/config-parameters.js';
 import { findRedirect } from '../../../src/resp/execution/redirects.js';
 import { encodeReply, ok } from '../../../src/resp/protocol/reply.js';
-import { SlowLog } from '../../../src/resp/clients/slow-log.js';
-import { ClientRegistry, createClientDetails } from '../../../src/resp/clients/client-registry.js';
 import { ReplyMode } from '../../../src/resp/clients/reply-mode.js';
 import { Login } from '../../../src/resp/clients/login.js';
 import { Subscriptions } from '../../../src/resp/pubsub/subscriptions.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
-import { ScanCursors } from '../../../src/resp/store/scan-cursors.js';
 import { Transaction } from '../../../src/resp/connection/transaction.js';
 import { toSlotOrPin } from '../../../src/slots/slot.js';
 import { ManualClock } from '../../support/manual-clock.js';
+import { createTestContext, createTestStore } from '../support/command-context.js';
 
 const shard = (id: number, nodes: readonly number[]): ShardRecord => {
   const replicas = nodes.map((node) => ({ replica: replicaId(node), node: nodeId(node) }));
@@ -94,22 +90,13 @@ class Stage {
     });
     const isGone = (): boolean => this.isGone;
     const messages = new PubSubBroker(unused);
-    this.context = {
-      features: ClusterFeatures.at(supportedClusterLevel),
-      store: {
-        slotOf: (key) => view.findKeySlot(key),
-        read: unused,
-        write: unused,
-        scan: unused,
-        readSnapshot: unused,
-        commitInOnePhase: unused,
-        executeJob: unused,
-        limits: defaultLimits,
-        monotonicMs: unused,
-        waitForTurn: () => Promise.resolve(),
-      },
-      scanCursors: new ScanCursors(),
+    const context = createTestContext({
+      store: createTestStore({ slotOf: (key) => view.findKeySlot(key) }),
       broker: messages,
+      cluster,
+    });
+    this.context = {
+      ...context,
       client: {
         id: 1,
         version: 2,
@@ -123,7 +110,7 @@ class Stage {
         transaction: new Transaction({ commandBytesMax: 1000 }),
         unblockReply: ok,
         unblockSignal: undefined,
-        login: new Login(undefined, new Socket()),
+        login: new Login(context.accessControl, new Socket()),
         subscriptions: new Subscriptions(messages, {
           version: 2,
           defaultDatabase: 0,
@@ -137,14 +124,6 @@ class Stage {
           return isGone();
         },
       },
-      cluster,
-      parameters: new ConfigParameters(),
-      clients: new ClientRegistry(),
-      slowLog: new SlowLog(new ConfigParameters()),
-      isFlushEnabled: false,
-      countKeys: unused,
-      info: () => ({}),
-      wallMs: () => 0,
     };
   }
 

@@ -1,15 +1,9 @@
 import { expect } from 'chai';
-import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
-import { defaultLimits } from '../../../src/config/limits.js';
-import { ScanCursors } from '../../../src/resp/store/scan-cursors.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
-import { ConfigParameters } from '../../../src/resp/config/config-parameters.js';
 import { RespListener } from '../../../src/resp/connection/resp-listener.js';
 import { RedisClient } from '../../support/redis-client.js';
+import { createTestContext } from '../support/command-context.js';
 
-const notTested = (): never => {
-  throw new Error('no values are tested');
-};
 const limits = {
   argumentBytesMax: 1_000_000,
   commandBytesMax: 2_000_000,
@@ -22,28 +16,7 @@ async function listenerWith(messages: PubSubBroker): Promise<RespListener> {
   return RespListener.open({
     address: { host: '127.0.0.1', port: 0 },
     limits,
-    context: {
-      features: ClusterFeatures.at(supportedClusterLevel),
-      store: {
-        slotOf: notTested,
-        read: notTested,
-        write: notTested,
-        scan: notTested,
-        readSnapshot: notTested,
-        commitInOnePhase: notTested,
-        executeJob: notTested,
-        monotonicMs: () => 0,
-        waitForTurn: () => Promise.resolve(),
-        limits: defaultLimits,
-      },
-      scanCursors: new ScanCursors(),
-      broker: messages,
-      info: () => ({}),
-      wallMs: () => 0,
-      parameters: new ConfigParameters(),
-      isFlushEnabled: false,
-      countKeys: notTested,
-    },
+    context: createTestContext({ broker: messages }),
   });
 }
 

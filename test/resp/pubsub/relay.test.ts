@@ -15,6 +15,7 @@ import type { UnaryDone, UnaryMethod } from '../../../src/router/calls/unary.js'
 import { rpc } from '../../../src/wire/rpc.js';
 import { waitUntil } from '../../api/client-port.js';
 import type { RedisClient } from '../../support/redis-client.js';
+import { createTestContext } from '../support/command-context.js';
 import { ShardRedis } from '../support/shard-redis.js';
 import { seededBytes } from '../../support/seeded-random.js';
 
@@ -35,7 +36,7 @@ describe('pub/sub messages to another node', () => {
     there = await ShardRedis.open({ broker });
     const { router, jobs } = there;
     const features = new ClusterFeatures(() => level);
-    const host = { broker, info: () => ({}), onDenied: () => undefined };
+    const host = { ...createTestContext({ broker }), onDenied: () => undefined };
     serve = createCommandMethod({ ...host, features, router, jobs, limits: defaultLimits });
     relay = new PubSubRelay({
       calls: { forward: (request, done) => void held.push({ ...request, done }) },

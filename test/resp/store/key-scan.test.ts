@@ -12,6 +12,7 @@ import { slotOf } from '../../../src/slots/slot.js';
 import { put, write } from '../../shard/support/command-texts.js';
 import { ServedShard } from '../../shard/support/served-shard.js';
 import { parse, type RedisValue } from '../../support/redis-client.js';
+import { createTestContext, createTestStore } from '../support/command-context.js';
 
 const names = Array.from({ length: 40 }, (_, n) => `key${n}`);
 /** The test has one shard, so the last page of a SCAN may reach beyond these slots. */
@@ -28,7 +29,7 @@ class Port {
   afterPage: () => void = () => undefined;
   isDown = false;
   nowMs = 0;
-  flushSlots: CommandContext['flushSlots'];
+  flushSlots: CommandContext['flushSlots'] = () => Promise.resolve([]);
   readonly deleted: string[] = [];
   readonly served = ServedShard.leading();
 
@@ -51,17 +52,18 @@ class Port {
     const command = commands.get(name.toLowerCase());
     if (command === undefined) throw new Error(`there is no ${name}`);
     const context = {
-      store: {
-        scan: this.scan,
-        write: this.write,
-        monotonicMs: () => this.nowMs,
-        waitForTurn: () => Promise.resolve(),
-      },
+      ...createTestContext({
+        store: createTestStore({
+          scan: this.scan,
+          write: this.write,
+          monotonicMs: () => this.nowMs,
+        }),
+        scanCursors: this.cursors,
+        isFlushEnabled: true,
+        flushSlots: this.flushSlots,
+      }),
       cluster: { listOwnSlots: () => this.slots },
       client: { database: 0 },
-      scanCursors: this.cursors,
-      isFlushEnabled: true,
-      flushSlots: this.flushSlots,
     } as unknown as CommandContext;
     const words = line.split(' ').map((word) => Buffer.from(word));
     const reply = await dispatchCommandAsync(command, words, context);

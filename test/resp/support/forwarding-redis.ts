@@ -11,6 +11,7 @@ import type { ReplyMemory } from '../../../src/router/memory/reply-memory.js';
 import type { UnaryDone, UnaryMethods } from '../../../src/router/calls/unary.js';
 import { Call } from '../../../src/shard/base/call.js';
 import { rpc } from '../../../src/wire/rpc.js';
+import { createTestContext } from './command-context.js';
 import { ShardRedis } from './shard-redis.js';
 
 /** Decides the fate of one forwarded request. `send` passes it, or another in its place, to the leader. */
@@ -50,12 +51,13 @@ function createMethods(
   const { clock } = served;
   const batches = new BatchService({ router, limits, clock, deadlines: new Deadlines(clock) });
   const command = createCommandMethod({
+    ...createTestContext({
+      broker: new PubSubBroker(onPublish),
+      ...(replyMemory && { replyMemory }),
+    }),
     router,
     jobs,
     limits,
-    replyMemory,
-    broker: new PubSubBroker(onPublish),
-    info: () => ({}),
     onDenied: () => undefined,
     features: new ClusterFeatures(() => served.level),
   });

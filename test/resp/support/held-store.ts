@@ -27,6 +27,7 @@ export class HeldStore {
   fails: KvError | undefined;
 
   slotOf = slotOf;
+  readonly leads = (): boolean => false;
   readonly monotonicMs = (): number => 0;
   waitForTurn: Store['waitForTurn'] = () => Promise.resolve();
   readonly limits = defaultLimits;

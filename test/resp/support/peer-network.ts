@@ -5,7 +5,6 @@ import { silentLog } from '../../../src/observe/log.js';
 import type { CommandContext } from '../../../src/resp/definition/command.js';
 import { createClientIdSource } from '../../../src/resp/clients/client-ids.js';
 import { ClientRegistry } from '../../../src/resp/clients/client-registry.js';
-import type { Clients } from '../../../src/resp/clients/client-selection.js';
 import { RedisPeers } from '../../../src/resp/peers/redis-peers.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import { RemoteSubscriptions } from '../../../src/resp/pubsub/remote-subscriptions.js';
@@ -105,7 +104,7 @@ export class PeerNetwork {
       onFull: (node) => this.truncated.push(node),
     });
     const broker = new PubSubBroker(() => undefined, undefined, remote);
-    const clients: Clients = new ClientRegistry(createClientIdSource(id, () => clock.wallMs()));
+    const clients = new ClientRegistry(createClientIdSource(id, () => clock.wallMs()));
     const peers = new RedisPeers({
       node: id,
       limits: { valueBytesMax: MiB },

@@ -1,12 +1,8 @@
 /** A Redis port on a single shard, whose Raft group and clock the test controls. */
 import { ClusterFeatures } from '../../../src/config/level.js';
 import { defaultLimits } from '../../../src/config/limits.js';
-import { ConfigParameters } from '../../../src/resp/config/config-parameters.js';
 import type { BufferBudget } from '../../../src/resp/connection/buffers/buffer-budget.js';
 import { RespListener } from '../../../src/resp/connection/resp-listener.js';
-import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
-import { ScanCursors } from '../../../src/resp/store/scan-cursors.js';
-import type { DispatchContext } from '../../../src/resp/execution/dispatch.js';
 import { JobRouter } from '../../../src/resp/execution/job-router.js';
 import { Store } from '../../../src/resp/store/store.js';
 import { Deadlines } from '../../../src/router/calls/deadlines.js';
@@ -16,6 +12,7 @@ import { slotOf } from '../../../src/slots/slot.js';
 import { ServedShard } from '../../shard/support/served-shard.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { createSeededRandom } from '../../support/seeded-random.js';
+import { createTestContext, notTested, type TestContext } from './command-context.js';
 
 const limits = {
   argumentBytesMax: 10_000,
@@ -23,10 +20,6 @@ const limits = {
   argumentsMax: 1000,
   keysInFlightMax: 16,
   unreadBytesMax: 1_000_000,
-};
-
-const notTested = (): never => {
-  throw new Error('not tested here');
 };
 
 export class ShardRedis {
@@ -50,7 +43,7 @@ export class ShardRedis {
 
   /** `routing` can make the port forward its requests, as if another node led the shard. */
   static async open(
-    context: Partial<Omit<DispatchContext, 'client'>> = {},
+    context: Partial<TestContext> = {},
     routing: Partial<RouterOptions> = {},
     connectionLimits: Partial<typeof limits> = {},
     served = ServedShard.leading(),
@@ -87,7 +80,7 @@ export class ShardRedis {
     const deadlines = new Deadlines(clock);
     const listener = await RespListener.open({
       address: { host: '127.0.0.1', port: 0 },
-      context: {
+      context: createTestContext({
         store: new Store({
           router,
           jobs,
@@ -97,18 +90,11 @@ export class ShardRedis {
           deadlines,
           atEndOfTick,
         }),
-        scanCursors: new ScanCursors(),
-        broker: new PubSubBroker(() => undefined),
-        info: () => ({}),
         wallMs: () => clock.wallMs(),
-        parameters: new ConfigParameters(),
-        isFlushEnabled: false,
-        countKeys: notTested,
         features: new ClusterFeatures(() => served.level),
         ...context,
-      },
+      }),
       limits: { ...limits, ...connectionLimits },
-      ...(context.clients && { clients: context.clients }),
       ...(buffers && { buffers }),
     });
     return new ShardRedis(served, listener, router, jobs);

@@ -20,6 +20,7 @@ import { noKey } from '../../../src/slots/slot.js';
 import { findFirstOwner, type World } from '../../shard/transactions/world.js';
 import { parse, type RedisValue } from '../../support/redis-client.js';
 import { createSeededRandom } from '../../support/seeded-random.js';
+import { createTestContext } from './command-context.js';
 
 /** A command as its words, or as a line that is split at spaces. */
 export type CommandText = string | readonly (string | number)[];
@@ -66,7 +67,7 @@ export class WorldRedis {
     );
     const plainPort = { allowsAnyKeys: true, defaultDatabase: 0 };
     const built = buildJobRequest({ commands, version: 2, plainPort, ...fields }, defaultLimits, {
-      host: { features: world.features, broker, notifier, info: () => ({}) },
+      host: createTestContext({ features: world.features, broker, notifier }),
       getPermissions: () => this.permissions,
     });
     const { job, isRead, growsData } = fields.session

@@ -11,9 +11,9 @@ const wait: NodeHandler = async ([replicas, timeout], { replicaWaits, client }) 
   if (timeoutMs < 0) throw new CommandError('ERR timeout is negative');
   // Inside EXEC there is no signal. As in Redis, the command then counts without blocking.
   const signal = client.unblockSignal;
-  const count = await replicaWaits?.wait(signal ? wanted : 0, timeoutMs || Infinity, signal);
+  const count = await replicaWaits.wait(signal ? wanted : 0, timeoutMs || Infinity, signal);
   const isInterrupted = signal?.aborted === true && client.unblockReply !== nilArray;
-  return isInterrupted ? client.unblockReply : integer(count ?? 0);
+  return isInterrupted ? client.unblockReply : integer(count);
 };
 
 /** Replicas sync a write before they acknowledge it, so WAITAOF counts the same followers as WAIT. */

@@ -26,7 +26,7 @@ interface UserRules {
 
 /** While access control is off, every client is the default user. */
 function listUserNames({ accessControl }: CommandContext): readonly string[] {
-  const stored = accessControl?.options.permissions();
+  const stored = accessControl.options.permissions();
   return stored?.enabled === true ? stored.users.map(({ name }) => name).sort() : [defaultUserName];
 }
 
@@ -39,7 +39,7 @@ function formatPattern(prefix: Uint8Array): string {
 }
 
 function describeUser(name: string, { accessControl }: CommandContext): UserRules {
-  const stored = accessControl?.options.permissions();
+  const stored = accessControl.options.permissions();
   const isEnabled = stored?.enabled === true;
   const access = isEnabled ? new UserPermissions(name, stored, () => undefined) : allPermissions;
   const readable = new Set(access.grant.read.map(formatPattern));

@@ -39,7 +39,7 @@ export async function flush(
   const run = async (): Promise<void> => {
     revocations = await deleteKeys(context, slots, database);
   };
-  if (flushFences !== undefined && features.has('fences')) await flushFences.run(slots, run);
+  if (features.has('fences')) await flushFences.run(slots, run);
   else await run();
   try {
     while (revocations.length > 0)
@@ -110,12 +110,11 @@ async function applyRemoval(
 }
 
 /** Flushes those slots that hold no keys of another database, and returns the emptied ones. */
-async function flushWholeSlots(
+function flushWholeSlots(
   { flushSlots }: CommandContext,
   slots: readonly SlotSpan[],
   database: number | undefined,
 ): Promise<readonly SlotSpan[]> {
-  if (flushSlots === undefined) return [];
   if (database === undefined) return flushSlots(slots);
   if (database !== 0) return flushSlots(slots, database);
   const shared = new Set(numberedDatabases.map(getDatabaseSlot));

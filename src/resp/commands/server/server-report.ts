@@ -53,7 +53,7 @@ export function info(args: readonly Buffer[], context: CommandContext): Reply | 
     );
     return formatReport({ ...collectSections(context), Keyspace }, isWanted);
   };
-  return (isWanted('keyspace') ? context.keyCount?.read().then(reply) : undefined) ?? reply();
+  return isWanted('keyspace') ? context.keyCount.read().then(reply) : reply();
 }
 
 /**
@@ -96,7 +96,7 @@ function collectSections(context: CommandContext): Record<string, InfoSection> {
       quorate_cluster_level: context.features.level,
       tcp_port: client.socket.localPort ?? 0,
     },
-    Clients: { ...connections.Clients, tracking_clients: tracker?.clientCount ?? 0 },
+    Clients: { ...connections.Clients, tracking_clients: tracker.clientCount },
     ...others,
     Stats: {
       ...connections.Stats,
@@ -104,9 +104,9 @@ function collectSections(context: CommandContext): Record<string, InfoSection> {
       pubsub_channels: broker.listTopics('channel').length,
       pubsub_patterns: broker.listTopics('pattern').length,
       pubsubshard_channels: broker.listTopics('shard').length,
-      tracking_total_keys: tracker?.table.keyCount ?? 0,
-      tracking_total_items: tracker?.table.entryCount ?? 0,
-      tracking_total_prefixes: tracker?.prefixes.prefixCount ?? 0,
+      tracking_total_keys: tracker.table.keyCount,
+      tracking_total_items: tracker.table.entryCount,
+      tracking_total_prefixes: tracker.prefixes.prefixCount,
     },
     Errorstats: connections.Errorstats,
     Persistence: { loading: 0, rdb_bgsave_in_progress: 0, aof_rewrite_in_progress: 0 },

@@ -43,7 +43,7 @@ async function setParameters(
     pairs.findLast(([name]) => name.toLowerCase() === notificationsParameter) ?? [];
   const flags = letters === undefined ? undefined : parseNotificationFlags(letters);
   if (flags !== undefined && parameters.validate(pairs) === undefined)
-    await notifier?.storeFlags(flags);
+    await notifier.storeFlags(flags);
   const problem = parameters.set(pairs);
   return problem === undefined ? ok : error(problem);
 }
@@ -61,7 +61,7 @@ function config(args: readonly Buffer[], context: CommandContext): Reply | Promi
       const hasDatabases = cluster === undefined && features.has('databases');
       if (hasDatabases && found.has('databases')) found.set('databases', String(databaseCount));
       if (found.has(notificationsParameter))
-        found.set(notificationsParameter, formatNotificationFlags(notifier?.flags ?? 0));
+        found.set(notificationsParameter, formatNotificationFlags(notifier.flags));
       return { kind: 'map', entries: [...found].map(([name, value]) => [bulk(name), bulk(value)]) };
     }
     case 'SET': {
@@ -73,7 +73,7 @@ function config(args: readonly Buffer[], context: CommandContext): Reply | Promi
       );
     }
     case 'RESETSTAT':
-      resetStats?.();
+      resetStats();
       clients.resetStats();
       return ok;
     default:
