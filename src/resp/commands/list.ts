@@ -31,6 +31,7 @@ import {
 } from '../protocol/reply.js';
 import { arrayReply, bulksReply } from './support/array-replies.js';
 import { createCommandBuilder, type CommandOptions } from './support/command-builder.js';
+import { parseMultiPop, type PopRequest } from './support/multi-pop.js';
 import { buildPagedReply, computeReplyBytesMin } from './support/paged-reply.js';
 
 const define = createCommandBuilder('list');
@@ -170,31 +171,9 @@ async function moveElement(
   return bulk(moved[0] ?? noBytes);
 }
 
-interface PopRequest {
-  readonly keys: readonly Buffer[];
-  /** The end of the list from which elements are popped. */
-  readonly end: ListEnd;
-  readonly count: number;
-}
-
-/** Parses the arguments of LMPOP. */
-function parseMultiPop(args: readonly Buffer[]): PopRequest {
-  const length = parseCountArg(args[0], 1, 'ERR numkeys should be greater than 0');
-  const [where, option, number, ...extraArgs] = args.slice(length + 1);
-  const end = parseListEnd(where);
-  let count = 1;
-  if (option !== undefined) {
-    if (toUpperCase(option) !== 'COUNT' || number === undefined)
-      throw new CommandError(syntaxError);
-    count = parseCountArg(number, 1, 'ERR count should be greater than 0');
-    if (extraArgs.length > 0) throw new CommandError(syntaxError);
-  }
-  return { keys: args.slice(1, length + 1), end, count };
-}
-
 /** Pops from the first key that holds a list. Returns undefined if none of the keys exists. */
 async function popFromFirstKey(
-  { keys: names, end, count }: PopRequest,
+  { keys: names, end, count }: PopRequest<ListEnd>,
   keyspace: TransactionKeyspace,
 ): Promise<readonly [key: Reply, elements: readonly Reply[]] | undefined> {
   for (const key of names) {
@@ -209,7 +188,10 @@ async function popFromFirstKey(
 }
 
 /** Executes a parsed LMPOP or BLMPOP, and builds its reply. */
-async function executeMultiPop(request: PopRequest, keyspace: TransactionKeyspace): Promise<Reply> {
+async function executeMultiPop(
+  request: PopRequest<ListEnd>,
+  keyspace: TransactionKeyspace,
+): Promise<Reply> {
   const popped = await popFromFirstKey(request, keyspace);
   return popped === undefined ? nilArray : array([popped[0], array(popped[1])]);
 }
@@ -387,10 +369,11 @@ const rpoplpush: SlotHandler = (args, keyspace) => moveElement(args, keyspace, [
 const lmove: SlotHandler = ([source = noBytes, target = noBytes, from, to], keyspace) =>
   moveElement([source, target], keyspace, [parseListEnd(from), parseListEnd(to)]);
 
-const lmpop: SlotHandler = (args, keyspace) => executeMultiPop(parseMultiPop(args), keyspace);
+const lmpop: SlotHandler = (args, keyspace) =>
+  executeMultiPop(parseMultiPop(args, ['LEFT', 'RIGHT']), keyspace);
 
 const blmpop: SlotHandler = ([timeout, ...args], keyspace) => {
-  const request = parseMultiPop(args);
+  const request = parseMultiPop(args, ['LEFT', 'RIGHT']);
   parseTimeoutArg(timeout);
   return executeMultiPop(request, keyspace);
 };

@@ -37,6 +37,7 @@ import {
 import { arrayReply } from '../support/array-replies.js';
 import { createCommandBuilder, type CommandOptions } from '../support/command-builder.js';
 import { createElementScanHandler } from '../support/element-scan.js';
+import { parseMultiPop, type PopRequest } from '../support/multi-pop.js';
 import { sampleElements } from '../support/random-sample.js';
 import { scoredMembersReply, toMemberScorePair } from '../support/scored-members.js';
 
@@ -173,33 +174,12 @@ function createPopHandler(end: SortedSetEnd): SlotHandler {
   };
 }
 
-interface PopRequest {
-  readonly keys: readonly Buffer[];
-  /** Selects whether the lowest or the highest scores are popped. */
-  readonly end: SortedSetEnd;
-  readonly count: number;
-}
-
-/** Parses the arguments of ZMPOP. */
-function parseMultiPop(args: readonly Buffer[]): PopRequest {
-  const keysEnd = parseCountArg(args[0], 1, 'ERR numkeys should be greater than 0') + 1;
-  const [endArg, option, countArg, ...rest] = args.slice(keysEnd);
-  const end = toUpperCase(endArg);
-  if (end !== 'MIN' && end !== 'MAX') throw new CommandError(syntaxError);
-  if (option !== undefined && (toUpperCase(option) !== 'COUNT' || countArg === undefined))
-    throw new CommandError(syntaxError);
-  const count =
-    option === undefined ? 1 : parseCountArg(countArg, 1, 'ERR count should be greater than 0');
-  if (rest.length > 0) throw new CommandError(syntaxError);
-  return { keys: findKeysAfterCount(0)(args), end, count };
-}
-
 /**
  * Pops members from the first key that holds a sorted set. Returns undefined if none of the keys
  * exists.
  */
 async function popFromFirstKey(
-  { keys: names, end, count }: PopRequest,
+  { keys: names, end, count }: PopRequest<SortedSetEnd>,
   keyspace: TransactionKeyspace,
 ): Promise<readonly [key: Reply, members: readonly (readonly Reply[])[]] | undefined> {
   for (const key of names) {
@@ -212,7 +192,10 @@ async function popFromFirstKey(
 }
 
 /** Executes a parsed ZMPOP or BZMPOP, and builds its reply. */
-async function executeMultiPop(request: PopRequest, keyspace: TransactionKeyspace): Promise<Reply> {
+async function executeMultiPop(
+  request: PopRequest<SortedSetEnd>,
+  keyspace: TransactionKeyspace,
+): Promise<Reply> {
   const popped = await popFromFirstKey(request, keyspace);
   return popped === undefined
     ? nilArray
@@ -257,10 +240,11 @@ function createBlockingPopHandler(end: SortedSetEnd): SlotHandler {
   };
 }
 
-const zmpop: SlotHandler = (args, keyspace) => executeMultiPop(parseMultiPop(args), keyspace);
+const zmpop: SlotHandler = (args, keyspace) =>
+  executeMultiPop(parseMultiPop(args, ['MIN', 'MAX']), keyspace);
 
 const bzmpop: SlotHandler = ([timeout, ...args], keyspace) => {
-  const request = parseMultiPop(args);
+  const request = parseMultiPop(args, ['MIN', 'MAX']);
   parseTimeoutArg(timeout);
   return executeMultiPop(request, keyspace);
 };
