@@ -310,7 +310,7 @@ describe('a Redis connection', () => {
         'server',
         'redis',
         'version',
-        '7.0.15',
+        '7.4.0',
         'proto',
         2,
         'id',
