@@ -1,16 +1,9 @@
 /** Builds Redis jobs for tests that have no connection. */
-import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { buildJobRequest } from '../../../src/resp/execution/build-job.js';
 import type { SlotJob } from '../../../src/resp/execution/slot-job.js';
-import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import type { RedisJobRequest } from '../../../src/resp/store/store.js';
-
-const host = {
-  features: ClusterFeatures.at(supportedClusterLevel),
-  broker: new PubSubBroker(() => undefined),
-  info: () => ({}),
-};
+import { createTestContext } from './command-context.js';
 
 /**
  * Builds a job that reaches only its declared keys. It stays in its slot even if it is heavy, because
@@ -18,7 +11,8 @@ const host = {
  */
 export function buildTestJob(slotJob: SlotJob): RedisJobRequest {
   const request = buildJobRequest(slotJob, defaultLimits, {
-    host,
+    // Each job has its own reply memory, because no store releases its reservation.
+    host: createTestContext(),
     getPermissions: () => undefined,
   });
   return { ...request, job: { ...request.job, canRestartInRound: false } };
