@@ -132,15 +132,8 @@ export class Shard {
   private caughtUpLeadership = 0;
 
   constructor(options: ShardOptions) {
-    const {
-      group,
-      machine,
-      clock,
-      onFatal,
-      features,
-      initialSlots,
-      random = Math.random,
-    } = options;
+    const { group, machine, clock, onFatal, features } = options;
+    const { initialSlots, random = Math.random } = options;
     this.features = features;
     this.group = group;
     this.machine = machine;
