@@ -25,6 +25,7 @@ import { rpc } from '../../../src/wire/rpc.js';
 import { toKvError } from '../../../src/wire/status.js';
 import { ManualClock } from '../../support/manual-clock.js';
 import { createSeededRandom } from '../../support/seeded-random.js';
+import { createTestContext } from '../support/command-context.js';
 import { freezeScriptTime } from '../support/world-redis.js';
 
 type Replies = readonly Reply[];
@@ -52,6 +53,7 @@ class ScriptedNode {
     const options = { clock, atEndOfTick, random: createSeededRandom(), log: () => undefined };
     const jobs = new JobRouter(router, { ...options, link: noLink });
     const context = {
+      ...createTestContext(),
       store: new Store({ ...options, router, jobs, limits, deadlines: new Deadlines(clock) }),
       client: { tracking: {}, socket: {}, login: { getPermissions: () => undefined } },
       broker: new PubSubBroker(({ payload }) => this.published.push(String(payload))),
