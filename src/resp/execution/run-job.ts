@@ -1,7 +1,7 @@
 /** Runs a job's commands once, by calling their handlers on the keyspace that an executor provides. */
 import type { ApiLimits } from '../../config/limits.js';
 import { overLimitError } from '../../router/messages/convert.js';
-import { ReplyReservation } from '../../router/memory/reply-memory.js';
+import type { ReplyReservation } from '../../router/memory/reply-memory.js';
 import { expireDueFields } from '../../shard/values/field-expiry/expire-fields.js';
 import { WrongTypeError, type TransactionKeyspace } from '../../shard/values/keyspace.js';
 import { rewriteSparseCollections } from '../../shard/values/sparse-collections.js';

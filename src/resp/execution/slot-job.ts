@@ -19,7 +19,7 @@ import type { Argv } from '../protocol/arguments.js';
 import type { Reply, RespVersion } from '../protocol/reply.js';
 import { scriptsNeeded, SentCommands } from './forwarded-scripts.js';
 import type { SessionTicket } from './job-sessions.js';
-import { JobCommands } from './job-commands.js';
+import type { JobCommands } from './job-commands.js';
 
 export interface SlotJob {
   readonly commands: readonly Argv[];
