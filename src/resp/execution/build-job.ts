@@ -64,9 +64,11 @@ export function buildJobRequest(
   const blocking = slotJob.wait && buildBlockingOptions(resolved, slotJob.wait);
   const reach = findReach(steps, database, slotJob.plainPort?.allowsAnyKeys === true);
   const first = reach === 'oneSlot' ? 0 : findFirstKey(slotJob, steps, keys);
-  const reservation =
-    host.replyMemory &&
-    new ReplyReservation(host.replyMemory, limits.largeReplyBytesMax, slotJob.wait?.signal);
+  const reservation = new ReplyReservation(
+    host.replyMemory,
+    limits.largeReplyBytesMax,
+    slotJob.wait?.signal,
+  );
   let job: JobContext | undefined;
   let wasBlind = false;
   let appendReport: (() => void) | undefined;

@@ -30,7 +30,7 @@ import type { SlotJob } from './slot-job.js';
 interface JobRun {
   readonly keyspace: TransactionKeyspace;
   readonly job: JobContext;
-  readonly reservation: ReplyReservation | undefined;
+  readonly reservation: ReplyReservation;
   /** True while nothing that the job does or reports depends on the old state of its keys. */
   isBlind: boolean;
 }
@@ -59,10 +59,10 @@ export async function runJob(
     if (reads !== undefined) reads.reservation = undefined;
   }
   // A blocking command that starts to wait has no reply yet, so it releases its reply memory.
-  if (slotJob.wait !== undefined && replies.every(isNil)) reservation?.release();
+  if (slotJob.wait !== undefined && replies.every(isNil)) reservation.release();
   // A job with a large reply ends its batch. A batch runs again if one of its jobs gets no reply
   // memory, so each later job could otherwise make this one repeat its work.
-  if (reservation !== undefined && reservation.bytes > 0) keyspace.chargeMemory(Infinity);
+  if (reservation.bytes > 0) keyspace.chargeMemory(Infinity);
   keyspace.chargeMemory(job.outbox.bytes);
   checkSize(
     'size of a value in bytes',
@@ -113,7 +113,7 @@ async function executeJobCommands(
       bytesMax,
       'read less in one transaction or command, for example with a smaller range or count',
     );
-    run.reservation?.require(bytes);
+    run.reservation.require(bytes);
     if (bytes <= smallReplyBytesMax || !isAggregate(reply)) replies.push(reply);
     else
       replies.push({
