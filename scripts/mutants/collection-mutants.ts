@@ -87,8 +87,8 @@ export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'stream-below-its-level',
     breaks: 'A stream is logged while older releases may still run (D130)',
     file: 'src/shard/executor/write-set.ts',
-    find: 'needs: features.streams.level',
-    replace: 'needs: features.redis.level',
+    find: "require('streams'",
+    replace: "require('redis'",
     checks: [tests('resp/commands/stream-storage')],
   },
   {

@@ -22,8 +22,8 @@ export const endpointMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'request-outlives-its-peer-connection',
     breaks: 'A blocked command takes an element after its peer connection was lost (D66)',
     file: 'src/api/grpc/peer-endpoint.ts',
-    find: 'this.isAnswered || this.server.isClosed',
-    replace: 'this.isAnswered',
+    find: 'limits), server);',
+    replace: 'limits));',
     checks: [tests('router/forwarding/peer-forwarding')],
   },
   {
@@ -45,8 +45,8 @@ export const endpointMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'generated-reply-not-reserved',
     breaks: 'The large reply of a script needs no memory unless it was read from a key (D480)',
-    file: 'src/resp/execution/slot-job.ts',
-    find: 'run.reservation?.require(bytes);',
+    file: 'src/resp/execution/run-job.ts',
+    find: 'run.reservation.require(bytes);',
     replace: '',
     checks: [tests('resp/execution/large-replies')],
   },

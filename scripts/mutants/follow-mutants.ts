@@ -1,7 +1,8 @@
 /** Mutants of the import that follows keyspace notifications. Their checks need redis-server. */
 import { tests, type Mutant } from './mutant.js';
 
-const [directory, testFile] = ['src/cli/redis/follow/notifications', 'cli/redis-notifications'];
+const directory = 'src/cli/redis/follow/notifications';
+const testFile = 'cli/redis-notifications';
 
 export const followMutants: readonly Omit<Mutant, 'section'>[] = [
   {

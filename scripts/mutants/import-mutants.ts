@@ -1,7 +1,8 @@
 /** Mutants of the import from Redis. Their checks need redis-server. */
 import { tests, type Mutant } from './mutant.js';
 
-const [roundTests, followTests] = ['cli/redis-follower', 'processes/redis/import/follow'];
+const roundTests = 'cli/redis-follower';
+const followTests = 'processes/redis/import/follow';
 const fileTests = 'processes/redis/import/rdb-files';
 
 export const importMutants: readonly Omit<Mutant, 'section'>[] = [

@@ -21,8 +21,8 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'set-condition-before-upgrade',
     breaks: 'SET IFEQ works while an older node may omit its permission check (D451)',
     file: 'src/resp/commands/string/conditions.ts',
-    find: 'features.valueConditions.level',
-    replace: 'features.redis.level',
+    find: "'valueConditions'",
+    replace: "'redis'",
     checks: [tests('resp/commands/server', 'D451')],
   },
   {
@@ -165,8 +165,8 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'database-below-its-level',
     breaks: 'A numbered database is used while older nodes may ignore it (D107)',
     file: 'src/resp/definition/database-level.ts',
-    find: "if (hasFeature(has, 'databases')) return undefined;",
-    replace: 'if (has >= 4) return undefined;',
+    find: "check('databases'",
+    replace: "check('redis'",
     checks: [tests('resp/connection/databases', 'D107')],
   },
   {

@@ -29,8 +29,8 @@ export const redisRoundMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'failed-job-restarts-in-round',
     breaks: 'A job whose outcome is unknown runs again in a round',
-    file: 'src/resp/execution/job-router.ts',
-    find: ' && needsRound(job, error)',
+    file: 'src/resp/execution/restart.ts',
+    find: ' && needsRound(request.job, error)',
     replace: '',
     checks: [tests('resp/execution/job-router', 'D177')],
   },
@@ -45,7 +45,7 @@ export const redisRoundMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'inquiry-chooses-first-key',
     breaks: 'An inquiry after an upgrade looks for the receipt in another slot',
-    file: 'src/resp/execution/slot-job.ts',
+    file: 'src/resp/execution/send-job.ts',
     find: 'sendsHashes, firstKey })',
     replace:
       "sendsHashes, firstKey: context.features.level === 6 ? ('choose' as const) : firstKey })",
