@@ -30,7 +30,7 @@ export const watchRetainOption = z.unknown().transform((value, context) => {
 
 /**
  * Parses a value that `watchRetainOption` has accepted. There is no default rule, because
- * one for all keys costs over a tenth of the rate of puts (docs/benchmarks.md).
+ * one for all keys costs over a tenth of the rate of puts (docs/internals/measurements.md).
  */
 export function parseRetentionRules(text = 'off'): readonly RetentionRule[] {
   return splitRules(text).flatMap((rule) => parseRule(rule) ?? []);
