@@ -3,6 +3,7 @@
  * shards know the same slot, and exactly one copy must be chosen.
  */
 import type { ReleaseViewReply, SlotInView } from '../../proto/messages.js';
+import { addToGroup } from '../runtime/collections.js';
 import { slotCount } from '../slots/slot.js';
 import type { SlotMetadata } from './slot-source.js';
 
@@ -34,11 +35,8 @@ export function chooseSnapshotPerSlot<V extends ShardSnapshot>(
 ): readonly ChosenSlot<V>[] | undefined {
   const candidatesBySlot = new Map<number, SnapshotCandidate<V>[]>();
   for (const snapshot of snapshots)
-    for (const state of snapshot.slots) {
-      const candidates = candidatesBySlot.get(state.slot) ?? [];
-      candidatesBySlot.set(state.slot, candidates);
-      candidates.push({ state, snapshot });
-    }
+    for (const state of snapshot.slots)
+      addToGroup(candidatesBySlot, state.slot, { state, snapshot });
   const shards = new Set(snapshots.map(({ shard }) => shard));
   const chosen: ChosenSlot<V>[] = [];
   const choose = (slot: number, pin?: SlotMetadata['pin']): SnapshotCandidate<V> | undefined => {

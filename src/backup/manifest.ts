@@ -225,16 +225,3 @@ function createDamagedManifestError(name: string): Unhealthy {
 export function findHashSlot({ slot, pin }: Pick<ManifestSlot, 'slot' | 'pin'>): number {
   return pin === undefined ? slot : slotOf(Buffer.from(pin.key, 'base64'));
 }
-
-/**
- * Groups items by a numeric key, such as their hash slot. Groups are ordered by their first item.
- */
-export function groupBy<T>(all: readonly T[], getKey: (each: T) => number): Map<number, T[]> {
-  const groups = new Map<number, T[]>();
-  for (const each of all) {
-    const group = groups.get(getKey(each));
-    if (group === undefined) groups.set(getKey(each), [each]);
-    else group.push(each);
-  }
-  return groups;
-}

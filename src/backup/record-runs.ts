@@ -6,8 +6,9 @@
  * moves to or from a pin, its elements are divided between the pin and the hash slot. Both are then on
  * one shard, so the slots that have the same hash slot and the same log time are merged into one run.
  */
+import { groupBy } from '../runtime/collections.js';
 import { slotOf } from '../slots/slot.js';
-import { findHashSlot, groupBy, type Manifest, type ManifestSlot } from './manifest.js';
+import { findHashSlot, type Manifest, type ManifestSlot } from './manifest.js';
 import { mergeRuns, SlotChainReader } from './slot-chain-reader.js';
 import type { Cut } from './slot-source.js';
 import type { BackupStore } from './stores/store.js';

@@ -7,10 +7,11 @@
 import type { InitClusterRequest, TopologyReply } from '../../proto/messages.js';
 import { KvError, type QuorateClient } from '../client/index.js';
 import { decodeClusterLevel, featureTable } from '../config/level.js';
+import { groupBy } from '../runtime/collections.js';
 import { slotCount, type Slot } from '../slots/slot.js';
 import { UsageError } from '../runtime/command-errors.js';
 import type { BackupRepository } from './repository.js';
-import { groupBy, findHashSlot, type Manifest, type ManifestSlot } from './manifest.js';
+import { findHashSlot, type Manifest, type ManifestSlot } from './manifest.js';
 import { runWorkers } from '../runtime/parallel.js';
 import { ShardImport, type HashSlotData } from './shard-import.js';
 import { addTotals, emptyTotals } from './records.js';

@@ -4,6 +4,7 @@
  * time of the week, and each scrub reads the packs whose time has come since the previous one.
  * The next manifest stores how far the scrub got, so restarts and outages skip no pack (D362).
  */
+import { addToGroup } from '../runtime/collections.js';
 import { messageOf } from '../runtime/errors.js';
 import type { Manifest } from './manifest.js';
 import { packDirectory, readAndVerifyPack, UnreadablePack } from './packs.js';
@@ -105,11 +106,7 @@ async function indexPacks(
     oldestMs = Math.min(oldestMs, takenMs);
     // A time in the future comes from a wrong clock, and would suspend scrubbing until then.
     if (scrubbedUntilMs <= nowMs) scrubbedMs = Math.max(scrubbedMs, scrubbedUntilMs);
-    for (const { sha256 } of packs) {
-      const backups = backupsByPack.get(sha256) ?? [];
-      backups.push(backup.name);
-      backupsByPack.set(sha256, backups);
-    }
+    for (const { sha256 } of packs) addToGroup(backupsByPack, sha256, backup.name);
   }
   return { backupsByPack, sinceMs: scrubbedMs < 0 ? oldestMs : scrubbedMs };
 }

@@ -3,9 +3,10 @@
  * manifest.
  */
 import { crc32 } from 'node:zlib';
+import { groupBy } from '../runtime/collections.js';
 import { Unhealthy } from '../runtime/command-errors.js';
 import type { BackupRepository } from './repository.js';
-import { groupBy, type Extent, type Manifest, type ManifestSlot, type Pack } from './manifest.js';
+import type { Extent, Manifest, ManifestSlot, Pack } from './manifest.js';
 import { decompressBlocks, packDirectory, readAndVerifyPack, requirePacks } from './packs.js';
 import { addTotals, areTotalsEqual, computeTotals, emptyTotals } from './records.js';
 import type { RecordTotals } from './records.js';

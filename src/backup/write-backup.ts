@@ -6,6 +6,7 @@ import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { crc32 } from 'node:zlib';
+import { groupBy, sumBy } from '../runtime/collections.js';
 import { messageOf } from '../runtime/errors.js';
 import { Unhealthy, UsageError } from '../runtime/command-errors.js';
 import { decodeChangeList } from '../shard/export/backup-records.js';
@@ -15,7 +16,6 @@ import type { Configuration } from './configuration.js';
 import { BaseMismatch, IncrementBuilder } from './increment.js';
 import type { BackupRepository } from './repository.js';
 import {
-  groupBy,
   findHashSlot,
   flatMapExtents,
   listExtents,
@@ -256,7 +256,7 @@ class BackupWriter {
     };
     await verifyWrittenRuns(this.repository, manifest, runs);
     const extents = runs.flatMap(({ places }) => places);
-    const writtenBytes = extents.reduce((sum, [, , length]) => sum + length, 0);
+    const writtenBytes = sumBy(extents, ([, , length]) => length);
     const copied = slots.filter(({ slot }) => this.copiedSlotNumbers.has(slot));
     return { manifest, copied, writtenBytes, unreadablePacks: [...this.unreadablePacks] };
   }

@@ -29,6 +29,7 @@ import {
 } from '../meta/topology/topology.js';
 import type { Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
+import { splitIntoChunks } from '../runtime/collections.js';
 import { asError } from '../runtime/errors.js';
 import { Semaphore } from '../runtime/semaphore.js';
 import type { Slot } from '../slots/slot.js';
@@ -301,10 +302,8 @@ export class LocalShards {
       try {
         for (const id of this.listReplicasToRemove(topology)) await this.removeReplica(id);
         const toCreate = this.listReplicasToCreate(topology);
-        for (let at = 0; at < toCreate.length; at += concurrentCreationsMax) {
-          const some = toCreate.slice(at, at + concurrentCreationsMax);
+        for (const some of splitIntoChunks(toCreate, concurrentCreationsMax))
           await Promise.all(some.map((each) => this.createReplica(each)));
-        }
       } catch (error) {
         // Errors are expected during shutdown, because the Raft log and the engine are already
         // closed.

@@ -4,6 +4,7 @@
  * as few slots as possible, in few ranges, and never a slot that is already migrating. For example,
  * adding a fourth shard to three equal ones moves a quarter of the slots. The functions are pure.
  */
+import { groupBy, sumBy } from '../runtime/collections.js';
 import { slotCount } from '../slots/slot.js';
 import {
   countSlots,
@@ -82,10 +83,7 @@ export function validateRebalanceOptions(
     if (!(weight >= 0 && weight <= shardWeightMax))
       return `weight of shard ${shard} must be 0 to ${shardWeightMax}, got ${weight}`;
   }
-  const total = topology.shards.reduce(
-    (sum, each) => sum + getShardWeight(topology, each, weights),
-    0,
-  );
+  const total = sumBy(topology.shards, (each) => getShardWeight(topology, each, weights));
   return total > 0 ? undefined : 'all weights are 0: give at least one shard a higher one';
 }
 
@@ -97,9 +95,7 @@ export function planRebalance(topology: Topology, options: RebalanceOptions = {}
   const byCount = planByCount(loads, thresholdPercent);
   const tolerance = thresholdPercent / 100;
   const addedBytes = sumByShard(byCount.moves, (slots) => sumWeights(iterateSlots(slots), sizes));
-  const bytesPerWeight =
-    loads.reduce((sum, { bytes }) => sum + bytes, 0) /
-    loads.reduce((sum, { weight }) => sum + weight, 0);
+  const bytesPerWeight = sumBy(loads, ({ bytes }) => bytes) / sumBy(loads, ({ weight }) => weight);
   const isEven = loads.every(({ shard, bytes, weight }) => {
     const share = weight * bytesPerWeight;
     const off = Math.abs(bytes + (addedBytes.get(shard) ?? 0) - share);
@@ -133,7 +129,7 @@ function sumByShard(
 }
 
 function planByCount(loads: readonly ShardLoad[], thresholdPercent: number): RebalancePlan {
-  const total = loads.reduce((sum, { weight }) => sum + weight, 0);
+  const total = sumBy(loads, ({ weight }) => weight);
   const exactShare = ({ weight }: ShardLoad): number => (slotCount * weight) / total;
   const shares = roundShares(loads, exactShare);
   const isBalanced = loads.every((load) => {
@@ -164,10 +160,7 @@ function getShardWeight(
   if (isLeaving) return 0;
   const given = weights.get(id);
   if (given !== undefined) return given;
-  const total = replicas.reduce(
-    (sum, { node }) => sum + (findNode(topology, node)?.weight ?? 0),
-    0,
-  );
+  const total = sumBy(replicas, ({ node }) => findNode(topology, node)?.weight ?? 0);
   return replicas.length === 0 ? 0 : total / replicas.length;
 }
 
@@ -199,7 +192,6 @@ function computeShardLoads(
     add(source, left, -1);
     add(target, left, 1);
   }
-  const ranges = new Map<number, SlotSpan[]>();
   // A hash slot cannot migrate while some of its keys are being pinned or unpinned. Rebalancing
   // never moves the dedicated slots of pinned keys either.
   const pinHashSlots = topology.pins.filter(isPinInTransition).map(hashSlotOfPin);
@@ -207,11 +199,8 @@ function computeShardLoads(
     ...open.flatMap(({ slots }) => slots),
     ...pinHashSlots.map((slot) => ({ first: slot, last: slot })),
   ];
-  for (const part of intersectRanges(topology.slots, complementSpans(busy))) {
-    const known = ranges.get(part.shard);
-    if (known === undefined) ranges.set(part.shard, [part]);
-    else known.push(part);
-  }
+  const idle = intersectRanges(topology.slots, complementSpans(busy));
+  const ranges = groupBy(idle, ({ shard }) => shard);
   for (const load of loads)
     load.movable = mergeSpans(ranges.get(load.shard) ?? []).toSorted(
       (a, b) => b.last - b.first - (a.last - a.first) || a.first - b.first,
@@ -242,7 +231,7 @@ function roundShares(
     const floor = Math.floor(quota + 1e-9);
     return { load, floor, part: Math.max(0, quota - floor) };
   });
-  const left = slotCount - floors.reduce((sum, { floor }) => sum + floor, 0);
+  const left = slotCount - sumBy(floors, ({ floor }) => floor);
   const sorted = floors
     .filter(({ part }) => part > 1e-9)
     .toSorted(

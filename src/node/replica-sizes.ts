@@ -10,6 +10,7 @@
 import { replicaPrefixBytes, type Engine, type EngineFile } from '../../storage/index.js';
 import { KiB } from '../runtime/bytes.js';
 import type { Clock } from '../runtime/clock.js';
+import { sumBy } from '../runtime/collections.js';
 
 /** The shortest time for which a measurement is reused. */
 const reuseMsMin = 1000;
@@ -79,10 +80,7 @@ export class ReplicaSizes {
       return [{ bytes, firstKey: Buffer.alloc(0), lastKey: Buffer.of(0xff) }];
     }
     const files = this.engine.listFiles?.() ?? [];
-    const keyBytes = files.reduce(
-      (sum, file) => sum + file.firstKey.length + file.lastKey.length,
-      0,
-    );
+    const keyBytes = sumBy(files, (file) => file.firstKey.length + file.lastKey.length);
     this.keyBytesPerFile = keyBytes / Math.max(1, files.length);
     return files;
   }
@@ -109,7 +107,7 @@ function divideFiles(
       findFirstIndex(sorted, ([prefix]) => prefix >= first),
       findFirstIndex(sorted, ([prefix]) => prefix > last),
     );
-    const totalBytes = sharing.reduce((sum, [, { bytes }]) => sum + bytes, 0);
+    const totalBytes = sumBy(sharing, ([, { bytes }]) => bytes);
     for (const [, each] of sharing) each.sharedBytes += (file.bytes * each.bytes) / totalBytes;
   }
   return measurements;

@@ -7,6 +7,7 @@
  * The operations of a batch execute in no particular order. For example, a get may or may not see a
  * put in the same batch.
  */
+import { addToGroup, groupBy } from '../../runtime/collections.js';
 import { invalid, isRedirect } from '../../runtime/errors.js';
 import {
   type BatchReply,
@@ -320,10 +321,7 @@ class BatchExecution {
     const level = parseReadLevel(body.request, own);
     const bounded = level.kind === 'stale' || level.kind === 'atLeast';
     const name = bounded ? `${level.kind} ${level.maxStalenessMs}` : level.kind;
-    const group = reads.get(name);
-    const read = { index, operation: { key, level }, key, home, slot };
-    if (group === undefined) reads.set(name, [read]);
-    else group.push(read);
+    addToGroup(reads, name, { index, operation: { key, level }, key, home, slot });
   }
 
   /** Splits operations into sub-batches by the shard that owns their slot. */
@@ -331,12 +329,8 @@ class BatchExecution {
     routed: readonly RoutedOperation<T>[],
   ): readonly (readonly RoutedOperation<T>[])[] {
     const subBatches = new Map<unknown, RoutedOperation<T>[]>();
-    for (const each of routed) {
-      const owner = this.router.getOwnerIdentity(each.slot);
-      const subBatch = subBatches.get(owner);
-      if (subBatch === undefined) subBatches.set(owner, [each]);
-      else subBatch.push(each);
-    }
+    for (const each of routed)
+      addToGroup(subBatches, this.router.getOwnerIdentity(each.slot), each);
     return [...subBatches.values()];
   }
 
@@ -575,13 +569,7 @@ class BatchExecution {
 function groupBySlot<T>(
   subBatch: readonly RoutedOperation<T>[],
 ): readonly (readonly RoutedOperation<T>[])[] {
-  const slots = new Map<Slot, RoutedOperation<T>[]>();
-  for (const each of subBatch) {
-    const others = slots.get(each.slot);
-    if (others === undefined) slots.set(each.slot, [each]);
-    else others.push(each);
-  }
-  return [...slots.values()];
+  return [...groupBy(subBatch, ({ slot }) => slot).values()];
 }
 
 /**

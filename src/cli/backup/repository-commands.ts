@@ -2,6 +2,7 @@
  * Implements the backup commands that need no cluster: `list`, `show`, `verify`, `cat` and `prune`.
  */
 import { once } from 'node:events';
+import { sumBy } from '../../runtime/collections.js';
 import { parseInteger } from '../options.js';
 import {
   ExitCode,
@@ -160,10 +161,6 @@ export function summarizeBackup({
     fileBytes: sumBy(packs, ({ bytes }) => bytes),
     increments: slots.reduce((most, slot) => Math.max(most, slot.increments?.length ?? 0), 0),
   };
-}
-
-function sumBy<T>(all: readonly T[], getNumber: (each: T) => number): number {
-  return all.reduce((sum, each) => sum + getNumber(each), 0);
 }
 
 export async function runShow(

@@ -6,6 +6,7 @@
 import { createHash } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { QuorateClient } from '../../client/index.js';
+import { sumBy } from '../../runtime/collections.js';
 import { KvError } from '../../runtime/errors.js';
 import { fetchClusterOverview } from './cluster-overview.js';
 import {
@@ -183,7 +184,7 @@ async function findUnservedSlots(
   before: ClusterOverview,
 ): Promise<readonly string[]> {
   const count = ({ groups }: ClusterOverview): number =>
-    groups.reduce((sum, { unservedSlots }) => sum + unservedSlots, 0);
+    sumBy(groups, ({ unservedSlots }) => unservedSlots);
   const slots = count(before) === 0 ? 0 : count(await fetchClusterOverview(client));
   if (slots === 0) return [];
   return [`no shard serves ${countNoun(slots, 'slot')}. ${unservedSlotsRemedy}`];
@@ -334,13 +335,13 @@ function formatSummary(
   const replicas = shards.flatMap((result) => result.replicas);
   // A group that did not accept the hash command reports no replicas, so its assigned nodes are
   // counted instead.
-  const all = shards.reduce(
-    (sum, { id, replicas: named }) =>
-      sum + (named.length || (groups.find((group) => group.id === id)?.nodes.length ?? 0)),
-    0,
+  const all = sumBy(
+    shards,
+    ({ id, replicas: named }) =>
+      named.length || (groups.find((group) => group.id === id)?.nodes.length ?? 0),
   );
   const compared = replicas.filter(({ hash }) => hash !== '').length;
-  const keys = shards.reduce((sum, shard) => sum + (shard.replicas[0]?.keys ?? 0), 0);
+  const keys = sumBy(shards, (shard) => shard.replicas[0]?.keys ?? 0);
   const differing = results
     .filter(hasDivergentReplicas)
     .map(({ name, index }) => `${name} at index ${index}`);

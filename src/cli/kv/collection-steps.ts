@@ -7,6 +7,7 @@
 import { createHash, randomUUID } from 'node:crypto';
 import { defaultLimits } from '../../config/limits.js';
 import type { Element, ValueType } from '../../rdb/format.js';
+import { addToGroup, sumBy } from '../../runtime/collections.js';
 import { slotOf } from '../../slots/slot.js';
 import { decodeRows, type CollectionType } from '../../backup/dump-item.js';
 
@@ -83,7 +84,7 @@ export async function* groupIntoBatches(
 }
 
 export function sumByteLengths(strings: readonly Pick<Buffer, 'byteLength'>[]): number {
-  return strings.reduce((sum, { byteLength }) => sum + byteLength, 0);
+  return sumBy(strings, ({ byteLength }) => byteLength);
 }
 
 /** Caches, by slot, the lowest number `n` for which the hash tag `{n}` maps to that slot. */
@@ -148,9 +149,7 @@ function buildFieldExpiryCommands(key: Buffer, fields: readonly Element[]): read
   const namesByTime = new Map<string, Buffer[]>();
   for (const [name, , time] of fields) {
     if (name === undefined || time === undefined) continue;
-    const names = namesByTime.get(String(time)) ?? [];
-    names.push(name);
-    namesByTime.set(String(time), names);
+    addToGroup(namesByTime, String(time), name);
   }
   return Array.from(namesByTime, ([time, names]): Argv => [
     'HPEXPIREAT',

@@ -1,6 +1,7 @@
 /** Reads the elements of a value with Redis commands, from Quorate or from another server. */
 import { decodeRows, type CollectionType } from '../../backup/dump-item.js';
 import { noBytes } from '../../runtime/bytes.js';
+import { splitIntoChunks } from '../../runtime/collections.js';
 import { messageOf } from '../../runtime/errors.js';
 import { toBytes, type Element, type ValueType } from '../../rdb/format.js';
 import {
@@ -95,8 +96,7 @@ export async function toElements(
   const elements = splitIntoElements(type, strings);
   if (type !== 'hash' || !hasFieldExpiry) return elements;
   const fields: Element[] = [];
-  for (let from = 0; from < elements.length; from += appendArgsMax) {
-    const part = elements.slice(from, from + appendArgsMax);
+  for (const part of splitIntoChunks(elements, appendArgsMax)) {
     const names = listNames(part);
     const times = await execute(['HPEXPIRETIME', key, 'FIELDS', String(names.length), ...names]);
     for (const [at, field] of part.entries()) {

@@ -5,6 +5,7 @@
  * last id, so that no group of the copy is ahead of the copied entries.
  */
 import { encodeConsumerRow, encodeRow, decodeRows } from '../../backup/dump-item.js';
+import { splitIntoChunks } from '../../runtime/collections.js';
 import { messageOf } from '../../runtime/errors.js';
 import {
   estimateNextPageLength,
@@ -100,8 +101,7 @@ async function* readGroup(
       activeMs: inactiveMs === -1 ? -1 : convertIdleToUnixMs(inactiveMs, nowMs),
     });
   });
-  for (let at = 0; at < rows.length; at += consumersPerPage)
-    yield rows.slice(at, at + consumersPerPage).flat();
+  for (const chunk of splitIntoChunks(rows, consumersPerPage)) yield chunk.flat();
 }
 
 async function* readPending(

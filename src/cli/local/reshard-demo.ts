@@ -6,6 +6,8 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { MigrationInfo } from '../../../proto/messages.js';
 import { KvError, type QuorateClient } from '../../client/index.js';
+import { sumBy } from '../../runtime/collections.js';
+import { countSlots } from '../../slots/slot-spans.js';
 import {
   createProgressBar,
   loadWithProgress,
@@ -168,7 +170,7 @@ async function startRebalance(client: QuorateClient): Promise<readonly number[]>
     moves.map(({ source, target, slots }) => [
       String(source),
       String(target),
-      formatCount(slots.reduce((sum, { first, last }) => sum + last - first + 1, 0)),
+      formatCount(countSlots(slots)),
     ]),
   );
   const command = {
@@ -191,16 +193,13 @@ async function watchMigrationsAndKillLeader(
   client: QuorateClient,
   ids: readonly number[],
 ): Promise<number> {
-  const total = (await fetchMigrations(client, ids)).reduce(
-    (sum, { slotCount }) => sum + slotCount,
-    0,
-  );
+  const total = sumBy(await fetchMigrations(client, ids), ({ slotCount }) => slotCount);
   const shown = createProgressBar(total, 'slots moved');
   const endMs = performance.now() + migrationTimeoutMs;
   let killed = 0;
   for (;;) {
     const now = await fetchMigrations(client, ids);
-    const moved = now.reduce((sum, each) => sum + each.moved, 0);
+    const moved = sumBy(now, (each) => each.moved);
     shown.update(moved);
     const open = now.filter(({ state }) => !isFinalState(state));
     const [first] = open;

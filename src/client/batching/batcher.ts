@@ -8,6 +8,7 @@
  * and on the batches in flight per stream.
  */
 import type { BatchReply, OperationResultMessage } from '../../../proto/messages.js';
+import { addToGroup } from '../../runtime/collections.js';
 import { KvError, notAppliedError, overloadedError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
 import { closedError } from '../connections.js';
@@ -348,10 +349,8 @@ export class Batcher {
     for (const [operation, error] of failures) {
       if (operation.settled) continue;
       const waitMs = this.waitMs(endpoint, operation, error, length);
-      const others = waitMs === undefined ? undefined : waiting.get(waitMs);
       if (waitMs === undefined) operation.fail(error);
-      else if (others === undefined) waiting.set(waitMs, [operation]);
-      else others.push(operation);
+      else addToGroup(waiting, waitMs, operation);
     }
     for (const [waitMs, operations] of waiting) {
       const requeue = (): void => {

@@ -5,6 +5,7 @@
  */
 import { randomBytes } from 'node:crypto';
 import type { GrantReply, LeaseId, RenewReply } from '../../../proto/messages.js';
+import { addToGroup } from '../../runtime/collections.js';
 import { notAppliedError, type KvError } from '../../runtime/errors.js';
 import { detailToError } from '../../wire/status.js';
 import { unwatchAbort, watchAbort } from '../abort-watch.js';
@@ -172,10 +173,7 @@ export class LeaseKeeper {
     for (const lease of this.waiting) {
       if (lease.readAgeMs() < lease.ttlMs / renewalsPerTtl / 2) continue;
       this.waiting.delete(lease);
-      const shard = this.findShard(lease.id.key);
-      const leases = leasesByShard.get(shard) ?? [];
-      leasesByShard.set(shard, leases);
-      leases.push(lease);
+      addToGroup(leasesByShard, this.findShard(lease.id.key), lease);
     }
     for (const leases of leasesByShard.values())
       while (leases.length > 0) void this.renew(leases.splice(0, leasesPerRenewalMax));

@@ -10,6 +10,7 @@ import {
   type AbstractIteratorOptions,
 } from 'abstract-level';
 import type { OperationMessage } from '../../../proto/messages.js';
+import { splitIntoChunks } from '../../runtime/collections.js';
 import { KvError } from '../../runtime/errors.js';
 import { slotOf } from '../../slots/slot.js';
 import {
@@ -107,10 +108,8 @@ export class QuorateLevel<K = string, V = string> extends AbstractLevel<Uint8Arr
    */
   async _getMany(keys: readonly Uint8Array[]): Promise<(Uint8Array | undefined)[]> {
     const values: (Uint8Array | undefined)[] = [];
-    for (let from = 0; from < keys.length; from += readsPerCall) {
-      const reads = keys
-        .slice(from, from + readsPerCall)
-        .map((key): OperationMessage => ({ get: { key: this.addPrefix(key) } }));
+    for (const chunk of splitIntoChunks(keys, readsPerCall)) {
+      const reads = chunk.map((key): OperationMessage => ({ get: { key: this.addPrefix(key) } }));
       for (const { get, error } of await this.location.client.batch(reads)) {
         const key = keys[values.length];
         // A value for which the reply had no room is read alone.

@@ -11,6 +11,7 @@ import type {
   StatusReply,
 } from '../../../proto/messages.js';
 import type { NodeId } from '../../../raft/index.js';
+import { addToGroup } from '../../runtime/collections.js';
 import { KvError } from '../../runtime/errors.js';
 import type { DiskFigures } from '../../meta/topology/placement.js';
 import type { SlotWeights } from '../../slots/slot-weights.js';
@@ -106,7 +107,7 @@ export class Sampler {
     const { averageMs } = getWaitingTimes(topology);
     this.sampledAtMs = nowMs;
     const nodes = new Map<number, DiskFigures>();
-    const replicas = new Map<number, readonly GroupStatusMessage[]>();
+    const replicas = new Map<number, GroupStatusMessage[]>();
     for (const [id, reply] of await fetchEach(ids, source.fetchStatus)) {
       if (reply.nodeId !== id) continue;
       nodes.set(id, readDisk(reply));
@@ -114,8 +115,7 @@ export class Sampler {
       this.loads.set(id, load);
       if (load.utilization > busyUtilization) this.calmSinceMs = nowMs;
       for (const group of reply.groups)
-        if (group.groupId !== metadataGroup)
-          replicas.set(group.groupId, [...(replicas.get(group.groupId) ?? []), group]);
+        if (group.groupId !== metadataGroup) addToGroup(replicas, group.groupId, group);
     }
     const shards = new Map(Array.from(replicas, ([id, statuses]) => [id, readShard(statuses)]));
     const slotSizes = new Map<number, SlotWeights>();

@@ -10,6 +10,7 @@ import type { ClusterView } from '../../cluster/cluster-view.js';
 import type { Address } from '../../config/address.js';
 import type { Clock } from '../../runtime/clock.js';
 import type { ShardRecord } from '../../meta/topology/topology.js';
+import { groupBy } from '../../runtime/collections.js';
 import { mergeSpans, type SlotSpan } from '../../slots/slot-spans.js';
 import type { Slot } from '../../slots/slot.js';
 
@@ -86,7 +87,6 @@ export class ClusterTopology {
     const { topology } = view;
     const nodes = this.listReachableNodes();
     const servers = new Map<number, number | undefined>();
-    const spans = new Map<number | undefined, SlotSpan[]>();
     for (const shard of topology.shards) {
       const leader = findLeader(shard);
       const replicas = new Set<number>(shard.replicas.map(({ node }) => node));
@@ -96,12 +96,7 @@ export class ClusterTopology {
         nodes[0];
       servers.set(shard.id, server?.node);
     }
-    for (const range of topology.slots) {
-      const server = servers.get(range.shard);
-      const serverSpans = spans.get(server);
-      if (serverSpans === undefined) spans.set(server, [range]);
-      else serverSpans.push(range);
-    }
+    const spans = groupBy(topology.slots, ({ shard }) => servers.get(shard));
     return nodes.map((node) => ({ ...node, slots: mergeSpans(spans.get(node.node) ?? []) }));
   }
 

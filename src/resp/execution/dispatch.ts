@@ -5,6 +5,7 @@
  * The dispatcher uses callbacks, so that a single GET or SET allocates no promise.
  */
 import { noBytes } from '../../runtime/bytes.js';
+import { addToGroup } from '../../runtime/collections.js';
 import { isCrossSlotError } from '../../shard/base/shard-errors.js';
 import type { Slot } from '../../slots/slot.js';
 import { toKvError } from '../../wire/status.js';
@@ -182,12 +183,8 @@ async function executeAcrossSlots(
   const [name = noBytes] = argv;
   const [, , step] = command.keys;
   const keyIndexesBySlot = new Map<Slot, number[]>();
-  for (const [index, key] of extractKeys(command, argv).entries()) {
-    const slot = context.store.slotOf(key);
-    const keyIndexes = keyIndexesBySlot.get(slot);
-    if (keyIndexes === undefined) keyIndexesBySlot.set(slot, [index]);
-    else keyIndexes.push(index);
-  }
+  for (const [index, key] of extractKeys(command, argv).entries())
+    addToGroup(keyIndexesBySlot, context.store.slotOf(key), index);
   const sliceKeyArgs = (index: number): readonly Buffer[] =>
     argv.slice(1 + index * step, 1 + (index + 1) * step);
   const parts = await awaitAllParts(

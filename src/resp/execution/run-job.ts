@@ -2,6 +2,7 @@
 import type { ApiLimits } from '../../config/limits.js';
 import { overLimitError } from '../../router/messages/convert.js';
 import type { ReplyReservation } from '../../router/memory/reply-memory.js';
+import { splitIntoChunks } from '../../runtime/collections.js';
 import { expireDueFields } from '../../shard/values/field-expiry/expire-fields.js';
 import { WrongTypeError, type TransactionKeyspace } from '../../shard/values/keyspace.js';
 import { rewriteSparseCollections } from '../../shard/values/sparse-collections.js';
@@ -160,10 +161,10 @@ async function wasCreatedAndDeleted(
   position: string,
 ): Promise<boolean> {
   const keys = extractKeys(command, argv);
-  for (let at = 0; at < keys.length; at += lightJob.keys) {
-    const answers = keys
-      .slice(at, at + lightJob.keys)
-      .map(async (key) => keyspace.getRevision(key) === 0 && keyspace.hadValueSince(position, key));
+  for (const chunk of splitIntoChunks(keys, lightJob.keys)) {
+    const answers = chunk.map(
+      async (key) => keyspace.getRevision(key) === 0 && keyspace.hadValueSince(position, key),
+    );
     if ((await Promise.all(answers)).includes(true)) return true;
     await keyspace.work.yieldIfDue(answers.length);
   }

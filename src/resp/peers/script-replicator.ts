@@ -16,6 +16,7 @@ import type {
 } from '../../../proto/messages.js';
 import { KiB, noBytes } from '../../runtime/bytes.js';
 import { recordValueBytesMax } from '../../config/limits.js';
+import { splitIntoChunks } from '../../runtime/collections.js';
 import { PeriodicTask } from '../../runtime/tasks.js';
 import { rpc } from '../../wire/rpc.js';
 import { LoadedScripts, type LoadedScript } from '../scripts/loaded-scripts.js';
@@ -92,8 +93,8 @@ export class ScriptReplicator {
   /** Returns those of the hashes whose scripts another node has. */
   async findOnOtherNodes(hashes: readonly string[]): Promise<ReadonlySet<string>> {
     const found = new Set<string>();
-    for (let at = 0; at < hashes.length; at += hashesPerCall) {
-      const request = { hashes: hashes.slice(at, at + hashesPerCall), wantsSource: false };
+    for (const chunk of splitIntoChunks(hashes, hashesPerCall)) {
+      const request = { hashes: chunk, wantsSource: false };
       for (const reply of await this.askForScripts(request))
         for (const hash of reply.hashes) found.add(hash);
     }
@@ -183,8 +184,8 @@ export class ScriptReplicator {
     const digest = (await this.share(node, {}))?.digest;
     if (digest === undefined || digest === this.loaded.digest) return;
     const scripts = this.loaded.list();
-    for (let at = 0; at < scripts.length; at += hashesPerCall)
-      await this.sendMissingScripts(node, scripts.slice(at, at + hashesPerCall));
+    for (const chunk of splitIntoChunks(scripts, hashesPerCall))
+      await this.sendMissingScripts(node, chunk);
   }
 
   /** Sends the hashes and times of scripts, and then the sources that the node lacks. */

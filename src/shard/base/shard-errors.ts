@@ -92,6 +92,10 @@ export function sessionDeadlineError(session: Session, logTimeMs: number): KvErr
   );
 }
 
+export function notLeadingError(): KvError {
+  return writeError({ kind: 'notApplied', reason: 'notLeader' });
+}
+
 export function writeError(
   outcome: Exclude<ProposeOutcome<CommandResult>, { kind: 'applied' }>,
 ): KvError {

@@ -16,6 +16,7 @@ import {
   type Pair,
   type SlotInstance,
 } from '../../../storage/index.js';
+import { splitIntoChunks } from '../../runtime/collections.js';
 import type { Pause } from '../../runtime/time-slice.js';
 import type { Slot } from '../../slots/slot.js';
 import {
@@ -179,8 +180,7 @@ export async function readChangesPart(
   try {
     for (let page = await iterator.next(); page.length > 0; page = await iterator.next()) {
       const entries = page.map(({ key }) => decodeChangeKey(key));
-      for (let at = 0; at < entries.length; at += valuesPerLookup) {
-        const group = entries.slice(at, at + valuesPerLookup);
+      for (const group of splitIntoChunks(entries, valuesPerLookup)) {
         const keys = group.map(({ kind, key }) => slotKey(prefix, { slot, instance }, kind, key));
         const stored = await engine.getManyWithinBytes(keys, bytesMax);
         for (const [n, entry] of group.entries()) {

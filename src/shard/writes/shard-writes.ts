@@ -1,5 +1,6 @@
 /** The leader checks the writes that need no two-phase commit here, and proposes them in batches. */
 import type { ClusterFeatures } from '../../config/level.js';
+import { groupBy } from '../../runtime/collections.js';
 import { KvError } from '../../runtime/errors.js';
 import type { Group } from '../../group/group.js';
 import type { Slot } from '../../slots/slot.js';
@@ -20,7 +21,7 @@ import {
 import type { Call } from '../base/call.js';
 import type { ReadGate } from '../reads/read-gate.js';
 import { fillSessionDeadlines } from './session-deadlines.js';
-import { notBootstrappedError, writeError } from '../base/shard-errors.js';
+import { notBootstrappedError, notLeadingError, writeError } from '../base/shard-errors.js';
 import type { SlotLoad } from '../base/slot-load.js';
 import type { ShardTime } from '../base/time-scale.js';
 import type { WriteBatcher } from './write-batcher.js';
@@ -75,7 +76,7 @@ export class ShardWrites {
   write(writes: readonly Write[], call: Call, done: WriteCallback): void {
     if (!this.options.isLeading()) {
       // A new leader also rejects writes until it has set its log time, which may be years behind.
-      done(writeError({ kind: 'notApplied', reason: 'notLeader' }), undefined);
+      done(notLeadingError(), undefined);
       return;
     }
     if (!this.machine.isInitialized) {
@@ -159,12 +160,7 @@ export class ShardWrites {
   private deferIfBlocked(request: WriteRequest): boolean {
     const slots = request.writes.map((write) => this.findBlockedSlot(write));
     if (slots.every((slot) => slot === undefined)) return false;
-    const indexesBySlot = new Map<Slot | undefined, number[]>();
-    for (const [n, blocked] of slots.entries()) {
-      const indexes = indexesBySlot.get(blocked) ?? [];
-      indexes.push(n);
-      indexesBySlot.set(blocked, indexes);
-    }
+    const indexesBySlot = groupBy(slots.keys(), (n) => slots[n]);
     const groups = [...indexesBySlot.values()];
     const blockedSlots = [...indexesBySlot.keys()];
     const requests = groups.length === 1 ? [request] : splitWrites(request, groups);

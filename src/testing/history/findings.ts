@@ -2,6 +2,7 @@
  * Helpers that all history checkers share: collecting anomalies into a verdict, and grouping
  * operations by key.
  */
+import { groupBy } from '../../runtime/collections.js';
 import type { Operation, Verdict } from './history.js';
 
 /** A verdict shows only the first anomalies, because one bug usually causes many. */
@@ -60,13 +61,7 @@ export function buildVerdict(
 export function groupByKey(
   operations: readonly Operation[],
 ): ReadonlyMap<string, readonly Operation[]> {
-  const keys = new Map<string, Operation[]>();
-  for (const operation of operations) {
-    const known = keys.get(operation.key);
-    if (known === undefined) keys.set(operation.key, [operation]);
-    else known.push(operation);
-  }
-  return keys;
+  return groupBy(operations, ({ key }) => key);
 }
 
 const printedValueLengthMax = 72;

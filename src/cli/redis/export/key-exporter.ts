@@ -6,6 +6,7 @@
 import type { KeyValueMessage } from '../../../../proto/messages.js';
 import { asBuffer, noBytes } from '../../../runtime/bytes.js';
 import type { QuorateClient } from '../../../client/index.js';
+import { splitIntoChunks } from '../../../runtime/collections.js';
 import { KvError, messageOf } from '../../../runtime/errors.js';
 import type { Element } from '../../../rdb/format.js';
 import { hashName } from '../../../shard/values/named-elements.js';
@@ -46,10 +47,8 @@ export class KeyExporter {
     // The scan has already returned the values of strings. Collections are sorted to the front, so
     // that each group reads as many of them concurrently as possible.
     const sorted = kvs.toSorted((one, other) => Number(!one.type) - Number(!other.type));
-    for (let from = 0; from < sorted.length; from += concurrentKeysMax) {
-      const reads = sorted
-        .slice(from, from + concurrentKeysMax)
-        .map((kv) => [kv, this.beginRead(kv)] as const);
+    for (const chunk of splitIntoChunks(sorted, concurrentKeysMax)) {
+      const reads = chunk.map((kv) => [kv, this.beginRead(kv)] as const);
       await Promise.allSettled(reads.map(([, read]) => read));
       for (const [kv, read] of reads) await this.writeKey(asBuffer(kv.key), read);
     }

@@ -1,5 +1,6 @@
 /** Applies a KeyUpdate to Quorate's copy of a large value, and detects when the copy may have diverged. */
 import type { Element } from '../../../rdb/format.js';
+import { splitIntoChunks } from '../../../runtime/collections.js';
 import {
   appendArgsMax,
   appendBytesMax,
@@ -61,8 +62,7 @@ export async function applyUpdate(update: KeyUpdate, pair: KeyPair): Promise<boo
 async function* listSteps(update: KeyUpdate, pair: KeyPair): AsyncGenerator<readonly RedisArgv[]> {
   const { source, key, stored } = pair;
   const fields = Array.from(update.fields, (name) => Buffer.from(name, 'latin1'));
-  for (let from = 0; from < fields.length; from += fieldsPerStep) {
-    const names = fields.slice(from, from + fieldsPerStep);
+  for (const names of splitIntoChunks(fields, fieldsPerStep)) {
     const present = await source.readFields(key, names);
     const presentNames = new Set(listNames(present));
     const absent = names.filter((name) => !presentNames.has(name));

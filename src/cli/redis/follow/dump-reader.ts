@@ -1,4 +1,5 @@
 /** Reads the values and expiry times of many keys from one source server, in one transaction. */
+import { groupBy } from '../../../runtime/collections.js';
 import { slotOf } from '../../../slots/slot.js';
 import {
   isCluster,
@@ -55,20 +56,8 @@ export async function readDumps<Key extends { readonly key: Buffer }>(
   };
   // A node of a Redis Cluster refuses a transaction with keys of several slots, even if it has them all.
   return isCluster(connection.info)
-    ? readGroups(groupBy(keys, ({ key }) => slotOf(key)))
+    ? readGroups([...groupBy(keys, ({ key }) => slotOf(key)).values()])
     : readGroup(keys);
-}
-
-/** Groups the items for which `findNumber` returns the same result. Node 20 lacks `Map.groupBy`. */
-export function groupBy<T>(items: readonly T[], findNumber: (item: T) => number): T[][] {
-  const groups = new Map<number, T[]>();
-  for (const item of items) {
-    const number = findNumber(item);
-    const group = groups.get(number);
-    if (group === undefined) groups.set(number, [item]);
-    else group.push(item);
-  }
-  return [...groups.values()];
 }
 
 /** Returns the replication offset from a reply to ROLE. A replica reports -1 while its link to its primary is down. */

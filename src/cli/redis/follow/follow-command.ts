@@ -4,6 +4,7 @@
  */
 import { setTimeout } from 'node:timers/promises';
 import { formatAddress } from '../../../config/address.js';
+import { sumBy } from '../../../runtime/collections.js';
 import { countNoun, formatBytes, formatTextOrBase64, UsageError } from '../../output.js';
 import { isCluster, type RedisConnection, type ServerOptions } from '../connection.js';
 import { withImportSession, type ImportRequest } from '../import-session.js';
@@ -13,12 +14,7 @@ import { findSkippedData } from '../skipped-keys.js';
 import { SnapshotImport } from '../snapshot-import.js';
 import { RedisStore } from '../store.js';
 import type { FollowContext } from './follow-context.js';
-import {
-  HistoryLost,
-  reshardingCause,
-  type FollowedServer,
-  type FollowProgress,
-} from './followed-server.js';
+import { HistoryLost, reshardingCause, type FollowedServer } from './followed-server.js';
 import { NotifiedServer } from './notifications/notified-server.js';
 import { copyByScanning } from './notifications/scan-copy.js';
 import { ReplicatedServer, type ReplicationSettings } from './replicated-server.js';
@@ -86,7 +82,7 @@ export function runFollowingImport(
     const infos = await from.readInfoOfPrimaries();
     const skipped = { ...run.skipped, ...findSkippedData(infos, [...selection.databases.keys()]) };
     for (const warning of run.warnings) console.error(warning);
-    const updates = sum(servers, ({ updateCount }) => updateCount);
+    const updates = sumBy(servers, ({ progress }) => progress.updateCount);
     reportImport(formatAddress(source), { ...result, updates, skipped }, request);
   });
 }
@@ -187,16 +183,9 @@ async function waitForFinish(servers: readonly FollowedServer[], user: UserConso
 
 function describeLag({ servers, formatBacklog }: FollowedSource): string {
   const seconds = Math.max(...servers.map(({ progress }) => progress.lagMs)) / 1000;
-  const waiting = formatBacklog(sum(servers, ({ backlog }) => backlog));
-  const updates = sum(servers, ({ updateCount }) => updateCount);
-  const rejectedCount = sum(servers, ({ rejected }) => rejected.size);
+  const waiting = formatBacklog(sumBy(servers, ({ progress }) => progress.backlog));
+  const updates = sumBy(servers, ({ progress }) => progress.updateCount);
+  const rejectedCount = sumBy(servers, ({ progress }) => progress.rejected.size);
   const problem = rejectedCount === 0 ? '' : `, ${formatKeyCount(rejectedCount)} not copied`;
   return `lag ${seconds.toFixed(1)} s (${waiting}), ${countNoun(updates, 'update')}${problem}`;
-}
-
-function sum(
-  servers: readonly FollowedServer[],
-  count: (progress: FollowProgress) => number,
-): number {
-  return servers.reduce((total, { progress }) => total + count(progress), 0);
 }

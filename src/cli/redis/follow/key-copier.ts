@@ -6,6 +6,7 @@
 import { hash } from 'node:crypto';
 import { LRUCache } from 'lru-cache';
 import { KiB, MiB } from '../../../runtime/bytes.js';
+import { groupBy } from '../../../runtime/collections.js';
 import { runWorkers } from '../../../runtime/parallel.js';
 import { RdbError, type ValueType } from '../../../rdb/format.js';
 import { openPayload } from '../../../rdb/payload.js';
@@ -13,7 +14,7 @@ import { slotOf } from '../../../slots/slot.js';
 import { KeyRejected } from '../connection.js';
 import type { RedisStore } from '../store.js';
 import { beginValue, measureBatch, type RedisValue } from '../value.js';
-import { groupBy, readDumps, type Dump, type KeyDump } from './dump-reader.js';
+import { readDumps, type Dump, type KeyDump } from './dump-reader.js';
 import { findTinyValue, writeTinyValues, type TinyValue } from './tiny-values.js';
 
 export interface CopierOptions {
@@ -109,8 +110,8 @@ export class KeyCopier {
       (isHuge ? hugeKeys : otherKeys).push(key);
     }
     // The keys of a slot are put next to each other, so that one transaction or MSET can cover them.
-    const groups = groupBy(otherKeys, ({ database }) => database).map((group) =>
-      groupBy(group, ({ key }) => slotOf(key)).flat(),
+    const groups = [...groupBy(otherKeys, ({ database }) => database).values()].map((group) =>
+      [...groupBy(group, ({ key }) => slotOf(key)).values()].flat(),
     );
     const workers = Math.ceil(this.options.concurrency / batchKeysMax);
     await runWorkers(workers, this.cutBatches(groups), async (batches) => {

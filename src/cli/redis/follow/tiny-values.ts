@@ -4,6 +4,7 @@
  * are tiny, and decoding them would cost the import more than sending them.
  */
 import { KiB } from '../../../runtime/bytes.js';
+import { groupBy } from '../../../runtime/collections.js';
 import { runWorkers } from '../../../runtime/parallel.js';
 import { checksumBytes, Encoding, isKnownVersion } from '../../../rdb/format.js';
 import { readSmallKey } from '../../../rdb/small-keys.js';
@@ -13,7 +14,7 @@ import { clampKeyExpiry } from '../expiry.js';
 import type { SpooledKey } from '../slot-spool.js';
 import { buildBatchCommands } from '../spooled-keys.js';
 import { hasExpired } from '../value.js';
-import { groupBy, type Dump } from './dump-reader.js';
+import type { Dump } from './dump-reader.js';
 
 /** A larger value is decoded, because it may have so many elements that it counts as large. */
 const tinyBytesMax = KiB;
@@ -59,7 +60,7 @@ export async function writeTinyValues(
   values: readonly TinyValue[],
 ): Promise<ReadonlySet<TinyValue>> {
   const refused = new Set<TinyValue>();
-  const writes = groupBy(values, ({ key }) => slotOf(key)).flatMap((group) =>
+  const writes = [...groupBy(values, ({ key }) => slotOf(key)).values()].flatMap((group) =>
     buildBatchCommands(group, group[0]?.version ?? 0).map((command) => ({ group, command })),
   );
   await runWorkers(writes.length, writes, async (items) => {

@@ -7,6 +7,7 @@
 import type { GroupId } from '../../../../raft/index.js';
 import { MiB, toMapKey } from '../../../runtime/bytes.js';
 import { jobBudget } from '../../../config/job-budget.js';
+import { addToGroup, groupBy, sumBy } from '../../../runtime/collections.js';
 import { KvError } from '../../../runtime/errors.js';
 import type { Clock } from '../../../runtime/clock.js';
 import { timeSlice, type Pause } from '../../../runtime/time-slice.js';
@@ -247,9 +248,7 @@ export class CoordinatorReader implements RoundReader {
 
   /** Groups parts by the shard from which their slots were read. */
   groupByShard<P extends SlotRead>(parts: readonly P[]): Map<GroupId, P[]> {
-    const groups = new Map<GroupId, P[]>();
-    for (const part of parts) addToGroup(groups, this.getSlot(part.slot).shard, part);
-    return groups;
+    return groupBy(parts, ({ slot }) => this.getSlot(slot).shard);
   }
 
   getVersion(slot: Slot): SlotVersion {
@@ -448,7 +447,7 @@ export class CoordinatorReader implements RoundReader {
     const queries = pending.map(({ request }) => request);
     const reply = await calls.ask({ shard, send: () => reach(shard).read({ claim, queries }) });
     if (reply.kind !== 'answered') return calls.fail(classifyRefusal(reply.kind));
-    const bytes = reply.answers.reduce((sum, answer) => sum + measureAnswer(answer), 0);
+    const bytes = sumBy(reply.answers, measureAnswer);
     this.queriedBytes += bytes;
     this.countBytes(bytes);
     const countRecords = (sum: number, answer: SlotAnswer): number =>
@@ -497,13 +496,6 @@ function rejectAll(pending: readonly PendingQuery[], error: unknown): void {
 function ignoreTooLarge(error: unknown): undefined {
   if (error instanceof KvError && error.code === 'KV_TOO_LARGE') return undefined;
   throw error;
-}
-
-/** Adds an item to its group, and returns the size of the group. */
-function addToGroup<K, T>(groups: Map<K, T[]>, key: K, item: T): number {
-  const group = groups.get(key) ?? [];
-  groups.set(key, group);
-  return group.push(item);
 }
 
 function getAt<T>(items: readonly T[], at: number): T {
