@@ -17,7 +17,8 @@ interface Waiter {
 }
 
 export class Semaphore {
-  private readonly capacity: number;
+  /** The owner may change the capacity. Waiters benefit from an increase at the next `release`. */
+  capacity: number;
   private readonly waiters = new TransientSet<Waiter>();
   private heldWeight = 0;
   private isAdmitting = false;

@@ -7,6 +7,7 @@
  * import has. Requests then wait here, where they cost the cluster nothing and cannot time out.
  */
 import { KiB, MiB } from '../../runtime/bytes.js';
+import { Semaphore } from '../../runtime/semaphore.js';
 
 /** A reply that takes longer shows that requests are queueing in the cluster. */
 export const latencyTargetMs = 1000;
@@ -18,13 +19,11 @@ const windowBytesMax = 8 * MiB;
 const steadyGrowth = 0.125;
 
 export class AdaptiveWindow {
-  private windowBytes = firstWindowBytes;
-  private bytesInFlight = 0;
+  /** Its capacity is the window in bytes. The import's `--concurrency` bounds the number of waiters. */
+  private readonly window = new Semaphore(firstWindowBytes);
   /** The share by which the window grows in a round trip. During the slow start, it doubles. */
   private growth = 1;
   private lastDecreaseMs = -Infinity;
-  /** The requests that wait, oldest first. The import's `--concurrency` bounds their number. */
-  private readonly waiting: { readonly bytes: number; readonly start: () => void }[] = [];
   private readonly readTimeMs: () => number;
 
   constructor(readTimeMs: () => number) {
@@ -33,27 +32,14 @@ export class AdaptiveWindow {
 
   /** Sends a request of `bytes` bytes once the window has room. Requests start in the order of the calls. */
   async run<T>(bytes: number, send: () => Promise<T>): Promise<T> {
-    await new Promise<void>((start) => {
-      this.waiting.push({ bytes, start });
-      this.startWaiting();
-    });
+    // The last request may overfill the window, so that a request of any size can start.
+    await this.window.acquire(bytes);
     const startMs = this.readTimeMs();
     try {
       return await send();
     } finally {
-      this.bytesInFlight -= bytes;
       this.adjust(bytes, startMs);
-      this.startWaiting();
-    }
-  }
-
-  /** The last request may overfill the window, so that a request of any size can start. */
-  private startWaiting(): void {
-    while (this.bytesInFlight < this.windowBytes) {
-      const next = this.waiting.shift();
-      if (next === undefined) return;
-      this.bytesInFlight += next.bytes;
-      next.start();
+      this.window.release(bytes);
     }
   }
 
@@ -62,11 +48,11 @@ export class AdaptiveWindow {
     if (startMs < this.lastDecreaseMs) return;
     const nowMs = this.readTimeMs();
     if (nowMs - startMs > latencyTargetMs) {
-      this.windowBytes = Math.max(windowBytesMin, this.windowBytes / 2);
+      this.window.capacity = Math.max(windowBytesMin, this.window.capacity / 2);
       [this.growth, this.lastDecreaseMs] = [steadyGrowth, nowMs];
-    } else if (this.waiting.length > 0) {
-      const increase = this.growth * Math.min(bytes, this.windowBytes);
-      this.windowBytes = Math.min(windowBytesMax, this.windowBytes + increase);
+    } else if (this.window.waitingCount > 0) {
+      const increase = this.growth * Math.min(bytes, this.window.capacity);
+      this.window.capacity = Math.min(windowBytesMax, this.window.capacity + increase);
     }
   }
 }
