@@ -13,6 +13,7 @@ import {
 } from '../api/services/admin-service.js';
 import { createBackupMetadataMethods } from '../api/services/backup-metadata.js';
 import { BackupService } from '../api/services/backup-service.js';
+import type { Shard } from '../shard/shard.js';
 import { ClusterAdmission } from './cluster-admission.js';
 import { LeaderCalls } from '../router/admin/leader-calls.js';
 import { createStepSender } from '../router/admin/migration-steps.js';
@@ -35,7 +36,7 @@ import { rpc } from '../wire/rpc.js';
 import { parseLabels } from './seeds/report.js';
 import type { PreviewChangeReply, StatusReply } from '../../proto/messages.js';
 import { Controller } from '../cluster/controller.js';
-import { MigrationDrivers } from '../cluster/migration/drivers.js';
+import { MigrationDrivers, type MigrationDriversOptions } from '../cluster/migration/drivers.js';
 import { AddressAnnouncer } from '../cluster/address-announcer.js';
 import { PinDrivers } from '../cluster/migration/pin-drivers.js';
 import { RecoveryReporter } from '../cluster/recovery-reporter.js';
@@ -125,8 +126,9 @@ export class QuorateNode {
     metadata.readSlotSizes = async (id) =>
       toSlotSizes((await this.figureSource.fetchSlots(id)).slots);
     metadata.getFigures = () => this.controller.figures;
-    this.migrationDrivers = this.createMigrationDrivers();
-    this.pinDrivers = this.createPinDrivers();
+    const driverOptions = this.buildDriverOptions();
+    this.migrationDrivers = new MigrationDrivers(driverOptions);
+    this.pinDrivers = new PinDrivers(driverOptions);
     this.backupService = new BackupService({
       clock,
       shard: (wanted) => components.shards.all().find(({ id }) => id === wanted)?.shard,
@@ -385,10 +387,13 @@ export class QuorateNode {
     return new RecoveryReporter({ host: infrastructure.host, view, clock, log, run });
   }
 
-  /** Starts the migration drivers of the shards that this node leads. */
-  private createMigrationDrivers(): MigrationDrivers {
+  /**
+   * Builds the options of the background tasks in the shards that this node leads. They migrate slots,
+   * and move keys into and out of pins (dedicated slots for a key or prefix).
+   */
+  private buildDriverOptions(): MigrationDriversOptions<Shard> {
     const { clock, log, view, shards, onFatal } = this.components;
-    return new MigrationDrivers({
+    return {
       clock,
       log,
       onFatal,
@@ -398,25 +403,7 @@ export class QuorateNode {
       proposeMetaCommand: async (command) => {
         await this.metadataCalls.submitJsonCommand(JSON.stringify(command), false);
       },
-    });
-  }
-
-  /**
-   * Starts the background tasks that move keys into and out of pins (dedicated slots for a key or
-   * prefix), in the shards that this node leads.
-   */
-  private createPinDrivers(): PinDrivers {
-    const { clock, log, view, shards, onFatal } = this.components;
-    return new PinDrivers({
-      clock,
-      log,
-      onFatal,
-      topology: () => view.topology,
-      shards: () => shards.all().map(({ shard }) => shard),
-      proposeMetaCommand: async (command) => {
-        await this.metadataCalls.submitJsonCommand(JSON.stringify(command), false);
-      },
-    });
+    };
   }
 
   private buildAdminMethods(): AdminMethods {

@@ -142,7 +142,7 @@ function buildGroupOverview(
   const availableNodes = (leader?.status.voters ?? [])
     .filter((node) => replicas.get(node)?.restoring === false)
     .sort((a, b) => a - b);
-  return {
+  const group = {
     id,
     name: id === metadataGroupId ? 'metadata' : `shard ${id}`,
     nodes: wanted,
@@ -151,15 +151,8 @@ function buildGroupOverview(
     replicas,
     availableNodes,
     unservedSlots: 0,
-    problem: describeGroupProblem({
-      wanted,
-      replication,
-      leader,
-      availableNodes,
-      replicas,
-      silent,
-    }),
   };
+  return { ...group, problem: describeGroupProblem(group, silent) };
 }
 
 /**
@@ -174,20 +167,13 @@ function findLeader(replicas: ReadonlyMap<number, GroupStatusMessage>): GroupOve
   return leader;
 }
 
-function describeGroupProblem({
-  wanted,
-  replication,
-  leader,
-  availableNodes,
-  replicas,
-  silent,
-}: Pick<GroupOverview, 'replication' | 'leader' | 'availableNodes' | 'replicas'> & {
-  readonly wanted: readonly number[];
-  readonly silent: ReadonlySet<number>;
-}): string {
+function describeGroupProblem(
+  { nodes, replication, leader, availableNodes, replicas }: Omit<GroupOverview, 'problem'>,
+  silent: ReadonlySet<number>,
+): string {
   if (leader === undefined) return 'no reachable leader';
   if (availableNodes.length >= replication) return '';
-  const lacking = wanted
+  const lacking = nodes
     .filter((node) => !availableNodes.includes(node))
     .map((node) => {
       const state = silent.has(node)
@@ -195,7 +181,7 @@ function describeGroupProblem({
         : describeReplicaState(replicas.get(node), leader.status);
       return `node ${node} ${state}`;
     });
-  const few = wanted.length < replication ? [`only ${wanted.length} placed`] : [];
+  const few = nodes.length < replication ? [`only ${nodes.length} placed`] : [];
   return `${availableNodes.length} of ${replication} replicas: ${[...few, ...lacking].join(', ')}`;
 }
 

@@ -31,7 +31,9 @@ const reconnectionsMax = 10;
  */
 const redirectionsMax = 3;
 
-function buildOptions(server: ServerOptions): RedisOptions & { readonly replyMapping?: 'legacy' } {
+export function buildIoredisOptions(
+  server: ServerOptions,
+): RedisOptions & { readonly replyMapping?: 'legacy' } {
   const { username, password, isEncrypted, tls = {}, timeoutMs, commandDeadlineMs } = server;
   return {
     username,
@@ -54,7 +56,7 @@ export async function connectToServer(server: ServerOptions): Promise<Redis> {
   // The first connection is not retried, so a wrong address or password fails immediately. An
   // established connection reconnects.
   const retryStrategy = (times: number): number | null => (isOpen ? findRetryDelayMs(times) : null);
-  const client = new Redis({ ...buildOptions(server), host, port, db, retryStrategy });
+  const client = new Redis({ ...buildIoredisOptions(server), host, port, db, retryStrategy });
   // ioredis' own timeout ends with the TCP handshake, which the kernel completes even for a frozen
   // server. A client without `commandTimeout` would then wait forever for its first reply.
   await connect(
@@ -73,7 +75,7 @@ export async function connectToCluster(
 ): Promise<Cluster> {
   const nodes = [server, ...otherNodes].map(({ host, port }) => ({ host, port }));
   const client = new Cluster(nodes, {
-    redisOptions: buildOptions(server),
+    redisOptions: buildIoredisOptions(server),
     lazyConnect: true,
     // The ready check is disabled, because with it `connect` never settles while the cluster
     // reports `cluster_state:fail`.

@@ -17,12 +17,12 @@ import { isMigrationSource } from '../../shard/migration/slot-state.js';
 import { MigrationDriver } from './driver.js';
 import type { MigrationStats, MigrationSpec, SourceShard, StepAtTarget } from './spec.js';
 
-export interface MigrationDriversOptions {
+export interface MigrationDriversOptions<S = SourceShard> {
   readonly clock: Clock;
   readonly log: Log;
   readonly topology: () => Topology;
   /** Returns the shards that have a replica on this node. */
-  readonly shards: () => Iterable<SourceShard>;
+  readonly shards: () => Iterable<S>;
   /** Proposes migration steps to the target shard's Raft log. */
   readonly stepAtTarget: StepAtTarget;
   readonly proposeMetaCommand: (command: MetaCommand) => Promise<void>;

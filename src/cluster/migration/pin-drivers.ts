@@ -5,34 +5,25 @@
  * shard; moving a pin to another shard is an ordinary migration.
  */
 import { asError, KvError } from '../../runtime/errors.js';
-import type { MetaCommand } from '../../meta/commands/schema.js';
 import {
   hashSlotOfPin,
   isPinInTransition,
   findSlotOwner,
   toPinRule,
 } from '../../meta/topology/pins.js';
-import type { PinRecord, Topology } from '../../meta/topology/topology.js';
-import type { Cancel, Clock } from '../../runtime/clock.js';
-import type { Log } from '../../observe/log.js';
+import type { PinRecord } from '../../meta/topology/topology.js';
+import type { Cancel } from '../../runtime/clock.js';
 import type { Slot } from '../../slots/slot.js';
 import type { Shard } from '../../shard/shard.js';
 import { isServing, SlotOwnership } from '../../shard/migration/slot-state.js';
+import type { MigrationDriversOptions } from './drivers.js';
 
 export type PinnedShard = Pick<
   Shard,
   'id' | 'isLeader' | 'slotState' | 'proposePinStep' | 'exports'
 >;
 
-export interface PinDriversOptions {
-  readonly clock: Clock;
-  readonly log: Log;
-  readonly topology: () => Topology;
-  /** Returns the shards that have a replica on this node. */
-  readonly shards: () => Iterable<PinnedShard>;
-  readonly proposeMetaCommand: (command: MetaCommand) => Promise<void>;
-  readonly onFatal: (error: Error) => void;
-}
+export type PinDriversOptions = Omit<MigrationDriversOptions<PinnedShard>, 'stepAtTarget'>;
 
 const reconcileIntervalMs = 200;
 /**

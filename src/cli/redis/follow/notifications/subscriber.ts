@@ -5,6 +5,7 @@
 import { Redis } from 'ioredis';
 import { formatAddress } from '../../../../config/address.js';
 import { asError, messageOf } from '../../../../runtime/errors.js';
+import { buildIoredisOptions } from '../../clients.js';
 import type { ServerOptions } from '../../connection.js';
 import { HistoryLost } from '../followed-server.js';
 
@@ -19,21 +20,10 @@ export class Subscriber {
   private closeReason: Error | undefined;
 
   constructor(server: ServerOptions, listener: EventListener) {
-    const { host, port, username, password, isEncrypted, tls = {}, timeoutMs } = server;
+    const { host, port, timeoutMs } = server;
     this.name = formatAddress(server);
-    this.client = new Redis({
-      host,
-      port,
-      username,
-      password,
-      lazyConnect: true,
-      disableClientInfo: true,
-      protocol: 2,
-      connectTimeout: timeoutMs,
-      commandTimeout: timeoutMs,
-      retryStrategy: () => null,
-      ...(isEncrypted ? { tls } : {}),
-    });
+    const options = { host, port, commandTimeout: timeoutMs, retryStrategy: () => null };
+    this.client = new Redis({ ...buildIoredisOptions(server), ...options });
     this.client.on('error', (error: Error) => this.noteDisconnection(error.message));
     this.client.on('close', () =>
       this.noteDisconnection('it may have restarted, or reached its client-output-buffer-limit'),
