@@ -5,13 +5,12 @@
  * are pure.
  */
 import type { Slot } from '../slots/slot.js';
-import { iterateSlots, type SlotSpan } from '../slots/slot-spans.js';
+import { iterateSlots, toSortedSpans, type SlotSpan } from '../slots/slot-spans.js';
 import {
   negligibleBytes,
   pickSlots,
   sortHeaviestFirst,
   sumWeights,
-  toSortedSpans,
   type SlotWeights,
 } from '../slots/slot-weights.js';
 import type { SlotMove } from './commands/migration-commands.js';

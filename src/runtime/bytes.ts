@@ -296,3 +296,11 @@ export function toMapKey(bytes: Uint8Array): string {
   if (Buffer.isBuffer(bytes)) return bytes.toString('latin1');
   return asBuffer(bytes).toString('latin1');
 }
+
+export function pickLowerKey<T extends Uint8Array>(a: T, b: T): T {
+  return Buffer.compare(a, b) <= 0 ? a : b;
+}
+
+export function pickHigherKey<T extends Uint8Array>(a: T, b: T): T {
+  return Buffer.compare(a, b) >= 0 ? a : b;
+}

@@ -18,7 +18,7 @@ import type { ShardMachine } from './apply/shard-machine.js';
 import type { MigrationStep } from './migration/migration-step.js';
 import type { PinStep } from './migration/pin-step.js';
 import { isServing } from './migration/slot-state.js';
-import { notBootstrappedError, writeError } from './base/shard-errors.js';
+import { notBootstrappedError, notLeadingError, writeError } from './base/shard-errors.js';
 import type { LockWaits } from './slot-waits/lock-waits.js';
 import type { Fences } from './transactions/participant/fences.js';
 import type { Reservations } from './transactions/participant/reservations.js';
@@ -142,7 +142,7 @@ export class ShardCommands {
   propose(encode: (logTimeMs: number) => Uint8Array): Promise<CommandResult> {
     return new Promise((resolve, reject) => {
       if (!this.options.isLeading()) {
-        reject(writeError({ kind: 'notApplied', reason: 'notLeader' }));
+        reject(notLeadingError());
         return;
       }
       if (!this.machine.isInitialized) {
@@ -163,7 +163,7 @@ export class ShardCommands {
    */
   proposeHash(done: (error: KvError | undefined, index: LogIndex) => void): void {
     if (!this.options.isLeading()) {
-      done(writeError({ kind: 'notApplied', reason: 'notLeader' }), 0);
+      done(notLeadingError(), 0);
       return;
     }
     this.group.propose(encodeHashCommand(this.options.nowMs()), (outcome) => {

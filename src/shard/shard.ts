@@ -30,7 +30,7 @@ import { listStepSlots, type MigrationStep } from './migration/migration-step.js
 import type { PinStep } from './migration/pin-step.js';
 import { BackupSnapshot } from './export/backup-snapshot.js';
 import { ReadGate, type ReadLevel } from './reads/read-gate.js';
-import { notBootstrappedError, writeError } from './base/shard-errors.js';
+import { notBootstrappedError, notLeadingError } from './base/shard-errors.js';
 import type { ShardMachine } from './apply/shard-machine.js';
 import { ShardReads, type ReadCallback } from './reads/shard-reads.js';
 import { ShardScans, type ScanCallback, type ScanPageRequest } from './reads/shard-scans.js';
@@ -331,7 +331,7 @@ export class Shard {
     // Only later writes wake a blocked job, so first apply those of earlier leaders.
     if (blocking && this.caughtUpLeadership !== leadershipCount)
       await this.confirmLeadership(leadershipCount);
-    if (!this.leading) throw writeError({ kind: 'notApplied', reason: 'notLeader' });
+    if (!this.leading) throw notLeadingError();
     if (!this.machine.isInitialized) throw notBootstrappedError();
     this.features.require('redis', 'this command');
     this.recordJobLoad(job);
@@ -370,8 +370,7 @@ export class Shard {
   /** Waits for a read index, and rejects with KvError if that leadership has ended. */
   private async confirmLeadership(leadershipCount: number): Promise<void> {
     await this.gate.waitForReadIndex();
-    if (!this.leading || this.leadershipCount !== leadershipCount)
-      throw writeError({ kind: 'notApplied', reason: 'notLeader' });
+    if (!this.leading || this.leadershipCount !== leadershipCount) throw notLeadingError();
     this.caughtUpLeadership = leadershipCount;
   }
 
@@ -396,7 +395,7 @@ export class Shard {
     } catch (error) {
       // Even if this entry's outcome is unknown, the jobs that wait for it have had no effect.
       const isUnknown = toKvError(error).outcome === 'unknown';
-      throw isUnknown ? writeError({ kind: 'notApplied', reason: 'notLeader' }) : error;
+      throw isUnknown ? notLeadingError() : error;
     }
     this.caughtUpLeadership = leadershipCount;
   }

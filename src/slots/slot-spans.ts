@@ -118,6 +118,11 @@ export function* iterateSlots(spans: readonly SlotSpan[]): Generator<Slot> {
     for (let slot = first; slot <= last; slot++) yield slot as Slot;
 }
 
+/** Merges slots that are in any order into spans. */
+export function toSortedSpans(slots: Iterable<Slot>): readonly SlotSpan[] {
+  return slotsToSpans([...slots].sort((a, b) => a - b));
+}
+
 /** Merges a sorted list of slots into spans. */
 export function slotsToSpans(slots: readonly Slot[]): readonly SlotSpan[] {
   const spans: { first: number; last: number }[] = [];

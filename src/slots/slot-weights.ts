@@ -5,7 +5,7 @@
  */
 import { KiB } from '../runtime/bytes.js';
 import type { Slot } from './slot.js';
-import { iterateSlots, slotsToSpans, splitSlotsEvenly, type SlotSpan } from './slot-spans.js';
+import { iterateSlots, toSortedSpans, splitSlotsEvenly, type SlotSpan } from './slot-spans.js';
 
 /** A weight for each slot. A missing slot weighs 0. */
 export type SlotWeights = ReadonlyMap<number, number>;
@@ -31,10 +31,6 @@ export function sumWeights(slots: Iterable<number>, weights: SlotWeights): numbe
 
 export function sortHeaviestFirst<S extends number>(slots: Iterable<S>, weights: SlotWeights): S[] {
   return [...slots].sort((a, b) => (weights.get(b) ?? 0) - (weights.get(a) ?? 0));
-}
-
-export function toSortedSpans(slots: readonly Slot[]): readonly SlotSpan[] {
-  return slotsToSpans(slots.toSorted((a, b) => a - b));
 }
 
 /**

@@ -9,10 +9,10 @@ import type { LocalShard } from '../cluster/local-shards.js';
 import type { Clock } from '../runtime/clock.js';
 import type { UnaryMethod } from '../router/calls/unary.js';
 import { unavailableError } from '../runtime/errors.js';
-import { readError } from '../shard/base/shard-errors.js';
 import type { EventHistory } from '../shard/history/event-history.js';
 import { encodeEvent, type EntryEvents } from '../shard/history/shard-event.js';
 import { pageBytesMax } from '../shard/history/stored/history-tasks.js';
+import { confirmReadIndex } from '../shard/reads/read-gate.js';
 import { toSlotOrPin } from '../slots/slot.js';
 import { decodeRequest } from '../wire/decode-request.js';
 import { rpc } from '../wire/rpc.js';
@@ -141,7 +141,7 @@ export class EventSource {
     const isOutdated = filter.version < poller.filterVersion;
     if (filter.version !== poller.filterVersion) poller.endWait?.();
     poller.filterVersion = filter.version;
-    if (query.confirm) await confirm(replica);
+    if (query.confirm) await confirmReadIndex(replica.group);
     if (query.activation) return findActivation(replica, query.activation);
     if (generation !== query.generation || history.isClosed) return totalGap;
     // No position of this generation can lie beyond a read index.
@@ -213,7 +213,7 @@ async function findActivation(replica: Replica, query: SlotActivation): Promise<
   if (shard.slotState(slot).epoch < query.epoch)
     throw unavailableError(`slot ${slot} has not arrived yet`);
   // The slot's state may be ahead of the history while a batch is being written.
-  await confirm(replica);
+  await confirmReadIndex(replica.group);
   const { stored } = shard.history;
   const isProvisional = stored?.isBackfilling === true;
   const through =
@@ -224,13 +224,4 @@ async function findActivation(replica: Replica, query: SlotActivation): Promise<
 
 function isIdle(result: SourceResult): result is EventPage & { readonly isAtHead: true } {
   return result.kind === 'page' && result.isAtHead && result.entries.length === 0;
-}
-
-function confirm({ group }: Replica): Promise<void> {
-  return new Promise((resolve, reject) => {
-    group.readIndex({ lease: false }, (outcome) => {
-      if (outcome.kind === 'ready') resolve();
-      else reject(readError(outcome.reason));
-    });
-  });
 }

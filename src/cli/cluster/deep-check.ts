@@ -12,7 +12,7 @@ import type { NodeStatus } from '../../overview/overview.js';
 import { runWorkers } from '../../runtime/parallel.js';
 import { findDatabase, getDatabasePrefix } from '../../slots/databases.js';
 import { slotCount, type Slot } from '../../slots/slot.js';
-import { formatSpans, iterateSlots, slotsToSpans, type SlotSpan } from '../../slots/slot-spans.js';
+import { formatSpans, iterateSlots, toSortedSpans } from '../../slots/slot-spans.js';
 import { encodeBytesField, formatCount, formatTextOrBase64 } from '../output.js';
 
 /** The number of shards that are checked concurrently. */
@@ -92,7 +92,7 @@ export class DeepCheck {
       const left = [...iterateSlots(all)].filter((slot) => !checkedSlots.has(slot));
       if (left.length === 0) return '';
       if (this.isRefused || performance.now() - progressAtMs > this.stallTimeoutMs)
-        return `the collections in slots ${formatSpans(toSpans(left))} were not checked: ${
+        return `the collections in slots ${formatSpans(toSortedSpans(left))} were not checked: ${
           this.lastError || 'they are moving or locked'
         }`;
       if (passes > 0) await sleep(retryDelayMs);
@@ -110,7 +110,7 @@ export class DeepCheck {
     const checkId = randomUUID();
     const seen = { findings: 0, collections: 0, records: 0 };
     try {
-      const skippedSlots = [...toSpans(this.checkedSlots)];
+      const skippedSlots = [...toSortedSpans(this.checkedSlots)];
       await client.startCollectionCheck({ shardId, checkId, repair, skippedSlots });
       for (let isDone = false; !isDone;) {
         const reply = await client.pollCollectionCheck({
@@ -136,10 +136,6 @@ export class DeepCheck {
       this.lastError = `shard ${shardId}: ${error.message} [${error.code}]`;
     }
   }
-}
-
-function toSpans(slots: Iterable<Slot>): readonly SlotSpan[] {
-  return slotsToSpans([...slots].sort((a, b) => a - b));
 }
 
 function splitKey(storedKey: Uint8Array): { readonly database: number; readonly key: Uint8Array } {

@@ -1,7 +1,7 @@
 /** Implements `quorate recover advance`, which makes revisions rise across a forced recovery. */
 import type { QuorateClient } from '../../client/index.js';
 import { slotCount, type Slot } from '../../slots/slot.js';
-import { formatSpans, iterateSlots, slotsToSpans } from '../../slots/slot-spans.js';
+import { formatSpans, iterateSlots, toSortedSpans } from '../../slots/slot-spans.js';
 import type { ClientFlags } from '../options.js';
 import { formatCount, printJson, Unhealthy } from '../output.js';
 import { processClock } from '../../runtime/clock.js';
@@ -23,7 +23,7 @@ export async function runAdvance(
   await pollUntil(processClock, { intervalMs: pollIntervalMs, timeoutMs: waitMs }, async () => {
     const { shards, pins } = await client.topology();
     for (const { shardId } of shards) {
-      const skippedSlots = [...toSpans(advanced)];
+      const skippedSlots = [...toSortedSpans(advanced)];
       const { advancedSlots } = await client.advanceRevisions({ shardId, skippedSlots });
       for (const slot of iterateSlots(advancedSlots)) advanced.add(slot);
     }
@@ -36,13 +36,9 @@ export async function runAdvance(
   });
   if (left.length > 0)
     throw new Unhealthy(
-      `slots ${formatSpans(toSpans(left))} are moving or locked, and were not advanced: wait for their migration or ` +
+      `slots ${formatSpans(toSortedSpans(left))} are moving or locked, and were not advanced: wait for their migration or ` +
         'cancel it (quorate migration list), or for their locks (quorate cluster check), then repeat this command',
     );
   if (flags.output === 'json') printJson({ advancedSlots: advanced.size });
   else process.stdout.write(`advanced the revisions of ${formatCount(advanced.size)} slots\n`);
-}
-
-function toSpans(slots: Iterable<Slot>): ReturnType<typeof slotsToSpans> {
-  return slotsToSpans([...slots].sort((a, b) => a - b));
 }

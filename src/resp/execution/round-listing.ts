@@ -4,10 +4,11 @@
  * That scan ignores reservations and waits only for locks. A round has no locks while it executes,
  * and a round with locks waits for no slot, so there is no deadlock.
  */
+import { runTimedCall } from '../../router/calls/timed-call.js';
 import { unavailableError, type KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
 import type { Router } from '../../router/router.js';
-import { Call } from '../../shard/base/call.js';
+import type { Call } from '../../shard/base/call.js';
 import type { KeyLister } from '../../shard/transactions/redis/round-source.js';
 import type { ScanPage } from '../../shard/shard.js';
 import type { ScannedKey } from '../../shard/values/key-source.js';
@@ -40,23 +41,13 @@ export function createKeyLister(
   router: Pick<Router, 'scan' | 'mapVersion'>,
   clock: Clock,
 ): KeyLister {
-  const scanWithin = (request: KeyPageRequest, patience: Patience): Promise<ScanPage> =>
-    new Promise((resolve, reject) => {
-      const { timeoutMs, retryTimeoutMs } = patience;
-      const deadlineMs = clock.monotonicMs() + timeoutMs;
-      const call = new Call(deadlineMs);
-      const cancel = clock.after(timeoutMs, () => {
-        call.end();
-        reject(noAnswerError());
-      });
+  const scanWithin = (request: KeyPageRequest, patience: Patience): Promise<ScanPage> => {
+    const { timeoutMs, retryTimeoutMs } = patience;
+    return runTimedCall(clock, { timeoutMs, createError: noAnswerError }, (call, done) => {
       const routing = { redirect: false, mapVersion: router.mapVersion(), wantPositions: false };
-      const page = buildKeyScan(request);
-      router.scan({ ...routing, call, page, retryTimeoutMs }, (error, result) => {
-        cancel();
-        if (result === undefined) reject(error ?? noAnswerError());
-        else resolve(result);
-      });
+      router.scan({ ...routing, call, page: buildKeyScan(request), retryTimeoutMs }, done);
     });
+  };
 
   /** Ends the wait while its error can still reach the job's client (D190). */
   const limitPatience = (patience: Patience, { deadlineMs }: Call): Patience => {

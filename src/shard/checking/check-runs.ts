@@ -8,7 +8,7 @@ import type { Cancel, Clock } from '../../runtime/clock.js';
 import { timeSliceMs } from '../../runtime/time-slice.js';
 import { nextTick, sleep, withTimeout } from '../../runtime/waits.js';
 import type { Slot } from '../../slots/slot.js';
-import { slotsToSpans, type SlotSpan } from '../../slots/slot-spans.js';
+import { toSortedSpans, type SlotSpan } from '../../slots/slot-spans.js';
 import { abandonedError } from '../base/shard-errors.js';
 import {
   checkCollections,
@@ -131,7 +131,7 @@ class CheckRun {
     const hasMore = unreadFindings.length > findingsPerPollMax;
     return {
       findings: unreadFindings.slice(0, findingsPerPollMax),
-      checkedSlots: hasMore ? [] : slotsToSpans(this.checkedSlots.toSorted((a, b) => a - b)),
+      checkedSlots: hasMore ? [] : toSortedSpans(this.checkedSlots),
       collections: hasMore ? 0 : this.collections,
       records: this.records,
       isDone: this.isDone && !hasMore,

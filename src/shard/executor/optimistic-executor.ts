@@ -23,6 +23,7 @@ import { KeySnapshot, type KeysToRead } from './key-snapshot.js';
 import {
   abandonedError,
   crossSlotError,
+  notLeadingError,
   notServedError,
   slotInUseError,
   writeError,
@@ -216,7 +217,7 @@ export class OptimisticExecutor {
   /** Rejects all blocked jobs, so that they are retried at the new leader. */
   onLeadershipLost(): void {
     this.routingVersion++;
-    this.blockedJobs.rejectWhere(notLeaderError);
+    this.blockedJobs.rejectWhere(notLeadingError);
   }
 
   /** Rejects the blocked jobs whose keys have moved, so that this shard no longer serves them. */
@@ -611,7 +612,7 @@ export class OptimisticExecutor {
       } else {
         // The leader or the slots changed, so a wakeup may be missed here. Make the router retry.
         rejected.add(job);
-        job.reject(notLeaderError());
+        job.reject(notLeadingError());
       }
       return true;
     } catch (error) {
@@ -663,10 +664,6 @@ async function tryLoad(keyspace: TransactionKeyspace, { keys }: QueuedJob): Prom
     if (error instanceof OutsideSlotError || error instanceof KvError) return false;
     throw error;
   }
-}
-
-function notLeaderError(): KvError {
-  return writeError({ kind: 'notApplied', reason: 'notLeader' });
 }
 
 /** Returns the longest prefix of `jobs` within the batch limits, but at least one job. */

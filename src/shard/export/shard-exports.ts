@@ -7,7 +7,7 @@ import type { ShardMachine } from '../apply/shard-machine.js';
 import type { ChunkPart } from '../migration/migration-step.js';
 import { readPackedChunk, type ScanPosition } from './packed-export.js';
 import { readPinTransferPart, type PinTransferPart } from './pin-records.js';
-import { writeError } from '../base/shard-errors.js';
+import { notLeadingError } from '../base/shard-errors.js';
 import {
   readChangesPart,
   readScanPart,
@@ -74,8 +74,7 @@ export class ShardExports {
       await this.pause();
       // Abort if leadership changed: a snapshot may replace a follower's data, and the export would
       // be incomplete.
-      if (this.getLeadership() !== leadership)
-        throw writeError({ kind: 'notApplied', reason: 'notLeader' });
+      if (this.getLeadership() !== leadership) throw notLeadingError();
     };
   }
 }

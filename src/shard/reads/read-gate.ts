@@ -246,3 +246,13 @@ export function decodeVisibleValue(
   const kv = toKeyValue(key, value);
   return { kv: value.lease === undefined ? kv : { ...kv, lease: value.lease }, expiredAtMs: 0 };
 }
+
+/** Runs a new ReadIndex round, without the read lease. Rejects with KvError if it fails. */
+export function confirmReadIndex(group: Pick<Group<unknown>, 'readIndex'>): Promise<void> {
+  return new Promise((resolve, reject) => {
+    group.readIndex({ lease: false }, (outcome) => {
+      if (outcome.kind === 'ready') resolve();
+      else reject(readError(outcome.reason));
+    });
+  });
+}

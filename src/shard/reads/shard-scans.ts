@@ -5,7 +5,7 @@
  * shows half of a transaction, but two slots may reflect different points in time.
  */
 import { decodeSlotKey, EngineClosed, KeyKind, kindRange } from '../../../storage/index.js';
-import { KiB } from '../../runtime/bytes.js';
+import { KiB, pickHigherKey, pickLowerKey } from '../../runtime/bytes.js';
 import { asError, KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
 import { timeSlice, type Pause } from '../../runtime/time-slice.js';
@@ -299,9 +299,11 @@ export class ShardScans {
     const slotInstance = { slot, instance: this.machine.slotState(slot).instance };
     const all = kindRange(this.machine.prefix, slotInstance, KeyKind.value, prefix);
     const start =
-      from.length === 0 ? all.start : maxKey(all.start, this.machine.valueKey(slot, from));
+      from.length === 0 ? all.start : pickHigherKey(all.start, this.machine.valueKey(slot, from));
     const end =
-      upperBound === undefined ? all.end : minKey(all.end, this.machine.valueKey(slot, upperBound));
+      upperBound === undefined
+        ? all.end
+        : pickLowerKey(all.end, this.machine.valueKey(slot, upperBound));
     const range = { start, end };
     const isWholeSlot = upperBound === undefined && Buffer.compare(from, prefix) <= 0;
     const kvs: KeyValue[] = [];
@@ -379,12 +381,4 @@ function continuesAfterSegment({ end }: HashSlotSegment, prefix: Uint8Array): bo
   if (end === undefined) return false;
   const upperBound = prefixSuccessor(prefix);
   return upperBound.length === 0 || Buffer.compare(end, upperBound) < 0;
-}
-
-function minKey(a: Uint8Array, b: Uint8Array): Uint8Array {
-  return Buffer.compare(a, b) <= 0 ? a : b;
-}
-
-function maxKey(a: Uint8Array, b: Uint8Array): Uint8Array {
-  return Buffer.compare(a, b) >= 0 ? a : b;
 }

@@ -16,7 +16,12 @@ import { findGiveUpMs } from '../../wire/give-up-time.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { isHeavyRound, type RoundId } from '../apply/transactions/part.js';
 import type { Call } from '../base/call.js';
-import { slotInUseError, slotLockedError, writeError } from '../base/shard-errors.js';
+import {
+  notLeadingError,
+  slotInUseError,
+  slotLockedError,
+  writeError,
+} from '../base/shard-errors.js';
 import { mergedWaitMsMax } from './lock-waits.js';
 
 /**
@@ -268,7 +273,7 @@ export class SlotTurns {
 
   /** Fails all waiting work, so that it is retried at the next leader. */
   onLeadershipLost(): void {
-    const error = writeError({ kind: 'notApplied', reason: 'notLeader' });
+    const error = notLeadingError();
     for (const slot of this.waitersBySlot.keys()) this.endWaits(slot, error);
     for (const slot of this.kept.keys()) this.release(slot);
   }

@@ -7,6 +7,7 @@
  * the first and last id (its *score bounds*), and no read goes beyond them.
  */
 import { prefixUpperBound } from '../../../storage/index.js';
+import { pickHigherKey, pickLowerKey } from '../../runtime/bytes.js';
 import type { CollectionMetadata, ScoreBounds } from './collection-value.js';
 import { damageError, requireCount } from './damage.js';
 import {
@@ -217,8 +218,8 @@ export class StoredScores {
     const { isReversed } = scan;
     const near = isReversed ? 'to' : 'from';
     const range = {
-      from: maxId(this.unchangedRange.from, encodeBound(scan.from)),
-      to: minId(this.unchangedRange.to, encodeBound(scan.to)),
+      from: pickHigherKey(this.unchangedRange.from, encodeBound(scan.from)),
+      to: pickLowerKey(this.unchangedRange.to, encodeBound(scan.to)),
     };
     let isAtEdge = range[near] === this.unchangedRange[near];
     const isWhole = range.from === this.unchangedRange.from && range.to === this.unchangedRange.to;
@@ -260,13 +261,4 @@ export function isWithinBounds(indexId: ElementId, bounds: ScoreBounds | undefin
 
 export function encodeScoreBound(scored: ScoredMember): ElementId {
   return encodeBound({ ...scored, isAfter: false }).subarray(0, boundBytesMax);
-}
-
-/** Returns the greater id, or `one` if they are equal: `iterateUnchanged` compares by identity. */
-function maxId(one: ElementId, other: ElementId): ElementId {
-  return Buffer.compare(one, other) >= 0 ? one : other;
-}
-
-function minId(one: ElementId, other: ElementId): ElementId {
-  return Buffer.compare(one, other) <= 0 ? one : other;
 }

@@ -23,7 +23,12 @@ import { getDatabasePrefix, getDatabaseSlot } from '../../../slots/databases.js'
 import { prefixInterval } from '../../../slots/key-interval.js';
 import { isPin } from '../../../slots/pins.js';
 import { slotOf, type Slot } from '../../../slots/slot.js';
-import { iterateSlots, slotsToSpans, type SlotSpan } from '../../../slots/slot-spans.js';
+import {
+  iterateSlots,
+  slotsToSpans,
+  toSortedSpans,
+  type SlotSpan,
+} from '../../../slots/slot-spans.js';
 import { splitValueRange } from '../state/database-ranges.js';
 import { hasAnyKey } from '../../migration/orphaned-ranges.js';
 import { SlotOwnership } from '../../migration/slot-state.js';
@@ -115,7 +120,7 @@ function markFlush(state: WorkingState, flushed: ReadonlySet<Slot>, database: nu
     const { keys, pins } = state.slot(slot);
     if (keys > 0) hashSlots.add(pins[0] === undefined ? slot : slotOf(pins[0].key));
   }
-  const spans = slotsToSpans([...hashSlots].sort((a, b) => a - b));
+  const spans = toSortedSpans(hashSlots);
   if (spans.length > 0) state.events?.addMark({ kind: 'flush', hashSlots: spans, database });
 }
 

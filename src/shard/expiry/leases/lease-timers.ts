@@ -24,7 +24,7 @@ import type { LeaseChange } from '../../apply/state/working-state.js';
 import { spansSlots } from '../../apply/commands/write-slot.js';
 import { Call } from '../../base/call.js';
 import { isServing } from '../../migration/slot-state.js';
-import { writeError } from '../../base/shard-errors.js';
+import { notLeadingError } from '../../base/shard-errors.js';
 import type { RoundRunner } from '../../transactions/job.js';
 import { writeInRound } from '../../transactions/grpc/txn-executor.js';
 import type { SlotTurns } from '../../slot-waits/slot-turns.js';
@@ -252,8 +252,7 @@ export class LeaseTimers {
     const yieldIfDue = timeSlice(clock);
     const pause = async (): Promise<void> => {
       await yieldIfDue();
-      if (resetCount !== this.resetCount)
-        throw writeError({ kind: 'notApplied', reason: 'notLeader' });
+      if (resetCount !== this.resetCount) throw notLeadingError();
     };
     try {
       for (const slot of this.unreadSlots) {

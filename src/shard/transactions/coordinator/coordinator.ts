@@ -9,7 +9,7 @@
  */
 import { jobBudget, oneEntryLimits, overBudgetError } from '../../../config/job-budget.js';
 import type { KvError } from '../../../runtime/errors.js';
-import type { Group, ReadOutcome } from '../../../group/group.js';
+import type { Group } from '../../../group/group.js';
 import type { Cancel } from '../../../runtime/clock.js';
 import type { Log } from '../../../observe/log.js';
 import { oncePerTick } from '../../../runtime/tasks.js';
@@ -25,7 +25,8 @@ import {
 } from '../../apply/transactions/part.js';
 import { findRoutingError } from '../../executor/optimistic-executor.js';
 import { isServing } from '../../migration/slot-state.js';
-import { notBootstrappedError, readError } from '../../base/shard-errors.js';
+import { notBootstrappedError, notLeadingError } from '../../base/shard-errors.js';
+import { confirmReadIndex } from '../../reads/read-gate.js';
 import type { TransactionLink } from '../calls.js';
 import type { RoundExecutor, RoundJob, RoundRunner } from '../job.js';
 import { Decisions } from './decisions.js';
@@ -35,7 +36,6 @@ import {
   coordinatorFullError,
   heavyLaneFullError,
   needsLargeCommitsError,
-  notLeadingError,
 } from './round-errors.js';
 import { Round, type RoundOptions } from './round.js';
 import { conflictsBeforeLock, Settlement } from './settlement.js';
@@ -130,10 +130,7 @@ export class Coordinator implements RoundRunner {
     const { term } = group;
     const name = formatRoundId(round);
     // Apply the entries of earlier leaders first, because one of them may be the round's commit.
-    const barrier = await new Promise<ReadOutcome>((resolve) => {
-      group.readIndex({ lease: false }, resolve);
-    });
-    if (barrier.kind !== 'ready') throw readError(barrier.reason);
+    await confirmReadIndex(group);
     // A read index also succeeds on a follower, which does not know what the leader is running.
     if (!group.isLeader || group.term !== term) throw notLeadingError();
     const isRunning = Object.values(this.running).some(

@@ -8,13 +8,9 @@ import {
   tooLargeError,
   unavailableError,
 } from '../../../runtime/errors.js';
-import { movingRetryMs, writeError } from '../../base/shard-errors.js';
+import { movingRetryMs } from '../../base/shard-errors.js';
 
 const retryAfterMs = 50;
-
-export function notLeadingError(): KvError {
-  return writeError({ kind: 'notApplied', reason: 'notLeader' });
-}
 
 export function endedBeforeCommitError(): KvError {
   return notAppliedError('KV_CANCELLED', 'the request ended before its transaction was committed');

@@ -11,7 +11,7 @@ import { overloadedError, type KvError } from '../../../runtime/errors.js';
 import type { Group } from '../../../group/group.js';
 import type { Cancel, Clock } from '../../../runtime/clock.js';
 import type { Slot } from '../../../slots/slot.js';
-import { writeError } from '../../base/shard-errors.js';
+import { notLeadingError } from '../../base/shard-errors.js';
 import type { ReadGate } from '../../reads/read-gate.js';
 import type { Exclusion, Reservations } from './reservations.js';
 
@@ -147,7 +147,7 @@ export class Fences {
 
   private create(name: string, covers: Covers): Fence {
     const { group, reservations, isLeading } = this.options;
-    if (!isLeading()) throw writeError({ kind: 'notApplied', reason: 'notLeader' });
+    if (!isLeading()) throw notLeadingError();
     if (this.byName.size >= fencesMax) throw tooManyFencesError();
     const heavyRounds = reservations.excludeHeavy(covers);
     const fence = { covers, term: group.term, heavyRounds, waiters: [] };

@@ -29,8 +29,8 @@ import {
   type Vote,
 } from '../../apply/transactions/part.js';
 import type { Decide, Stage } from '../../apply/transactions/stage.js';
-import type { ReadGate } from '../../reads/read-gate.js';
-import { notBootstrappedError, readError, writeError } from '../../base/shard-errors.js';
+import { confirmReadIndex, type ReadGate } from '../../reads/read-gate.js';
+import { notBootstrappedError, writeError } from '../../base/shard-errors.js';
 import type { SlotLoad } from '../../base/slot-load.js';
 import type { ShardTime } from '../../base/time-scale.js';
 import type {
@@ -357,12 +357,7 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
   }
 
   private async waitForReadIndex(): Promise<void> {
-    await new Promise<void>((resolve, reject) => {
-      this.options.group.readIndex({ lease: false }, (outcome) => {
-        if (outcome.kind === 'ready') resolve();
-        else reject(readError(outcome.reason));
-      });
-    });
+    await confirmReadIndex(this.options.group);
     if (!this.options.machine.isInitialized) throw notBootstrappedError();
   }
 

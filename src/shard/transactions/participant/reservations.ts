@@ -14,7 +14,7 @@ import type { Slot } from '../../../slots/slot.js';
 import { TransientMap, TransientSet } from '../../../runtime/transient-map.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
 import { isHeavyRound, type RoundId } from '../../apply/transactions/part.js';
-import { writeError } from '../../base/shard-errors.js';
+import { notLeadingError } from '../../base/shard-errors.js';
 import type { SlotTurns } from '../../slot-waits/slot-turns.js';
 import type { Claim } from '../calls.js';
 import { Exclusions, type Exclusion, type SlotFilter, type SlotHolder } from './exclusions.js';
@@ -215,7 +215,7 @@ export class Reservations {
   }
 
   onLeadershipLost(): void {
-    const error = writeError({ kind: 'notApplied', reason: 'notLeader' });
+    const error = notLeadingError();
     this.exclusions.rejectAll(error);
     for (const request of this.requests) this.answer(request, { kind: 'wounded' });
     for (const holder of this.holding) this.end(holder);
