@@ -10,7 +10,7 @@
 import { replicaPrefixBytes, type Engine, type EngineFile } from '../../storage/index.js';
 import { KiB } from '../runtime/bytes.js';
 import type { Clock } from '../runtime/clock.js';
-import { sumBy } from '../runtime/collections.js';
+import { bisect, sumBy } from '../runtime/collections.js';
 
 /** The shortest time for which a measurement is reused. */
 const reuseMsMin = 1000;
@@ -104,24 +104,13 @@ function divideFiles(
       continue;
     }
     const sharing = sorted.slice(
-      findFirstIndex(sorted, ([prefix]) => prefix >= first),
-      findFirstIndex(sorted, ([prefix]) => prefix > last),
+      bisect(sorted, ([prefix]) => prefix < first),
+      bisect(sorted, ([prefix]) => prefix <= last),
     );
     const totalBytes = sumBy(sharing, ([, { bytes }]) => bytes);
     for (const [, each] of sharing) each.sharedBytes += (file.bytes * each.bytes) / totalBytes;
   }
   return measurements;
-}
-
-/** Finds the first match by binary search, or returns the length. All later items must match too. */
-function findFirstIndex<T>(items: readonly T[], matches: (item: T) => boolean): number {
-  let [low, high] = [0, items.length];
-  while (low < high) {
-    const middle = (low + high) >>> 1;
-    if (matches(items[middle] as T)) high = middle;
-    else low = middle + 1;
-  }
-  return low;
 }
 
 /** Returns the replica prefix of a key as a string that sorts like the key. */

@@ -297,10 +297,12 @@ export function toMapKey(bytes: Uint8Array): string {
   return asBuffer(bytes).toString('latin1');
 }
 
+/** Returns the key that sorts first, or `a` itself if they are equal. */
 export function pickLowerKey<T extends Uint8Array>(a: T, b: T): T {
   return Buffer.compare(a, b) <= 0 ? a : b;
 }
 
+/** Returns the key that sorts last, or `a` itself if they are equal. */
 export function pickHigherKey<T extends Uint8Array>(a: T, b: T): T {
   return Buffer.compare(a, b) >= 0 ? a : b;
 }

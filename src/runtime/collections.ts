@@ -1,4 +1,4 @@
-/** Groups, sums and splits collections. */
+/** Groups, sums, splits and searches collections. */
 
 /** Adds an item to its group, and returns the size of the group. */
 export function addToGroup<K, T>(groups: Map<K, T[]>, key: K, item: T): number {
@@ -24,4 +24,19 @@ export function sumBy<T>(items: Iterable<T>, getAmount: (item: T) => number): nu
 /** Yields the items in order, `length` at a time. The last chunk may be shorter. */
 export function* splitIntoChunks<T>(items: readonly T[], length: number): Generator<T[]> {
   for (let at = 0; at < items.length; at += length) yield items.slice(at, at + length);
+}
+
+/**
+ * Counts the items for which `isBefore` is true, by binary search. They must precede all other items, so
+ * the result is also the index of the first other item.
+ */
+export function bisect<T>(items: readonly T[], isBefore: (item: T) => boolean): number {
+  let low = 0;
+  for (let high = items.length; low < high;) {
+    const middle = (low + high) >>> 1;
+    const item = items[middle];
+    if (item !== undefined && isBefore(item)) low = middle + 1;
+    else high = middle;
+  }
+  return low;
 }

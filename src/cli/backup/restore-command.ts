@@ -9,8 +9,8 @@ import { slotCount } from '../../slots/slot.js';
 import { rpc } from '../../wire/rpc.js';
 import {
   bootstrapPermissionsIfEmpty,
+  formatAdminTokenNotice,
   readCertificateUser,
-  type CreatedToken,
 } from '../security/auth-steps.js';
 import {
   readCredentials,
@@ -123,10 +123,6 @@ async function restoreConfiguration(
 const permissionsOffWarning =
   'warning: permissions are off in this cluster, so everyone who reaches a node may read and write all keys: ' +
   'start every node with --tls-mode require, create users, and run quorate auth enable';
-
-function formatAdminTokenNotice({ user, token }: CreatedToken): string {
-  return `Users need permissions (quorate auth). '${user}' may do everything; its token is shown only now:\n${token}`;
-}
 
 /**
  * Waits until every node that is not down enforces permissions. A node that does not would serve

@@ -7,8 +7,8 @@ import type { SettingInfo, TopologyReply } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
 import {
   bootstrapPermissionsIfEmpty,
+  formatAdminTokenNotice,
   readCertificateUser,
-  type CreatedToken,
 } from '../security/auth-steps.js';
 import { runClusterCheck, type CheckFlags } from './cluster-check.js';
 import { rebalanceThresholdPercent } from '../../overview/slot-moves.js';
@@ -86,7 +86,8 @@ permissions are enabled from the start: the first user has all of them, and its 
             : undefined;
         if (flags.output === 'json') printJson({ ...topology, ...(first && { first }) });
         else printTopology(topology);
-        if (first !== undefined && flags.output === 'table') printAdminToken(first);
+        if (first !== undefined && flags.output === 'table')
+          console.log(`\n${formatAdminTokenNotice(first)}`);
       }),
     );
 }
@@ -289,12 +290,6 @@ function parseMetadataCommand(json: string): object {
   }
   if (typeof parsed === 'object' && parsed !== null) return parsed;
   throw new UsageError('the command must be a JSON object, e.g. {"kind": "drain", "node": 3}');
-}
-
-function printAdminToken({ user, token }: CreatedToken): void {
-  console.log(
-    `\nUsers need permissions (quorate auth). '${user}' may do everything; its token is shown only now:\n${token}`,
-  );
 }
 
 function printTopology(topology: TopologyReply): void {

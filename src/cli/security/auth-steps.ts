@@ -152,3 +152,7 @@ export function readCertificateUser(directory: string): string | undefined {
   const identity = parseIdentity(new X509Certificate(readFileSync(file)));
   return identity?.kind === 'user' ? identity.name : undefined;
 }
+
+export function formatAdminTokenNotice({ user, token }: CreatedToken): string {
+  return `Users need permissions (quorate auth). '${user}' may do everything; its token is shown only now:\n${token}`;
+}

@@ -7,6 +7,7 @@
  * missed the flush at time 7 cannot bring back a script of time 5, but keeps one of time 8.
  */
 import { MiB } from '../../runtime/bytes.js';
+import { bisect } from '../../runtime/collections.js';
 
 /** Beyond either limit, the scripts that were loaded first are evicted. */
 export const loadedScriptsLimits = { bytes: 16 * MiB, count: 10_000 };
@@ -76,15 +77,9 @@ export class LoadedScripts {
 
   /** Finds a script's place by binary search. The hash breaks a tie, so that all replicas evict the same script. */
   private countOlder({ loadedAt, hash }: Omit<LoadedScript, 'source'>): number {
-    let [low, high] = [0, this.oldestFirst.length];
-    while (low < high) {
-      const middle = (low + high) >>> 1;
-      const other = this.oldestFirst[middle] ?? { loadedAt, hash };
-      const isOlder = other.loadedAt === loadedAt ? other.hash < hash : other.loadedAt < loadedAt;
-      if (isOlder) low = middle + 1;
-      else high = middle;
-    }
-    return low;
+    return bisect(this.oldestFirst, (other) =>
+      other.loadedAt === loadedAt ? other.hash < hash : other.loadedAt < loadedAt,
+    );
   }
 
   private remove(index: number, count: number): void {

@@ -326,3 +326,19 @@ function decodeMigration(reader: ByteReader): SlotMigration {
     cursor: reader.lengthPrefixed(),
   };
 }
+
+export function createMigrationState(
+  { id, peer }: Pick<SlotMigration, 'id' | 'peer'>,
+  change: number,
+): SlotMigration {
+  return {
+    id,
+    peer,
+    from: change,
+    logTimeMs: 0,
+    copied: false,
+    through: change,
+    hasTombstones: false,
+    cursor: new Uint8Array(),
+  };
+}

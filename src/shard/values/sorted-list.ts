@@ -2,6 +2,7 @@
  * A sorted sequence that is stored in chunks, like the leaves of a B-tree. An insertion moves the
  * items of one chunk only. In a single array, 250,000 insertions would move 15 billion items.
  */
+import { bisect } from '../../runtime/collections.js';
 const chunkLengthMax = 2048;
 
 export class SortedList<T> {
@@ -74,15 +75,4 @@ export class SortedList<T> {
     }
     return items;
   }
-}
-
-function bisect<T>(items: readonly T[], isBefore: (item: T) => boolean): number {
-  let low = 0;
-  for (let high = items.length; low < high;) {
-    const middle = (low + high) >>> 1;
-    const item = items[middle];
-    if (item !== undefined && isBefore(item)) low = middle + 1;
-    else high = middle;
-  }
-  return low;
 }

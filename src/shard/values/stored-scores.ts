@@ -218,6 +218,7 @@ export class StoredScores {
     const { isReversed } = scan;
     const near = isReversed ? 'to' : 'from';
     const range = {
+      // The first id wins a tie, which matters because `iterateUnchanged` compares by identity.
       from: pickHigherKey(this.unchangedRange.from, encodeBound(scan.from)),
       to: pickLowerKey(this.unchangedRange.to, encodeBound(scan.to)),
     };

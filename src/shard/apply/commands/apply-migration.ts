@@ -19,6 +19,7 @@ import type {
   SlotStepKind,
 } from '../../migration/migration-step.js';
 import {
+  createMigrationState,
   hasImportedChanges,
   SlotOwnership,
   type MutableSlotState,
@@ -328,19 +329,6 @@ function markTransfer(
   if (peer === 0)
     state.events?.addMark({ kind: 'flush', hashSlots: [{ first: slot, last: slot }], database: 0 });
   else state.events?.addMark({ kind, slot, hashSlot, pin, epoch, shard: groupId(peer) });
-}
-
-function createMigrationState({ id, peer }: StepContext, change: number): SlotMigration {
-  return {
-    id,
-    peer,
-    from: change,
-    logTimeMs: 0,
-    copied: false,
-    through: change,
-    hasTombstones: false,
-    cursor: new Uint8Array(),
-  };
 }
 
 /** Schedules an expiry check for a slot that starts or resumes serving: keys may be overdue. */

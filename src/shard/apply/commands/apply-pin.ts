@@ -18,6 +18,7 @@ import { readExpiryEntries } from '../codecs/record-change.js';
 import { mergeSessions } from '../sessions/sessions.js';
 import {
   absentSlotState,
+  createMigrationState,
   isInPinTransfer,
   SlotOwnership,
   type SlotState,
@@ -80,7 +81,7 @@ function beginPin(state: WorkingState, step: Extract<PinStep, { kind: 'pin' }>):
     // Continue from the hash slot's change number, so that key revisions keep rising (rule D20).
     change,
     pins: [pin],
-    migration: createTransferState(id),
+    migration: createMigrationState({ id, peer: 0 }, 0),
   });
 }
 
@@ -105,7 +106,7 @@ function beginUnpin(state: WorkingState, pin: Slot, home: Slot): void {
   if (!areBothOwned || !hashSlotState.pins.some(({ slot }) => slot === pin)) return;
   const edited = state.getMutableSlotState(pin);
   edited.ownership = SlotOwnership.draining;
-  edited.migration = createTransferState(now.lastEndedMigration);
+  edited.migration = createMigrationState({ id: now.lastEndedMigration, peer: 0 }, 0);
 }
 
 /** Removes an emptied pin, so that the hash slot `home` serves its keys again. */
@@ -189,17 +190,4 @@ function mergeSessionIntoHashSlot(
   const old = existing && decodeSessionRecord(existing);
   const record = mergeSessions(decodeSessionRecord(stored), old, state.nextChange(home));
   storeSessionRecord(state, home, clientId, { record, isNew: old === undefined });
-}
-
-function createTransferState(id: number): NonNullable<SlotState['migration']> {
-  return {
-    id,
-    peer: 0,
-    from: 0,
-    logTimeMs: 0,
-    copied: false,
-    through: 0,
-    hasTombstones: false,
-    cursor: new Uint8Array(),
-  };
 }

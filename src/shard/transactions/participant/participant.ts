@@ -10,15 +10,12 @@
  */
 import { KeyKind } from '../../../../storage/index.js';
 import { MiB } from '../../../runtime/bytes.js';
-import type { ClusterFeatures } from '../../../config/level.js';
 import { notAppliedError, overloadedError, type KvError } from '../../../runtime/errors.js';
 import type { Group, ProposeOutcome } from '../../../group/group.js';
-import type { Clock } from '../../../runtime/clock.js';
 import type { Log } from '../../../observe/log.js';
 import type { Slot } from '../../../slots/slot.js';
 import { TransientMap } from '../../../runtime/transient-map.js';
 import type { CommandResult } from '../../apply/command.js';
-import type { ShardMachine } from '../../apply/shard-machine.js';
 import { encodePrepare } from '../../apply/transactions/part-codec.js';
 import {
   formatRoundId,
@@ -29,7 +26,7 @@ import {
   type Vote,
 } from '../../apply/transactions/part.js';
 import type { Decide, Stage } from '../../apply/transactions/stage.js';
-import { confirmReadIndex, type ReadGate } from '../../reads/read-gate.js';
+import { confirmReadIndex } from '../../reads/read-gate.js';
 import { notBootstrappedError, writeError } from '../../base/shard-errors.js';
 import type { SlotLoad } from '../../base/slot-load.js';
 import type { ShardTime } from '../../base/time-scale.js';
@@ -50,19 +47,21 @@ import { KeyWaits } from './key-waits.js';
 import { LockResolver } from './lock-resolver.js';
 import type { Reservations } from './reservations.js';
 import { RoundLog } from './round-log.js';
-import { findVisibleRevision, ParticipantReader, type SlotKey } from './participant-reader.js';
+import {
+  findVisibleRevision,
+  ParticipantReader,
+  type ParticipantReaderOptions,
+  type SlotKey,
+} from './participant-reader.js';
 
 /** Limits the parts that a shard stores for prepared rounds, including those being proposed. */
 export const preparedBytesMax = 64 * MiB;
 
-export interface ParticipantOptions {
+export interface ParticipantOptions extends ParticipantReaderOptions {
   readonly group: Group<CommandResult>;
-  readonly machine: ShardMachine;
-  readonly clock: Clock;
   readonly log: Log;
   readonly onFatal: (error: Error) => void;
   readonly link: TransactionLink;
-  readonly gate: ReadGate;
   readonly reservations: Reservations;
   /** Counts the operations per slot. Migration throttling and slot statistics use these counts. */
   readonly slotLoad: SlotLoad;
@@ -75,7 +74,6 @@ export interface ParticipantOptions {
   readonly isLeading: () => boolean;
   /** Returns true if too few replicas of the shard have free disk space. */
   readonly isDiskFull: () => boolean;
-  readonly features: ClusterFeatures;
 }
 
 export class Participant implements Omit<TransactionCalls, 'status'> {
