@@ -33,7 +33,7 @@ export class ClusterView {
   /** The client addresses that seeds have reported and the topology does not have yet, by node id. */
   readonly movedNodes = new Map<number, string>();
   topology: Topology = emptyTopology;
-  /** The features that the cluster's level allows. Without a topology, there are none. */
+  /** The features that the cluster's level allows. Without a topology, this is the base level. */
   readonly features = new ClusterFeatures(() => decodeClusterLevel(this.topology.level));
   /** Called after the view has adopted a newer topology. */
   onUpdate: () => void = () => undefined;

@@ -23,7 +23,7 @@ export interface ShardAccess {
   readonly isLeader: boolean;
   /** The leader's node id, as far as this replica knows. */
   readonly leaderNode: number | undefined;
-  /** Proposes the writes as one command, after setting `call.mayHaveApplied`. */
+  /** Proposes the writes as one command, after calling `call.markMayHaveApplied`. */
   write(
     writes: readonly Write[],
     call: Call,

@@ -58,7 +58,7 @@ export class Semaphore {
     this.admitWaiters();
   }
 
-  /** Holds a weight of 1 while `task` runs. */
+  /** Holds a weight of 1 while `task` runs. The task never starts synchronously. */
   async run<T>(task: () => Promise<T>): Promise<T> {
     await this.acquire();
     try {

@@ -37,7 +37,8 @@ export class PeriodicTask {
 
 /**
  * Returns a function that schedules `run` for the end of the event-loop tick, unless it is already
- * scheduled. A call from within `run` schedules it for the next tick.
+ * scheduled. A call from within `run` schedules it for the next tick. To run sooner, pass
+ * `runAsMicrotask` as `atEndOfTick`.
  */
 export function oncePerTick(clock: Pick<Clock, 'atEndOfTick'>, run: () => void): () => void {
   let isScheduled = false;

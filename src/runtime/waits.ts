@@ -26,7 +26,7 @@ export function nextTick(clock: Pick<Clock, 'atEndOfTick'>): Promise<void> {
 
 /**
  * Settles like `work`, or after `ms` with what `onTimeout` returns or throws. A timeout does not stop
- * the work, and its late result is ignored.
+ * the work, and its late result is ignored. Each call holds memory until `work` settles, so do not poll with it.
  */
 export function withTimeout<T, U>(
   clock: Pick<Clock, 'after'>,

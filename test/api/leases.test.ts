@@ -27,6 +27,7 @@ class ScriptedNode {
   readonly clock = new ManualClock();
   readonly writes: Write[] = [];
   level = 5;
+  mapVersion = 1;
   result: WriteResult = { kind: 'renew', ttlMs: 1000 };
   access: UserPermissions | undefined;
   private readonly methods: UnaryMethods;
@@ -51,7 +52,7 @@ class ScriptedNode {
       findScanStart: () => expect.fail('no scan was sent'),
       findAddress: () => undefined,
       clusterId: 'test',
-      mapVersion: () => 1,
+      mapVersion: () => this.mapVersion,
       features: new ClusterFeatures(() => this.level),
       findOwner: () => undefined,
       onOwner: () => undefined,
@@ -122,7 +123,7 @@ describe('lease requests', () => {
     expect(String(await errorOf(node.call(rpc.txn, spanning)))).to.match(
       /UNIMPLEMENTED.*several slots.*cluster upgrade/,
     );
-    node.level = 0;
+    node.mapVersion = 0;
     expect(await errorOf(node.call(rpc.put, put))).to.include({ code: 'KV_UNAVAILABLE' });
     expect(node.writes).to.deep.equal([]);
   });

@@ -43,6 +43,13 @@ describe('Semaphore', () => {
     expect(isAdmitted).to.equal(true);
   });
 
+  it('never starts a task synchronously', async () => {
+    let hasReturned = false;
+    const task = new Semaphore(1).run(() => Promise.resolve(hasReturned));
+    hasReturned = true;
+    expect(await task).to.equal(true);
+  });
+
   it('runs the next task only after the previous one has ended, also with an error', async () => {
     const mutex = new Semaphore(1);
     let hasEnded = false;

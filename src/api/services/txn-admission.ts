@@ -30,7 +30,8 @@ export class TxnAdmission {
     this.semaphore.enqueue(() => {
       const turn = new Lifetime();
       const endTurn = (): void => turn.end();
-      turn.onEnded(this.clock.after(turnMsMax, endTurn));
+      const cancelTimer = this.clock.after(turnMsMax, endTurn);
+      turn.onEnded(cancelTimer);
       turn.onEnded(() => this.semaphore.release(bytes));
       start(endTurn);
     }, bytes);

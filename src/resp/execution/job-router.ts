@@ -37,7 +37,7 @@ import { toKvError } from '../../wire/status.js';
 
 type Replies = readonly Reply[];
 
-/** Stands in for the empty key as a start key, because a forwarded job treats an empty one as absent. */
+/** This key has the slot of the empty key, and replaces it because a forwarded job cannot have an empty start key. */
 const keyInSlotZero = Buffer.from('06S');
 
 export interface JobRouterOptions extends Omit<RedisRoundExecutorOptions, 'listKeys'> {
@@ -88,7 +88,8 @@ export class JobRouter {
       if (restart !== undefined && !request.call.ended) return this.restart(restart, attempt, done);
       // The job may have reserved memory after its caller had gone.
       if (request.call.ended) request.reservation?.release();
-      done(error, replies);
+      if (restart === undefined) done(error, replies);
+      else done(abandonedError(), undefined);
     };
     if (path === 'slot') this.router.execute(request, settle);
     else if (path === 'round') {

@@ -40,7 +40,7 @@ export type Restart =
   /** A read has found due hash fields. It becomes a write, which logs their expiry and goes on (D440). */
   | { readonly kind: 'fieldsDue' }
   /**
-   * Such a write has an unknown outcome. It has at most expired fields, so it becomes a read again. Only
+   * Such a write has an unknown outcome. It can only have deleted due fields, so it becomes a read again. Only
    * the call's deadline ends this loop, but each turn needs another lost leader or connection.
    */
   | { readonly kind: 'expiryUnknown'; readonly read: RoutedJob }
@@ -84,7 +84,8 @@ export function findRestart(
 
 /**
  * Makes `sendJob` build a job again with these changes, on the client's node. `JobRouter` cannot make
- * them itself, because an inquiry after a lost reply is built there too, and must match its job (D286).
+ * them itself, because `sendJob` also builds the lookup of the job's receipt (job-sessions.ts),
+ * which must go to the same slot as the job (D286).
  */
 export class RebuildNeededError extends KvError {
   readonly changes: { readonly startKey: Uint8Array } | { readonly sendsHashes: false };

@@ -110,5 +110,5 @@ function sendJob(slotJob: SlotJob, context: CommandContext): Promise<readonly Re
 
 function describePlainPort(context: CommandContext): PlainPort | undefined {
   if (context.cluster !== undefined) return undefined;
-  return { allowsAnyKeys: allowsAnyKeys(context), defaultDatabase: context.defaultDatabase ?? 0 };
+  return { allowsAnyKeys: allowsAnyKeys(context), defaultDatabase: context.defaultDatabase };
 }

@@ -1,4 +1,4 @@
-/** Gives a deadline to a request that this node makes itself, and that no endpoint watches. */
+/** Gives a deadline to a request that this node makes itself, because no endpoint enforces one for it. */
 import type { Clock } from '../../runtime/clock.js';
 import type { KvError } from '../../runtime/errors.js';
 import { withTimeout } from '../../runtime/waits.js';
@@ -12,7 +12,7 @@ interface Timeout {
   readonly parent?: Call;
 }
 
-/** Runs `send` with a new call. At the timeout, it ends that call and rejects. */
+/** Runs `send` with a new call. The call ends with its answer, or at the timeout, which rejects. */
 export function runTimedCall<T>(
   clock: Clock,
   { timeoutMs, createError, parent }: Timeout,
@@ -21,6 +21,7 @@ export function runTimedCall<T>(
   const call = new Call(clock.monotonicMs() + timeoutMs, parent);
   const answer = new Promise<T>((resolve, reject) => {
     send(call, (error, result) => {
+      call.end();
       if (error === undefined && result !== undefined) resolve(result);
       else reject(error ?? missingResultError());
     });

@@ -28,7 +28,7 @@ export interface TransactionLinkOptions extends TransactionServiceOptions {
 }
 
 /** One call on its way to a shard. */
-interface RemoteMethod<Q, R> {
+interface PendingCall<Q, R> {
   readonly shard: GroupId;
   readonly definition: CallDefinition<Q, R>;
   readonly request: Q;
@@ -101,7 +101,7 @@ export class NodeTransactionLink implements TransactionLink {
     const timeoutMs = definition.timeoutMs(request);
     const deadlineMs = this.options.clock.monotonicMs() + timeoutMs;
     return new Promise((resolve, reject) => {
-      const call: RemoteMethod<Q, R> = {
+      const call: PendingCall<Q, R> = {
         shard,
         definition,
         request,
@@ -120,7 +120,7 @@ export class NodeTransactionLink implements TransactionLink {
     });
   }
 
-  private async route<Q, R>(call: RemoteMethod<Q, R>, to: Replica): Promise<R> {
+  private async route<Q, R>(call: PendingCall<Q, R>, to: Replica): Promise<R> {
     const { view, findReplica } = this.options;
     const local = findReplica(call.shard);
     if (local !== undefined && (local.isLeader || to === 'nearest'))
@@ -141,7 +141,7 @@ export class NodeTransactionLink implements TransactionLink {
 
   /** Sends a call to one node, and learns from its answer where leaders and slots are. */
   private async send<Q, R>(
-    call: RemoteMethod<Q, R>,
+    call: PendingCall<Q, R>,
     node: number,
     replicas: RemoteReplicas | undefined,
   ): Promise<R> {
@@ -164,7 +164,7 @@ export class NodeTransactionLink implements TransactionLink {
   }
 
   private exchange<Q, R>(
-    { shard, definition, request, deadlineMs }: RemoteMethod<Q, R>,
+    { shard, definition, request, deadlineMs }: PendingCall<Q, R>,
     node: number,
   ): Promise<Outcome<R>> {
     const { forwarder } = this.options;

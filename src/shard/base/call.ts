@@ -15,7 +15,7 @@ export class Call extends Lifetime {
   deadlineMs: number;
   /** True if another node forwarded the request, which must then not be forwarded again (D41). */
   forwarded = false;
-  /** The client's gRPC library has sent this call so many times before. Other nodes are not told. */
+  /** The number of earlier attempts by the client's gRPC library. Other nodes are not told. */
   previousAttempts = 0;
   /** The caller's permissions, or undefined if the caller is unrestricted. */
   access: UserPermissions | undefined;
@@ -31,8 +31,9 @@ export class Call extends Lifetime {
   replyBudget: ReplyBudget | undefined;
   /** The call's part of the node's memory, if it is counted. */
   reservation: MemoryReservation | undefined;
+  /** A call is *marked* while its own attempt may have an effect. */
   private isMarked = false;
-  /** The number of calls that may have had an effect, among this one and its descendants. */
+  /** The number of marked calls among this one and its descendants. */
   private markedCount = 0;
 
   constructor(deadlineMs = Infinity, parent?: Lifetime) {
@@ -40,7 +41,7 @@ export class Call extends Lifetime {
     this.deadlineMs = deadlineMs;
   }
 
-  /** Returns the call for one part of this request. It has the same caller and deadline. */
+  /** Returns the call for one part of this request. Reserving memory and reauthorizing remain the parent's tasks. */
   createChild(): Call {
     const child = new Call(this.deadlineMs, this);
     child.forwarded = this.forwarded;

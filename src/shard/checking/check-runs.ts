@@ -6,7 +6,7 @@
 import { messageOf, overloadedError } from '../../runtime/errors.js';
 import type { Cancel, Clock } from '../../runtime/clock.js';
 import { timeSliceMs } from '../../runtime/time-slice.js';
-import { nextTick, sleep, withTimeout } from '../../runtime/waits.js';
+import { nextTick, sleep } from '../../runtime/waits.js';
 import type { Slot } from '../../slots/slot.js';
 import { toSortedSpans, type SlotSpan } from '../../slots/slot-spans.js';
 import { abandonedError } from '../base/shard-errors.js';
@@ -100,14 +100,14 @@ class CheckRun {
   private isClosed = false;
   private restedAtMs: number;
   private cancelIdleTimer: Cancel;
-  private readonly whenDone: Promise<unknown>;
+  private readonly finished = new AbortController();
 
   constructor(options: CollectionCheckerOptions, request: RunRequest, onClosed: () => void) {
     this.clock = options.clock;
     this.onClosed = onClosed;
     this.restedAtMs = this.clock.monotonicMs();
     this.cancelIdleTimer = this.clock.after(idleMsMax, () => this.close());
-    this.whenDone = checkCollections(options, {
+    void checkCollections(options, {
       ...request,
       pause: () => this.pause(),
       onFinding: (finding) => this.unreadFindings.push(finding),
@@ -118,7 +118,10 @@ class CheckRun {
       },
     })
       .catch((cause: unknown) => (this.error = messageOf(cause)))
-      .finally(() => (this.isDone = true));
+      .finally(() => {
+        this.isDone = true;
+        this.finished.abort();
+      });
   }
 
   async poll(readCount: number): Promise<CheckProgress> {
@@ -127,7 +130,7 @@ class CheckRun {
     this.cancelIdleTimer = this.clock.after(idleMsMax, () => this.close());
     this.readCount += unreadFindings.splice(0, Math.max(0, readCount - this.readCount)).length;
     if (!this.isDone && unreadFindings.length < findingsPerPollMax)
-      await withTimeout(this.clock, pollWaitMs, this.whenDone, () => undefined);
+      await sleep(this.clock, pollWaitMs, this.finished.signal);
     const hasMore = unreadFindings.length > findingsPerPollMax;
     return {
       findings: unreadFindings.slice(0, findingsPerPollMax),

@@ -49,7 +49,9 @@ export function splitWrites(
     const own = indexes.flatMap((n) => writes[n] ?? []);
     const groupCall = call.createChild();
     const onAnswer: WriteCallback = (error, applied) => {
-      if (error?.outcome === 'notApplied') groupCall.markNotApplied();
+      // The request takes over the group's mark, because the router may retry it with the same call.
+      if (groupCall.mayHaveApplied) call.markMayHaveApplied();
+      groupCall.markNotApplied();
       if (error !== undefined) errors.push(error);
       if (applied !== undefined) {
         logTimeMs = Math.max(logTimeMs, applied.logTimeMs);

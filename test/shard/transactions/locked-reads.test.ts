@@ -17,7 +17,7 @@ import { pinAt } from '../support/pinning.js';
 import { lock, persist, store } from '../support/planted-locks.js';
 import { run } from '../support/redis-commands.js';
 import { Replica } from '../support/replica.js';
-import { linearizable, RecordedCall, ServedShard } from '../support/served-shard.js';
+import { linearizable, ServedShard, type RecordedCall } from '../support/served-shard.js';
 
 const stale: ReadLevel = { kind: 'stale', maxStalenessMs: 5000 };
 

@@ -27,7 +27,7 @@ export const isReferencePolicy = (name: string): name is ReferencePolicy =>
 
 /** XDELEX replies this for an id without an entry, and XACKDEL for one that is not pending. */
 const notFound = integer(-1);
-/** XDELEX and XACKDEL reply this for an entry that they have deleted. */
+/** XDELEX and XACKDEL reply this for an entry that they have deleted, and XACKDEL also if it was gone already. */
 const deleted = integer(1);
 /** With ACKED, this is the reply for an entry that stays because a group still needs it. */
 const stillReferenced = integer(2);

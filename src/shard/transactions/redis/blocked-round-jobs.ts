@@ -234,7 +234,10 @@ function findValue(keyspace: TransactionKeyspace, key: Uint8Array): Value | unde
   return keyspace.getType(key) === 'lease' ? undefined : keyspace.get(key);
 }
 
-/** A call that also counts as ended when its client stops waiting, so that its round does not commit it (D66). */
+/**
+ * A call that also counts as ended when its client stops waiting, so that its round does not commit it (D66).
+ * Rounds read `ended` for that, because the listeners of `onEnded` are not called.
+ */
 class BlockingCall extends Call {
   private readonly call: Call;
   private readonly signal: AbortSignal | undefined;
@@ -249,7 +252,11 @@ class BlockingCall extends Call {
     return super.ended || this.signal?.aborted === true;
   }
 
-  /** All runs of a command share the mark of its call. */
+  /** All runs of a command share the outcome of its call. */
+  override get mayHaveApplied(): boolean {
+    return this.call.mayHaveApplied;
+  }
+
   override markMayHaveApplied(): void {
     this.call.markMayHaveApplied();
   }
