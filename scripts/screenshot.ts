@@ -3,6 +3,7 @@ import { mkdtempSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { autopilotModes } from '../src/config/autopilot.js';
 import { LocalCluster } from '../src/testing/local-cluster.js';
 import { launchChromium } from './chromium.js';
 import { projectRoot } from './project-root.js';
@@ -50,6 +51,9 @@ const cluster = await LocalCluster.start({
 try {
   for (const node of cluster.ids)
     await cluster.admin.changeCluster({ kind: 'setLabels', node, labels: { zone: `z${node}` } });
+  // Local clusters start without the autopilot, unlike those in production.
+  const value = autopilotModes.indexOf('on');
+  await cluster.admin.changeCluster({ kind: 'setSetting', name: 'autopilot', value });
   const load = new AbortController();
   const [image] = await Promise.all([
     takeScreenshot(cluster).finally(() => load.abort()),
