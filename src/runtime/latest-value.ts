@@ -3,6 +3,7 @@
  * Redis INFO or `/metrics`. If the query is slow or fails, the last known value is used.
  */
 import type { Clock } from './clock.js';
+import { withTimeout } from './waits.js';
 
 const waitMsMax = 500;
 
@@ -10,6 +11,8 @@ export class LatestValue<T> {
   private readonly clock: Clock;
   private readonly query: () => Promise<T>;
   private lastKnown: T | undefined;
+  /** The time at which the query for `lastKnown` began. */
+  private queriedAtMs = -Infinity;
   /** Resolves when the query in flight finishes or times out. Concurrent callers share it. */
   private inFlight: Promise<void> | undefined;
 
@@ -24,17 +27,27 @@ export class LatestValue<T> {
     return this.lastKnown;
   }
 
+  /** Works like `read`, but does not share a query that began before this call, which could miss the caller's writes. */
+  async readFresh(): Promise<T | undefined> {
+    await this.inFlight;
+    return this.read();
+  }
+
+  /** Works like `read`, but needs no query if the last known value is recent enough. */
+  async readRecent(ageMsMax: number): Promise<T | undefined> {
+    return this.clock.monotonicMs() - this.queriedAtMs < ageMsMax ? this.lastKnown : this.read();
+  }
+
   private refresh(): Promise<void> {
-    return new Promise((resolve) => {
-      const cancel = this.clock.after(waitMsMax, resolve);
-      const end = (value: T | undefined): void => {
-        cancel();
-        [this.lastKnown, this.inFlight] = [value, undefined];
-        resolve();
-      };
-      this.query().then(end, () => {
-        end(this.lastKnown);
-      });
-    });
+    const startMs = this.clock.monotonicMs();
+    const query = this.query().then(
+      (value) => {
+        this.lastKnown = value;
+        this.queriedAtMs = startMs;
+        this.inFlight = undefined;
+      },
+      () => (this.inFlight = undefined),
+    );
+    return withTimeout(this.clock, waitMsMax, query, () => undefined);
   }
 }

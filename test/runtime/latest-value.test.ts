@@ -24,4 +24,11 @@ describe('a value from other nodes, such as the key count of Redis INFO', () => 
     asked[2]?.resolve(8);
     expect(await again).to.equal(8);
   });
+
+  it('gives fresh readers one query of their own, after the one in flight', async () => {
+    let queries = 0;
+    const count = new LatestValue(new ManualClock(), () => Promise.resolve(++queries));
+    const [, ...fresh] = await Promise.all([count.read(), count.readFresh(), count.readFresh()]);
+    expect([fresh, queries]).to.deep.equal([[2, 2], 2]);
+  });
 });

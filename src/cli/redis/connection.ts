@@ -58,6 +58,12 @@ export class ServerUnavailable extends Error {
 /** Returns true if a reply to INFO comes from a node of a cluster. Valkey has renamed the field. */
 export const isCluster = (info: string): boolean => /^(redis|server)_mode:cluster/m.test(info);
 
+/** Reads INFO with current key counts. Quorate may answer a plain INFO with older ones, which could hide a database. */
+async function readInfo(client: Pick<Client, 'info'>): Promise<string> {
+  const info = await client.info();
+  return info.includes('quorate_version') ? client.info('default') : info;
+}
+
 export class RedisConnection {
   /** The server's reply to INFO at the time of connecting. */
   readonly info: string;
@@ -84,7 +90,7 @@ export class RedisConnection {
     const { commandDeadlineMs, ...withoutDeadline } = server;
     const { database, timeoutMs } = server;
     const single = await connectToServer(withoutDeadline);
-    const info = await single.info().catch((cause: unknown) => {
+    const info = await readInfo(single).catch((cause: unknown) => {
       single.disconnect();
       throw new Error(`${name}: ${messageOf(cause)}`, { cause });
     });
@@ -168,11 +174,9 @@ export class RedisConnection {
     // Each attempt lists Quorate's primaries again, because others take over from a node that has died.
     if (this.link instanceof ClientPool)
       return this.withRetries([['INFO']], (client) =>
-        Promise.all(listPrimaryClients(client).map((each) => each.info())),
+        Promise.all(listPrimaryClients(client).map(readInfo)),
       );
-    return Promise.all(
-      this.listPrimaries().map((each) => each.withRetries([['INFO']], (client) => client.info())),
-    );
+    return Promise.all(this.listPrimaries().map((each) => each.withRetries([['INFO']], readInfo)));
   }
 
   /** Returns a connection to each primary of a cluster, or this connection for a single server. */

@@ -7,12 +7,14 @@ import type { Login } from './login.js';
 import type { Monitor } from './monitors.js';
 import type { ReplyMode } from './reply-mode.js';
 
-/** The facts about a connection that exist only for CLIENT LIST. Times are monotonic. */
+/** The facts about a connection that exist only for CLIENT LIST and INFO. Times are monotonic. */
 export interface ClientDetails {
   readonly connectedAtMs: number;
   lastInputAtMs: number;
   /** The name of the latest command, such as `get` or `client|list`. */
   lastCommand: string;
+  /** True once the client has sent a command that may write. */
+  hasWritten: boolean;
   libraryName: string;
   libraryVersion: string;
   /** True after CLIENT NO-EVICT ON. The flag is only reported, and exempts no client from a limit. */
@@ -26,6 +28,7 @@ export function createClientDetails(nowMs: number): ClientDetails {
     connectedAtMs: nowMs,
     lastInputAtMs: nowMs,
     lastCommand: 'NULL',
+    hasWritten: false,
     libraryName: '',
     libraryVersion: '',
     isNoEvict: false,

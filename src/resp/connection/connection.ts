@@ -382,6 +382,7 @@ export class RespConnection implements ConnectedClient {
     const name = parseCommandName(argv[0]);
     const command = (this.context.commands ?? commands).get(name);
     this.details.lastCommand = command === undefined ? 'NULL' : formatFullName(command, argv);
+    this.details.hasWritten ||= command?.flags.includes('write') === true;
     this.tracking.onCommandArrived(name);
     if (httpRequestMarkers.has(name)) {
       this.isClosing = true;

@@ -128,6 +128,8 @@ describe('Redis monitoring and WAIT through a follower', function () {
 
   it('gives the true figures to redis-cli --stat, as redis-server does', async function () {
     if (spawnSync('redis-cli', ['--version']).error !== undefined) this.skip();
+    // The program sends a plain INFO, which may reuse the key counts of this one.
+    await redis.info('keyspace');
     // The program never ends, and fills its output buffer before it prints to a pipe.
     const stat = spawn('redis-cli', ['-p', String(findPort(follower)), '--stat', '-i', '0.001']);
     const [output] = (await once(stat.stdout, 'data')) as [Buffer];

@@ -1,5 +1,7 @@
 import { expect } from 'chai';
 import { ClusterFeatures } from '../../../src/config/level.js';
+import { LatestValue } from '../../../src/runtime/latest-value.js';
+import { ManualClock } from '../../support/manual-clock.js';
 import { rightsOf, TestControl } from '../../auth/sample-permissions.js';
 import { logIn } from '../support/admin-port.js';
 import { ShardRedis } from '../support/shard-redis.js';
@@ -26,6 +28,27 @@ describe('a Redis port', () => {
       ['7.4.0', '7.4.0', '7.4.0', String(0x07_04_00)],
     ]);
   });
+
+  for (const write of ['SET k v', 'EVAL return(1) 0', 'FLUSHALL'])
+    it(`reuses the key counts of a plain INFO for a second, but not after ${write}`, async () => {
+      const clock = new ManualClock();
+      let queries = 0;
+      const keyCount = new LatestValue(clock, () =>
+        Promise.resolve([{ keys: ++queries, expires: 0, meanTtlMs: 0 }]),
+      );
+      redis = await ShardRedis.open({ keyCount });
+      const [reader, writer] = [redis.client(), redis.client()];
+      const count = async (client = reader, line = 'INFO'): Promise<number> =>
+        Number(/db0:keys=(\d+)/.exec(String(await client.askAll([line])))?.[1]);
+      await reader.askAll(['GET k']);
+      expect([await count(), await count(), await count(writer)]).to.deep.equal([1, 1, 1]);
+      await writer.askAll([write]);
+      expect([await count(writer), await count(reader, 'INFO keyspace')]).to.deep.equal([2, 3]);
+      clock.jump(999);
+      expect(await count()).to.equal(3);
+      clock.jump(1);
+      expect(await count()).to.equal(4);
+    });
 
   it('lists no modules and no functions', async () => {
     redis = await ShardRedis.open();

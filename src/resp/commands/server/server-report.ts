@@ -19,6 +19,11 @@ export function findRedisMode({ cluster, commands }: CommandContext): string {
   return commands === undefined ? 'standalone' : 'sentinel';
 }
 
+/**
+ * Counting keys asks every shard's leader, and libraries send a plain INFO whenever they connect. So such an
+ * INFO reuses counts of up to this age, unless its connection has written.
+ */
+const keyCountAgeMsMax = 1000;
 const allSectionsKeywords = ['all', 'everything'];
 /** INFO includes this long section only on request. */
 const optionalSection = 'commandstats';
@@ -53,7 +58,10 @@ export function info(args: readonly Buffer[], context: CommandContext): Reply | 
     );
     return formatReport({ ...collectSections(context), Keyspace }, isWanted);
   };
-  return isWanted('keyspace') ? context.keyCount.read().then(reply) : reply();
+  if (!isWanted('keyspace')) return reply();
+  const { keyCount, client } = context;
+  const mayReuse = args.length === 0 && !client.details.hasWritten;
+  return (mayReuse ? keyCount.readRecent(keyCountAgeMsMax) : keyCount.readFresh()).then(reply);
 }
 
 /**
