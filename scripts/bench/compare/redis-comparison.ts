@@ -154,6 +154,26 @@ function buildMicroTable(label: string, keyCount: number): ComparisonTable<RespS
   return { ...strings, workloads: [...strings.workloads, ...others] };
 }
 
+/** Builds a table of the writes of several keys that a follower forwards to the leader of the only shard. */
+function buildForwardingTable(label: string, keyCount: number): ComparisonTable<RespServer> {
+  const keyRange = Math.min(keyCount, microKeyCount);
+  const title = 'one shard, plain port of a follower';
+  const buildWorkload = (name: string, depth: number): Workload<RespServer> => ({
+    name: formatCaseName(label, name, depth),
+    codePath: name,
+    run: runByDuration(firstCallCount, (server, calls) =>
+      runRedisBenchmark(
+        { ...server, port: server.followerPort ?? server.port },
+        { name, calls, keyRange, depth, prefersCluster: false },
+      ),
+    ),
+  });
+  return {
+    ...buildStringTable(label, { title, shards: 1, keyCount: keyRange }),
+    workloads: [buildWorkload('mset', 1), buildWorkload('set', 16)],
+  };
+}
+
 function buildMainTable(label: string, keyCount: number): ComparisonTable<RespServer> {
   const table = buildStringTable(label, {
     title: '4 shards, plain port of one node',
@@ -204,6 +224,7 @@ export function compareRedisWithCommit(
   const tables = [
     buildMainTable('redis plain', keyCount),
     buildQueueTable('redis follower'),
+    buildForwardingTable('redis follower', keyCount),
     buildMicroTable('redis', keyCount),
   ].map(requireParity);
   return runComparison<RespServer>({ base, measured, tables }, options);
