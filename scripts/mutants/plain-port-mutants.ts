@@ -31,6 +31,14 @@ export const plainPortMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [onePhaseTests],
   },
   {
+    name: 'one-phase-ignores-receipt',
+    breaks: 'A forwarded pipeline that arrives after its inquiry is applied twice (D141)',
+    file: 'src/shard/apply/commands/command-applier.ts',
+    find: "if (isSettled(state, slot, receipt)) return refused('tooManySlots');",
+    replace: '',
+    checks: [tests('resp/execution/forwarded-writes')],
+  },
+  {
     name: 'pipeline-fails-with-dead-shard',
     breaks: 'A dead shard fails the pipelined commands that do not need it (D179)',
     file: 'src/resp/connection/command-batch.ts',

@@ -165,6 +165,11 @@ export const featureTable = {
     level: 7,
     summary: 'A lease keeps its remaining time through elections and migrations',
   },
+  onePhaseReceipts: {
+    level: 7,
+    isInternal: true,
+    summary: 'A forwarded MSET or pipeline of writes within one shard needs no transaction',
+  },
   redisPeers: {
     level: 7,
     summary: 'PUBLISH, PUBSUB and CLIENT on the plain Redis port cover the clients of all nodes',

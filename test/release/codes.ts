@@ -113,6 +113,9 @@ const session = {
   firstUnacknowledged: 2,
   notAfterMs: 8,
 };
+const then = [operations.put];
+const onePhase: Transaction = { ...transaction, compare: [], then, else: [], isOnePhase: true };
+const receipt = { keyIndex: 0, sessionId: session.clientId, sequence: 3, resultPrefix: value };
 const writes: Readonly<Record<string, Write>> = {
   put: { operation: operations.put, session },
   opensSessionBuffer: { operation: operations.put, session, opensSessionBuffer: true },
@@ -124,16 +127,8 @@ const writes: Readonly<Record<string, Write>> = {
   grant: { operation: { kind: 'grant', key, ttlMs: 9000 }, session },
   renew: { operation: { kind: 'renew', key, revision: 5 }, session: undefined },
   revoke: { operation: { kind: 'revoke', key, revision: 5, ifRenewal: 6 }, session: undefined },
-  onePhase: {
-    operation: {
-      kind: 'transaction',
-      compare: [],
-      then: [operations.put],
-      else: [],
-      isOnePhase: true,
-    },
-    session: undefined,
-  },
+  onePhase: { operation: onePhase, session: undefined },
+  onePhaseWithReceipt: { operation: { ...onePhase, receipt }, session: undefined },
   namesLeases: {
     operation: { ...operations.put, lease: { key, revision: 5 } },
     session,

@@ -19,6 +19,8 @@
  *
  * The four paths from `pointRead` to `onePhase` are the fast paths. They are only optimizations: each
  * gives the same result as a job, or else declines without any effect, and the commands then run as a job.
+ * If another node leads the shard of such writes, they are sent as a job, and that node makes the
+ * one-phase commit (`forwarded-writes.ts`).
  *
  * A job commits in one of two ways. `chooseJobPath` decides that separately, because EXEC and blocking
  * commands also create jobs, and a node that receives a forwarded job decides again with its own slot map.
@@ -70,7 +72,13 @@ export type Path =
   | { readonly kind: 'logWrite'; readonly operation: KeyOperation }
   | SnapshotReadPath
   | OnePhasePath
-  | { readonly kind: 'job' };
+  | JobPath;
+
+interface JobPath {
+  readonly kind: 'job';
+  /** True if the leader that receives the job should first try a one-phase commit. */
+  readonly prefersOnePhase?: boolean;
+}
 
 export interface SnapshotReadPath {
   readonly kind: 'snapshotRead';
@@ -99,6 +107,7 @@ export interface PathContext extends Pick<CommandContext, 'cluster' | 'features'
 type SlotFinder = Pick<PathContext['store'], 'slotOf'>;
 
 export const jobPath: Path = { kind: 'job' };
+const plainWritesPath: JobPath = { kind: 'job', prefersOnePhase: true };
 
 /** A snapshot read or one-phase commit with more keys is left to a job, which yields to other clients. */
 const fastKeysMax = 1000;
@@ -168,10 +177,11 @@ function planSnapshotRead(
   return { kind: 'snapshotRead', keys, ends };
 }
 
-function planOnePhase(
+/** Plans a one-phase commit, or a job that asks for one if this node does not lead all the keys. */
+export function planOnePhase(
   commands: readonly Invocation[],
   context: PathContext,
-): OnePhasePath | undefined {
+): OnePhasePath | JobPath | undefined {
   const operations: KeyOperation[] = [];
   const starts: number[] = [];
   for (const invocation of commands) {
@@ -187,14 +197,14 @@ function planCommit(
   operations: readonly KeyOperation[],
   starts: readonly number[],
   { client, store, notifier }: PathContext,
-): OnePhasePath | undefined {
+): OnePhasePath | JobPath | undefined {
   // A client that caches keys needs the change report of a job.
   if (client.tracking.settings !== undefined) return undefined;
   const keys = operations.map(({ key }) => key);
   if (!fitsFastPath(keys, store.limits) || countBytes(operations) > onePhaseBytesMax)
     return undefined;
   const slots = new Set(keys.map((key) => store.slotOf(key)));
-  if (!store.leads(keys[0] ?? noKey, slots)) return undefined;
+  if (!store.leads(keys[0] ?? noKey, slots)) return plainWritesPath;
   // Keys of different slots differ, so most pipelines need no comparison of their keys.
   const writes = slots.size < keys.length ? coalesceWrites(operations) : keepWrites(operations);
   if (writes === undefined) return undefined;

@@ -27,6 +27,7 @@ import type { Argv } from '../protocol/arguments.js';
 import { buildJobRequest } from './build-job.js';
 import { resolveScript } from './forwarded-scripts.js';
 import { ForwardedBlockingCommands } from './forwarded-waits.js';
+import { commitOrExecute } from './forwarded-writes.js';
 import type { Message } from '../pubsub/broker.js';
 import { RelayReceiver } from '../pubsub/relay-receiver.js';
 import { array, encodeReply, estimateReplyBytes, smallReplyBytesMax } from '../protocol/reply.js';
@@ -163,7 +164,8 @@ function executeJob(
     if (room === undefined) answer(undefined, reply);
     else void room.then(() => answer(undefined, reply));
   };
-  jobs.execute(Object.assign(routed, jobRequest), (error, replies) => {
+  const received = { request: Object.assign(routed, jobRequest), slotJob, ticket };
+  commitOrExecute(received, options, (error, replies) => {
     unregisterWait?.();
     const header = { mapVersion: router.mapVersion(), logTimeMs: 0 };
     if (replies === undefined) {

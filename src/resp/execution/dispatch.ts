@@ -159,7 +159,8 @@ class Execution<T> implements Attempt {
       case 'job': {
         const { version, database } = context.client;
         const commands = this.commands.map(({ argv }) => argv);
-        return executeSlotJob({ commands, version, database }, context);
+        const prefersOnePhase = path.kind === 'job' && path.prefersOnePhase === true;
+        return executeSlotJob({ commands, version, database, prefersOnePhase }, context);
       }
     }
   }

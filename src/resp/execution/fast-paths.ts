@@ -12,6 +12,7 @@ import type { CommandContext } from '../definition/command.js';
 import { bulk, integer, nil, ok, type Reply } from '../protocol/reply.js';
 import type { OwnChange } from '../tracking/own-writes.js';
 import type { Invocation, OnePhasePath, SnapshotReadPath } from './choose-path.js';
+import { buildOnePhaseReplies } from './one-phase-replies.js';
 
 /** The commands that a path runs, and the receiver of its result. */
 export interface Attempt {
@@ -76,12 +77,11 @@ export async function runSnapshotRead(
 
 /** Declines if any write cannot be applied at once. Rejects with KvError if the outcome is unknown. */
 export async function runOnePhase(
-  { writes, starts }: OnePhasePath,
+  path: OnePhasePath,
   { context }: Attempt,
 ): Promise<readonly Reply[] | undefined> {
-  const committed = await context.store.commitInOnePhase(writes.operations);
-  const results = committed && writes.expandResults(committed);
-  return results && starts.map((n) => toWriteReply(results[n]));
+  const results = await context.store.commitInOnePhase(path.writes.operations);
+  return results && buildOnePhaseReplies(path, results);
 }
 
 /** Returns the reply for a string, and counts the hit or miss as a job would. */
@@ -96,9 +96,8 @@ function toStringReply(
   return nil;
 }
 
-/** Returns a command's reply, given the result of its first write operation. */
-function toWriteReply(result: WriteOutcome | undefined): Reply {
-  return result?.kind === 'increment' ? integer(result.value) : ok;
+function toWriteReply(result: WriteOutcome): Reply {
+  return result.kind === 'increment' ? integer(result.value) : ok;
 }
 
 /** A log write always changes its key, and no other write has the same revision. */

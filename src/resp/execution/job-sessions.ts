@@ -18,6 +18,7 @@ import { receiptBytesMax } from '../../shard/executor/job-receipts.js';
 import type { JobSession } from '../../shard/executor/job.js';
 import { encodeReply, type Reply, type RespVersion } from '../protocol/reply.js';
 import type { RedisJobRequest, Store } from '../store/store.js';
+import { decodeOnePhaseReceipt } from './one-phase-replies.js';
 import { RebuildNeededError } from './restart.js';
 
 const sessionIdBytes = 16;
@@ -94,7 +95,10 @@ function toJobSession(ticket: SessionTicket, version: RespVersion): JobSession<R
           outcome: 'unknown',
         });
       const reader = new ByteReader(bytes);
-      return reader.list(() => ({ kind: 'encoded', bytes: reader.lengthPrefixed() }));
+      return (
+        decodeOnePhaseReceipt(bytes) ??
+        reader.list(() => ({ kind: 'encoded', bytes: reader.lengthPrefixed() }))
+      );
     },
   };
 }

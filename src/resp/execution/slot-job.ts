@@ -58,6 +58,8 @@ export interface SlotJob {
   readonly plainPort?: PlainPort | undefined;
   /** True if the job is forwarded with the hashes of its scripts instead of their sources. */
   readonly sendsHashes?: boolean;
+  /** True if the leader should try a one-phase commit instead of the forwarded job. */
+  readonly prefersOnePhase?: boolean;
   /** Sent with the job if it is forwarded. */
   readonly session?: SessionTicket | undefined;
   /**
@@ -100,6 +102,7 @@ export function buildForwardedRequest(
     session,
     plainPort,
     sendsHashes = false,
+    prefersOnePhase = false,
     firstKey,
     encoded,
   }: SlotJob,
@@ -137,6 +140,7 @@ export function buildForwardedRequest(
           startKey: startKey ?? noBytes,
           session: session && {
             firstKeyPosition: firstKey === undefined ? 0 : firstKeyIndex + 1,
+            prefersOnePhase,
             ...session,
           },
           plainPort,
@@ -174,6 +178,7 @@ export function decodeSlotJob(
         }
       : undefined,
     firstKey: request.session?.firstKeyPosition || undefined,
+    prefersOnePhase: request.session?.prefersOnePhase === true,
     startKey: request.startKey?.length ? request.startKey : undefined,
     expected,
     watchedAt,

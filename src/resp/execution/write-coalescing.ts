@@ -6,19 +6,28 @@
  * Without coalescing, such a pipeline would run as a job, whose slot reservations would force later
  * pipelines into jobs too.
  */
-import type { OperationOutcome } from '../../router/messages/outcomes.js';
 import { toMapKey } from '../../runtime/bytes.js';
 import type { KeyOperation } from '../../shard/apply/command.js';
 
+/** The result of an increment is the value that the operation at `index` returns, plus `offset`. */
+export interface CounterSource {
+  readonly index: number;
+  readonly offset: number;
+}
+
 export interface CoalescedWrites {
   readonly operations: readonly KeyOperation[];
-  /** Turns the results of `operations` into one result for each original write. */
-  expandResults(results: readonly OperationOutcome[]): readonly (OperationOutcome | undefined)[];
+  /** Tells how to compute the result of the n-th original write. Returns undefined for a put. */
+  findCounter(n: number): CounterSource | undefined;
 }
 
 /** Replaces `coalesceWrites` when no key repeats: the writes and their results stay unchanged. */
 export function keepWrites(operations: readonly KeyOperation[]): CoalescedWrites {
-  return { operations, expandResults: (results) => results };
+  return {
+    operations,
+    findCounter: (index) =>
+      operations[index]?.kind === 'increment' ? { index, offset: 0 } : undefined,
+  };
 }
 
 /** Returns undefined if a key has writes that cannot be coalesced. All puts must be unconditional. */
@@ -40,13 +49,12 @@ export function coalesceWrites(writes: readonly KeyOperation[]): CoalescedWrites
     operations[index] = soFar;
     steps.push({ index, soFar });
   }
-  const expandResults: CoalescedWrites['expandResults'] = (results) =>
-    steps.map(({ index, soFar }) => {
-      const [result, total] = [results[index], operations[index]];
-      if (total === soFar || result?.kind !== 'increment') return result;
-      return { ...result, value: result.value - getDelta(total) + getDelta(soFar) };
-    });
-  return { operations, expandResults };
+  const findCounter: CoalescedWrites['findCounter'] = (n) => {
+    const step = steps[n];
+    if (step?.soFar.kind !== 'increment') return undefined;
+    return { index: step.index, offset: step.soFar.delta - getDelta(operations[step.index]) };
+  };
+  return { operations, findCounter };
 }
 
 function combine(earlier: KeyOperation, later: KeyOperation): KeyOperation | undefined {

@@ -29,7 +29,8 @@ import { readSnapshot, type SnapshotValues } from '../../router/snapshot-read.js
 import type {
   KeyOperation,
   KeyValue,
-  Transaction,
+  OnePhaseReceipt,
+  Write,
   WriteOperation,
 } from '../../shard/apply/command.js';
 import type { Call } from '../../shard/base/call.js';
@@ -213,14 +214,7 @@ export class Store {
   ): Promise<readonly OperationOutcome[] | undefined> {
     const { router } = this.options;
     const key = operations[0]?.key ?? noKey;
-    const operation: Transaction = {
-      kind: 'transaction',
-      compare: [],
-      then: operations,
-      else: [],
-      isOnePhase: true,
-    };
-    const writes = [{ operation, session: undefined }];
+    const writes = [buildOnePhaseWrite(operations)];
     try {
       return await this.callWithDeadline(this.describeWait(key), (call, done, fail) => {
         // The request is neither forwarded nor retried. If another node applied it and its reply was
@@ -386,6 +380,16 @@ export class Store {
 /** Creates a meter for a loop over a request's commands or keys, on the node that has received it. */
 export function createWorkMeter(store: Pick<Store, 'waitForTurn'>): WorkMeter {
   return new WorkMeter(() => store.waitForTurn());
+}
+
+export function buildOnePhaseWrite(
+  then: readonly KeyOperation[],
+  receipt?: OnePhaseReceipt,
+): Write {
+  return {
+    operation: { kind: 'transaction', compare: [], then, else: [], isOnePhase: true, receipt },
+    session: undefined,
+  };
 }
 
 function isLedHere(route: Route): boolean {

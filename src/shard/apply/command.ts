@@ -75,6 +75,18 @@ export interface Transaction {
    * and requires cluster level 5.
    */
   readonly isOnePhase?: boolean;
+  /** Set for a one-phase commit that stands in for a forwarded job. Requires cluster level 7. */
+  readonly receipt?: OnePhaseReceipt | undefined;
+}
+
+/** The receipt that a one-phase commit stores with its writes; see `sessions/receipts.ts`. */
+export interface OnePhaseReceipt {
+  /** The index of the operation in `then` whose key's slot stores the receipt. */
+  readonly keyIndex: number;
+  readonly sessionId: Uint8Array;
+  readonly sequence: number;
+  /** The start of the stored result. `apply` appends the new values of the counters. */
+  readonly resultPrefix: Uint8Array;
 }
 
 /** Identifies a write so that retries are deduplicated (exactly-once semantics, rule D21). */

@@ -9,7 +9,7 @@ import { noKey, slotOf, type Slot } from '../../slots/slot.js';
 import type { RecordKind } from '../migration/change-index.js';
 import { findSlotOfKey, type SlotStates } from '../migration/slot-lookup.js';
 import { collectionIdBytes } from '../values/element-codec.js';
-import { listWriteKeys } from './commands/write-slot.js';
+import { findReceiptKey, isOnePhase, listWriteKeys } from './commands/write-slot.js';
 import type { Command } from './codecs/command-codec.js';
 import type { Write } from './command.js';
 import type { RecordId } from './state/overlay.js';
@@ -134,6 +134,9 @@ export class PrefetchPlanner {
         if (session !== undefined && key === keys[0])
           this.addRecordId(slot, KeyKind.session, session.clientId);
       }
+    if (!isOnePhase(operation) || operation.receipt === undefined) return;
+    for (const slot of this.listCandidateSlots(findReceiptKey(operation, operation.receipt)))
+      this.addRecordId(slot, KeyKind.session, operation.receipt.sessionId);
   }
 
   private addCommit({ readSet, writeSet, receipts = [] }: OptimisticCommit): void {

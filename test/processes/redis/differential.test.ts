@@ -1,8 +1,33 @@
-import { generateCases } from '../../resp/differential/cases.js';
+import { expect } from 'chai';
+import { slotOf } from '../../../src/slots/slot.js';
+import { generateCases, type Case, type Step } from '../../resp/differential/cases.js';
 import { findFailures } from '../../resp/differential/reproduction.js';
 import { startServers } from '../../resp/differential/servers.js';
 import { findServer } from '../../resp/support/real-redis.js';
 import { testSeed } from '../../support/property-seed.js';
+
+const pipelineCount = 90;
+
+/** Builds pipelines of plain writes to several slots of the first shard, which random cases rarely have. */
+function buildOneShardCase(): Case {
+  const names = Array.from({ length: 100 }, (_, n) => `key${n}`);
+  const [up, down, ...keys] = names.filter((name) => slotOf(Buffer.from(name)) < 4096);
+  const steps = Array.from({ length: pipelineCount }, (_, n): Step => {
+    const lines = [
+      `MSET ${keys[n % 5]} ${n} ${keys[5 + (n % 7)]} text`,
+      `INCRBY ${up} ${n}`,
+      `DECR ${down}`,
+      `SET ${keys[n % 11]} last`,
+      `INCR ${up}`,
+    ].slice(0, 1 + (n % 5));
+    return {
+      path: 'pipeline',
+      declaresKeys: false,
+      operations: [lines.map((line) => line.split(' '))],
+    };
+  });
+  return { shape: { kind: 'string', length: 0 }, version: 2, setup: [['PING']], steps };
+}
 
 describe('three nodes on RocksDB that take turns, compared with the redis-server of conda-forge', () => {
   it('gives the same replies and contents for every command, on every path and at every threshold', async function () {
@@ -10,6 +35,9 @@ describe('three nodes on RocksDB that take turns, compared with the redis-server
     const redisProgram = findServer('redis-8') ?? this.skip();
     const servers = await startServers({ redisProgram, nodes: 3 });
     try {
+      expect(await servers.comparison.run(buildOneShardCase())).to.deep.equal([]);
+      // Two of three pipelines are forwarded, and each would be a transaction without a one-phase commit.
+      expect(await servers.countTransactions()).to.be.within(1, pipelineCount / 3);
       let number = 0;
       for (const testCase of generateCases(testSeed)) {
         number++;

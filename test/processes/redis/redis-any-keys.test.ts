@@ -171,7 +171,7 @@ describe('Redis scripts and commands over any keys, on three nodes with four sha
     expect(events).to.deep.equal([b, c].map((key) => `message,__keyevent@0__:rpush,${key}`));
   });
 
-  it('D140: applies each job once and without an error while its leader is killed', async () => {
+  it('D140, D141: applies each job once and without an error while its leader is killed', async () => {
     const { cluster } = fixture;
     const { leader, follower } = await findRoles(cluster);
     const [a, b, c] = createKeys('once');
@@ -187,6 +187,16 @@ describe('Redis scripts and commands over any keys, on three nodes with four sha
         else if (n % 2 === 0) await redis.eval(script, 3, a, b, c).then(() => state.rounds++);
         else await redis.rpush(single, 1).then(() => state.pushes++);
     });
+    const countInPipelines = async (n: number): Promise<void> => {
+      const redis = connect(follower);
+      // Both keys are in the shard whose leader is killed.
+      const [[up], [down]] = [createKeys(`up${n}:`), createKeys(`down${n}:`)];
+      for (let count = 1; !state.isDone; count++) {
+        const replies = await redis.pipeline().incr(up).decr(down).exec();
+        expect(replies?.flat()).to.deep.equal([null, count, null, -count]);
+      }
+    };
+    workers.push(...range(4).map(countInPipelines));
     const waitForMore = (count = state.rounds + 20): Promise<unknown> =>
       Promise.race([
         Promise.all(workers),

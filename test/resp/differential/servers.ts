@@ -1,4 +1,5 @@
 /** Starts the two sides of the differential test: a Quorate cluster, and Redis. */
+import { sumMetric } from '../../../scripts/bench/node-metrics.js';
 import { parsePort } from '../../../src/testing/ports.js';
 import { startCluster } from '../../processes/support/fixture.js';
 import { RealRedis } from '../support/real-redis.js';
@@ -16,6 +17,8 @@ export interface ServerOptions {
 
 export interface Servers {
   readonly comparison: Comparison;
+  /** Returns the number of transactions that Quorate has run in rounds. */
+  countTransactions(): Promise<number>;
   stop(): Promise<void>;
 }
 
@@ -31,7 +34,9 @@ export async function startServers({ redisProgram, ...options }: ServerOptions):
       for (const each of [ours, theirs, real]) each.close();
       return fixture.stop();
     };
-    return { comparison: new Comparison(ours, theirs), stop };
+    const countTransactions = (): Promise<number> =>
+      sumMetric(fixture.cluster, 'quorate_transaction_jobs_total');
+    return { comparison: new Comparison(ours, theirs), countTransactions, stop };
   } catch (error) {
     await fixture.stop();
     throw error;

@@ -70,6 +70,12 @@ describe('D111: the permissions of a script that arrives through the Command RPC
     }
   });
 
+  it('do not let a user ask for a one-phase commit', async () => {
+    const session = { id: Buffer.alloc(16), sequence: 1, prefersOnePhase: true };
+    const request = { session, plainPort: { allowsAnyKeys: true } };
+    expect(await call('ping', { access, forwarded: true }, request)).to.equal('KV_FORBIDDEN');
+  });
+
   it('are those that a node forwards', async () => {
     expect(await call('exists {a}own2', { forwarded: true }, { grant })).to.equal(':0');
     expect(await call('del {a}other', { forwarded: true }, { grant })).to.match(/^-NOPERM/);

@@ -11,7 +11,11 @@ import { isKeyChange } from '../../../src/shard/history/shard-event.js';
 import { text } from '../../shard/support/command-texts.js';
 import { cases, isFullSize } from '../../support/cases.js';
 import type { RedisValue } from '../../support/redis-client.js';
+import type { TestContext } from '../support/command-context.js';
+import { forwardTo, loseReply } from '../support/forwarding-redis.js';
 import { ShardRedis } from '../support/shard-redis.js';
+
+type PathName = Path['kind'] | 'forwardedOnePhase';
 
 interface Forcing {
   readonly choose: typeof choosePath;
@@ -19,6 +23,8 @@ interface Forcing {
   readonly usesRounds?: boolean;
   /** True if a pipeline does not commit as a whole, so that watchers also see its intermediate values. */
   readonly separatesCommands?: boolean;
+  /** True if another node forwards the commands. Every second reply to plain writes is lost. */
+  readonly isForwarded?: boolean;
 }
 
 const onlyJobs: Forcing = { choose: () => jobPath };
@@ -26,6 +32,14 @@ const onlyJobs: Forcing = { choose: () => jobPath };
 const forcings: Readonly<Record<string, Forcing>> = {
   unforced: { choose: choosePath },
   rounds: { ...onlyJobs, usesRounds: true },
+  'forwarded one-phase commits': {
+    choose: (commands, context) => {
+      const path = choosePath(commands, context);
+      if (path.kind === 'logWrite') return { kind: 'job', prefersOnePhase: true };
+      return path.kind === 'job' ? path : jobPath;
+    },
+    isForwarded: true,
+  },
   'point reads, log writes and splits': {
     choose: (commands, context) =>
       commands.length > 1
@@ -102,8 +116,8 @@ interface Observation {
 /** Returns one observation per step, and a last one whose replies hold the final state. */
 async function observe(
   { database, notifies, steps }: Scenario,
-  { choose, usesRounds = false }: Forcing,
-  taken: Set<Path['kind']>,
+  { choose, usesRounds = false, isForwarded = false }: Forcing,
+  taken: Set<PathName>,
 ): Promise<readonly Observation[]> {
   let [notifications, watched]: [Events, Events] = [{}, {}];
   const state = new Map<string, string>();
@@ -115,7 +129,8 @@ async function observe(
   const storeFlags = (): Promise<void> => Promise.resolve();
   const notifier = new KeyspaceNotifier({ broker, storeFlags, atEndOfTick: setImmediate });
   notifier.configure(notifies ? (parseNotificationFlags('EAmn') ?? 0) : 0);
-  const redis = await ShardRedis.open({
+  let plainWrites = 0;
+  const port: Partial<TestContext> = {
     plainOrder: 'connection',
     defaultDatabase: database,
     broker,
@@ -123,9 +138,13 @@ async function observe(
     choosePath: (commands, context) => {
       const path = choose(commands, context);
       taken.add(path.kind);
+      if (path.kind === 'job' && path.prefersOnePhase === true && ++plainWrites % 2 === 0)
+        forwarding?.links.push(loseReply);
       return path;
     },
-  });
+  };
+  const redis = await ShardRedis.open(port);
+  const forwarding = isForwarded ? await forwardTo(redis, port, port) : undefined;
   const { served, jobs } = redis;
   const execute = jobs.execute.bind(jobs);
   if (usesRounds) jobs.execute = (job, done) => execute({ ...job, reach: 'leaves' }, done);
@@ -149,7 +168,7 @@ async function observe(
   }));
   const observations: Observation[] = [];
   try {
-    const client = redis.client();
+    const client = (forwarding?.entry ?? redis).client();
     for (const step of [...steps, ...finalReads]) {
       // No timer fires, so the commands themselves find the keys that have expired.
       served.clock.stall(step.afterMs);
@@ -163,8 +182,10 @@ async function observe(
       });
       [notifications, watched] = [{}, {}];
     }
+    if (redis.countForwardedCommits() > 0) taken.add('forwardedOnePhase');
     return observations;
   } finally {
+    await forwarding?.entry.close();
     await redis.close();
   }
 }
@@ -191,10 +212,10 @@ const readOfExpiredList: Scenario = {
 };
 
 describe('the paths of Redis commands', function () {
-  this.timeout(120_000);
+  this.timeout(600_000);
 
   it('all give the replies, state, watch events and notifications of a job', async () => {
-    const taken = new Set<Path['kind']>();
+    const taken = new Set<PathName>();
     const property = fc.asyncProperty(scenarios, async (scenario) => {
       const expected = await observe(scenario, onlyJobs, taken);
       for (const [name, forcing] of Object.entries(forcings))
@@ -209,7 +230,7 @@ describe('the paths of Redis commands', function () {
     await fc.assert(property, { numRuns: examples.length + cases(50), examples });
     if (isFullSize)
       expect([...taken]).to.have.members(
-        'job oneByOne split pointRead logWrite snapshotRead onePhase'.split(' '),
+        'job oneByOne split pointRead logWrite snapshotRead onePhase forwardedOnePhase'.split(' '),
       );
   });
 

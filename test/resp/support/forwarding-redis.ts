@@ -11,7 +11,7 @@ import type { ReplyMemory } from '../../../src/router/memory/reply-memory.js';
 import type { UnaryDone, UnaryMethods } from '../../../src/router/calls/unary.js';
 import { Call } from '../../../src/shard/base/call.js';
 import { rpc } from '../../../src/wire/rpc.js';
-import { createTestContext } from './command-context.js';
+import { createTestContext, type TestContext } from './command-context.js';
 import { ShardRedis } from './shard-redis.js';
 
 /** Decides the fate of one forwarded request. `send` passes it, or another in its place, to the leader. */
@@ -45,16 +45,12 @@ export interface ForwardingRedis {
 
 function createMethods(
   { router, jobs, served }: ShardRedis,
-  onPublish: () => void,
-  replyMemory: ReplyMemory | undefined,
+  context: Partial<TestContext>,
 ): UnaryMethods {
   const { clock } = served;
   const batches = new BatchService({ router, limits, clock, deadlines: new Deadlines(clock) });
   const command = createCommandMethod({
-    ...createTestContext({
-      broker: new PubSubBroker(onPublish),
-      ...(replyMemory && { replyMemory }),
-    }),
+    ...createTestContext(context),
     router,
     jobs,
     limits,
@@ -73,25 +69,32 @@ export async function openForwardingRedis(
   leaderMemory?: ReplyMemory,
 ): Promise<ForwardingRedis> {
   const leader = await ShardRedis.open();
-  const methods = createMethods(leader, onPublish, leaderMemory);
+  const broker = new PubSubBroker(onPublish);
+  return forwardTo(leader, { broker, ...(leaderMemory && { replyMemory: leaderMemory }) }, {});
+}
+
+/** Opens a port that forwards to `leader`, which executes the requests in `leaderContext`. */
+export async function forwardTo(
+  leader: ShardRedis,
+  leaderContext: Partial<TestContext>,
+  entryContext: Partial<TestContext>,
+): Promise<ForwardingRedis> {
+  const methods = createMethods(leader, leaderContext);
   const links: Link[] = [];
   const requests: Uint8Array[] = [];
   const shard = { bestNode: 2, learnLeader: () => undefined, avoid: () => undefined };
-  const entry = await ShardRedis.open(
-    {},
-    {
-      findRoute: () => ({ kind: 'remote', shard }),
-      findAddress: () => 'leader',
-      forwarder: {
-        forward: ({ path, request: head, tail }, done) => {
-          const request = tail === undefined ? head : Buffer.concat([head, tail]);
-          requests.push(request);
-          (links.shift() ?? deliver)((onReply, sent = request) => {
-            methods.get(path)?.(sent, Object.assign(new Call(), { forwarded: true }), onReply);
-          }, done);
-        },
+  const entry = await ShardRedis.open(entryContext, {
+    findRoute: () => ({ kind: 'remote', shard }),
+    findAddress: () => 'leader',
+    forwarder: {
+      forward: ({ path, request: head, tail }, done) => {
+        const request = tail === undefined ? head : Buffer.concat([head, tail]);
+        requests.push(request);
+        (links.shift() ?? deliver)((onReply, sent = request) => {
+          methods.get(path)?.(sent, Object.assign(new Call(), { forwarded: true }), onReply);
+        }, done);
       },
     },
-  );
+  });
   return { leader, entry, links, requests };
 }

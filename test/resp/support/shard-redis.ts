@@ -7,6 +7,8 @@ import { JobRouter } from '../../../src/resp/execution/job-router.js';
 import { Store } from '../../../src/resp/store/store.js';
 import { Deadlines } from '../../../src/router/calls/deadlines.js';
 import { Router, type RouterOptions } from '../../../src/router/router.js';
+import { decodeCommand } from '../../../src/shard/apply/codecs/command-codec.js';
+import { isOnePhase } from '../../../src/shard/apply/commands/write-slot.js';
 import { findScanStart } from '../../../src/shard/reads/scan-cursor.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { ServedShard } from '../../shard/support/served-shard.js';
@@ -115,6 +117,14 @@ export class ShardRedis {
       execute(request, done);
     };
     return () => count;
+  }
+
+  /** Counts the log's one-phase commits that stand in for a forwarded job, even if they were rejected. */
+  countForwardedCommits(): number {
+    return this.served.group.proposed
+      .map((entry) => decodeCommand(entry))
+      .flatMap((command) => (command.kind === 'writes' ? command.writes : []))
+      .filter(({ operation }) => isOnePhase(operation) && operation.receipt !== undefined).length;
   }
 
   async close(): Promise<void> {

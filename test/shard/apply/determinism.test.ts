@@ -4,10 +4,14 @@ import { join } from 'node:path';
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { MemoryEngine, RocksEngine } from '../../../storage/index.js';
-import type { CommandResult } from '../../../src/shard/apply/command.js';
-import { encodeCommitsCommand } from '../../../src/shard/apply/codecs/command-codec.js';
+import type { CommandResult, Write } from '../../../src/shard/apply/command.js';
+import {
+  encodeCommitsCommand,
+  encodeWrites,
+} from '../../../src/shard/apply/codecs/command-codec.js';
 import { encodeCommit } from '../../../src/shard/apply/commands/optimistic-commit.js';
 import { cases } from '../../support/cases.js';
+import { bytes, increment, transaction, write } from '../support/command-texts.js';
 import { plain } from '../support/model.js';
 import { encode, Player } from '../support/player.js';
 import { steps, type TimedStep } from '../support/random-commands.js';
@@ -135,6 +139,24 @@ describe('the state machine of a shard', function () {
       await replica.apply([encodeCommitsCommand([encodeAttempt(1, 'first')], 1000)]);
       const [result] = await replica.apply([encodeCommitsCommand(attempts, 1000)]);
       expect(result?.commitResults).to.deep.equal(['applied', 'changed', 'changed', 'applied']);
+    }
+    expect(await other.hash()).to.deep.equal(await one.hash());
+  });
+
+  it('D141, R41: applies a one-phase commit with a receipt once, however records are loaded', async () => {
+    const attempt = (sequence: number): Write =>
+      write({
+        ...transaction([], [increment('a', 1), increment('b', 1), increment('c', 1)]),
+        isOnePhase: true,
+        receipt: { keyIndex: 1, sessionId: Buffer.alloc(16), sequence, resultPrefix: bytes('') },
+      });
+    const one = Replica.fresh();
+    const other = Replica.fresh(new ShortSightedEngine(), 1, (...at) => new ForgetfulShard(...at));
+    for (const replica of [one, other]) {
+      await replica.one(attempt(1));
+      const [result] = await replica.apply([encodeWrites([1, 2, 2, 3].map(attempt), 1000)]);
+      const kinds = result?.results.map(({ kind }) => kind);
+      expect(kinds).to.deep.equal(['refused', 'transaction', 'refused', 'transaction']);
     }
     expect(await other.hash()).to.deep.equal(await one.hash());
   });

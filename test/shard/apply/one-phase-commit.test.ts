@@ -14,7 +14,7 @@ import {
   transaction,
   write,
 } from '../support/command-texts.js';
-import { pinAt } from '../support/pinning.js';
+import { pinAt, unpinAt } from '../support/pinning.js';
 import { createRound, lock, store } from '../support/planted-locks.js';
 import { Replica } from '../support/replica.js';
 import { ServedShard } from '../support/served-shard.js';
@@ -81,6 +81,40 @@ describe('a one-phase commit', () => {
 
   it('cannot be encoded with a session, which apply would ignore', () => {
     expect(() => encodeWrites([{ ...setBoth, session: session(1, 1) }], 1)).to.throw('no session');
+  });
+
+  describe('with a receipt', () => {
+    const attempt = (sequence: number, keyIndex = 1): Write =>
+      write({
+        ...transaction([], [increment('a', 1), increment('b', 1)]),
+        isOnePhase: true,
+        receipt: { keyIndex, sessionId: Buffer.alloc(16), sequence, resultPrefix: bytes('') },
+      });
+
+    it('D141: is not repeated at the target of a migration', async () => {
+      const shards = new TwoShards(['b', 'a'].map((key) => slotOf(bytes(key))));
+      await shards.source.one(attempt(1));
+      await shards.migrate();
+      expect(await shards.target.one(attempt(1))).to.deep.equal(needsRound);
+      await shards.target.one(attempt(2));
+      expect(await readTexts(shards.target, 'a', 'b')).to.deep.equal(['2', '2']);
+    });
+
+    it('D141: is not repeated after its key is pinned or unpinned', async () => {
+      const replica = Replica.fresh();
+      const pin = { slot: toSlotOrPin(16384), key: bytes('b'), isPrefix: false };
+      await replica.one(attempt(1));
+      await pinAt(replica, pin, 1);
+      expect(await replica.one(attempt(1))).to.deep.equal(needsRound);
+      await replica.one(attempt(2));
+      await unpinAt(replica, pin);
+      expect(await replica.one(attempt(2))).to.deep.equal(needsRound);
+      expect(await readTexts(replica, 'a', 'b')).to.deep.equal(['2', '2']);
+    });
+
+    it('cannot be encoded with a key index that apply would not find', () => {
+      expect(() => encodeWrites([attempt(1, 2)], 1)).to.throw('no key number 2');
+    });
   });
 
   describe('at the leader', () => {

@@ -37,6 +37,7 @@ describe('the simulation of transactions over any keys', function () {
       'MULTI ok',
       'script ok',
       'transfer ok',
+      'forwarded one-phase commit applied',
       'slot handed over',
       'several pieces committed',
     ])

@@ -22,6 +22,7 @@ import { boundAttempts } from './attempt-bound.js';
 import { Backlog } from './backlog.js';
 import { Teller } from './bank.js';
 import { raceWithExpiry } from './expiry-race.js';
+import { countForwardedCommits, PipelineForwarder } from './forwarded-pipelines.js';
 import { ListClient } from './list-client.js';
 import { RoundFaults } from './round-faults.js';
 import { requireNoPieces } from './staged-rounds.js';
@@ -107,6 +108,7 @@ class TxnScript implements Script {
   onAssembled(node: SimNode): void {
     this.watchWorld.log.follow(node);
     this.faults.follow(node);
+    countForwardedCommits(this.world, node);
   }
 
   async play(): Promise<void> {
@@ -131,10 +133,16 @@ class TxnScript implements Script {
       this.repeat(1000, () => this.ranges.readRandomRange()),
       random.chance(0.4) && this.repeat(2000, () => this.backUp()),
       random.chance(0.7) && this.sendLargeJobs(),
+      sim.plan.seed % 2 === 1 && this.forwardPipelines(),
     ]).catch((error: unknown) => {
       sim.fail(error);
     });
     await lists[0].calls.pause(this.stormMs);
+  }
+
+  private forwardPipelines(): Promise<void> {
+    const forwarder = new PipelineForwarder(this.world, firstPlace + 6, this.random.split());
+    return this.repeat(100, () => forwarder.transfer());
   }
 
   private async sendLargeJobs(): Promise<void> {

@@ -32,9 +32,11 @@
  *                          revoke (8) lease, timed renewal u64 (0: unconditional)
  *                          put with a lease (9) lease, then the fields of a put
  *                          one-phase commit (10) the fields of a transaction
+ *                          one-phase commit with a receipt (11) the fields of a transaction, key index u32,
+ *                                  session id, sequence u64, result prefix
  *   lease       = key, grant revision u64
  *   condition   = kind u8: none (0), absent (1), revision (2) u64
- *   key, value  = length u32, bytes
+ *   key, value, session id, result prefix = length u32, bytes
  */
 import { ByteReader, ByteWriter, noBytes } from '../../../runtime/bytes.js';
 import { databaseCount } from '../../../slots/databases.js';
@@ -46,6 +48,7 @@ import type {
   CheckpointChange,
   Compare,
   Condition,
+  OnePhaseReceipt,
   Operation,
   Transaction,
   Write,
@@ -57,7 +60,7 @@ import { decodeRoundCommand, type RoundCommand } from '../transactions/part-code
 import { decodeStagedCommand } from '../transactions/stage-codec.js';
 import type { StagedCommand } from '../transactions/stage.js';
 import { decodeLeaseId, encodeLeaseId } from './value-codec.js';
-import { isOnePhase } from '../commands/write-slot.js';
+import { findReceiptKey, isOnePhase } from '../commands/write-slot.js';
 
 const formatVersion = 1;
 export const commandKind = {
@@ -92,6 +95,7 @@ const operationKind = {
   revoke: 8,
   leasedPut: 9,
   onePhase: 10,
+  onePhaseWithReceipt: 11,
 } as const;
 const sessionKind = { none: 0, plain: 1, opensBuffer: 2, keepsLargeResult: 3 } as const;
 const namesLeasesFlag = 128;
@@ -492,6 +496,10 @@ export function encodeOperation(
   writer: ByteWriter,
   operation: Operation | Write['operation'],
 ): void {
+  if (isOnePhase(operation) && operation.receipt !== undefined) {
+    encodeWithReceipt(writer, operation, operation.receipt);
+    return;
+  }
   const lease = operation.kind === 'put' ? operation.lease : undefined;
   const kind = isOnePhase(operation) ? 'onePhase' : operation.kind;
   writer.u8(operationKind[lease === undefined ? kind : 'leasedPut']);
@@ -543,6 +551,21 @@ function encodeTransaction(writer: ByteWriter, transaction: Transaction): void {
   for (const operation of transaction.else) encodeOperation(writer, operation);
 }
 
+function encodeWithReceipt(
+  writer: ByteWriter,
+  commit: Transaction,
+  receipt: OnePhaseReceipt,
+): void {
+  // A wrong index must fail its request here, because in the log it would stop every replica.
+  findReceiptKey(commit, receipt);
+  writer.u8(operationKind.onePhaseWithReceipt);
+  encodeTransaction(writer, commit);
+  writer.u32(receipt.keyIndex);
+  writer.lengthPrefixed(receipt.sessionId);
+  writer.u64(receipt.sequence);
+  writer.lengthPrefixed(receipt.resultPrefix);
+}
+
 function encodeCondition(writer: ByteWriter, condition: Condition): void {
   writer.u8(conditionKind[condition.kind]);
   if (condition.kind === 'revision') writer.u64(condition.revision);
@@ -565,6 +588,11 @@ function decodeOperation(
       return decodeTransaction(reader);
     case operationKind.onePhase:
       return Object.assign(decodeTransaction(reader), { isOnePhase: true });
+    case operationKind.onePhaseWithReceipt:
+      return Object.assign(decodeTransaction(reader), {
+        isOnePhase: true,
+        receipt: decodeReceipt(reader),
+      });
     case operationKind.grant:
       return { kind: 'grant', key: reader.lengthPrefixed(), ttlMs: reader.u64() };
     case operationKind.renew:
@@ -622,6 +650,15 @@ function decodeTransaction(reader: ByteReader): Transaction {
     compare,
     then,
     else: reader.list(() => decodeSingleOperation(reader, reader.u8())),
+  };
+}
+
+function decodeReceipt(reader: ByteReader): OnePhaseReceipt {
+  return {
+    keyIndex: reader.u32(),
+    sessionId: reader.lengthPrefixed(),
+    sequence: reader.u64(),
+    resultPrefix: reader.lengthPrefixed(),
   };
 }
 

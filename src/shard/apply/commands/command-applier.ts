@@ -21,7 +21,7 @@ import type {
   WriteResult,
 } from '../command.js';
 import { collectionIdBytes } from '../../values/element-codec.js';
-import { isSettled, storeReceipt } from '../sessions/receipts.js';
+import { completeReceipt, isSettled, storeReceipt } from '../sessions/receipts.js';
 import { expireSession, SessionWrite } from '../sessions/stored-sessions.js';
 import type { MigrationStep } from '../../migration/migration-step.js';
 import { isServing } from '../../migration/slot-state.js';
@@ -38,6 +38,7 @@ import { applyRoundCommand } from '../transactions/round-applier.js';
 import { applyStagedCommand } from '../transactions/stage-applier.js';
 import type { WorkingState } from '../state/working-state.js';
 import {
+  findReceiptKey,
   isOnePhase,
   isSingleKey,
   listWriteKeys,
@@ -81,11 +82,9 @@ export class CommandApplier {
           if (operation.kind !== 'transaction' && isSingleKey(operation)) {
             yield operation.key;
             result = this.applyOperation(operation, write, reserveBytes);
-          } else if (isOnePhase(operation)) {
-            const store = this.openShardStore(operation);
-            if (store === undefined) result = refused('tooManySlots');
-            else result = yield* evaluateTransaction(store, operation, reserveBytes);
-          } else result = yield* this.applyWrite(write, reserveBytes);
+          } else if (isOnePhase(operation))
+            result = yield* this.applyOnePhase(operation, reserveBytes);
+          else result = yield* this.applyWrite(write, reserveBytes);
           results.push(hasUnjoinedString(result) ? yield* joinResultStrings(this, result) : result);
         }
         return { logTimeMs, results };
@@ -196,6 +195,28 @@ export class CommandApplier {
       attempt.remember(result, store.ensureChangeNumber(key));
     }
     return omitIfOverBudget(result, reserveBytes);
+  }
+
+  private *applyOnePhase(commit: Transaction, reserveBytes: ReserveBytes): ApplySteps<WriteResult> {
+    const store = this.openShardStore(commit);
+    if (store === undefined) return refused('tooManySlots');
+    const { state } = this;
+    const { receipt } = commit;
+    if (receipt === undefined) return yield* evaluateTransaction(store, commit, reserveBytes);
+    const key = findReceiptKey(commit, receipt);
+    const slot = state.findSlot(key);
+    const { instance } = state.slot(slot);
+    const id = { slot, instance, kind: KeyKind.session, key: receipt.sessionId };
+    yield { kind: 'record', id };
+    // An inquiry or another attempt came first. The leader then runs the job, which finds that receipt (D141).
+    if (isSettled(state, slot, receipt)) return refused('tooManySlots');
+    const result = yield* evaluateTransaction(store, commit, reserveBytes);
+    // A rejection stores no receipt, because the job must still be able to commit.
+    if (result.kind !== 'transaction') return result;
+    yield { kind: 'record', id };
+    const change = store.ensureChangeNumber(key);
+    storeReceipt(state, slot, completeReceipt(receipt, result.results), change);
+    return result;
   }
 
   /** Returns the store for a one-phase commit, or undefined if it cannot have all its slots (rule T10). */

@@ -4,6 +4,7 @@ import { slotOf, type Slot } from '../../../slots/slot.js';
 import { isMoving, isServing, type SlotState } from '../../migration/slot-state.js';
 import type {
   LeaseId,
+  OnePhaseReceipt,
   Operation,
   RejectionReason,
   Transaction,
@@ -57,6 +58,13 @@ export function resolveOnePhaseSlots(
   return slots.every((slot) => isServing(finder.slotState(slot)) && !isBlocked(slot))
     ? slots
     : undefined;
+}
+
+/** Returns the key whose slot stores the receipt of a one-phase commit. Throws RangeError if it has no such key. */
+export function findReceiptKey(commit: Transaction, { keyIndex }: OnePhaseReceipt): Uint8Array {
+  const key = commit.then[keyIndex]?.key;
+  if (key === undefined) throw new RangeError(`a one-phase commit has no key number ${keyIndex}`);
+  return key;
 }
 
 export function resolveKeysSlot(keys: readonly Uint8Array[], finder: SlotFinder): SlotResolution {

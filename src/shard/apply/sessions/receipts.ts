@@ -4,7 +4,9 @@
  * session runs one job at a time, and its record holds only the latest result.
  */
 import { KeyKind } from '../../../../storage/index.js';
+import { ByteWriter, type ByteReader } from '../../../runtime/bytes.js';
 import type { Slot } from '../../../slots/slot.js';
+import type { OnePhaseReceipt, OperationResult } from '../command.js';
 import type { Receipt } from '../commands/optimistic-commit.js';
 import { storeSessionRecord } from './stored-sessions.js';
 import { decodeSessionRecord } from '../codecs/value-codec.js';
@@ -30,9 +32,38 @@ export function findReceipt(
 }
 
 /** Returns true if another attempt has already decided the outcome of the receipt's job. */
-export function isSettled(state: WorkingState, slot: Slot, receipt: Receipt): boolean {
+export function isSettled(
+  state: WorkingState,
+  slot: Slot,
+  receipt: Pick<Receipt, 'sessionId' | 'sequence'>,
+): boolean {
   const stored = state.get(slot, KeyKind.session, receipt.sessionId);
   return findReceipt(stored, receipt.sequence) !== undefined;
+}
+
+/**
+ * Completes the receipt of a one-phase commit with the values of its counters, which only `apply` knows.
+ *
+ *   result = prefix, count u32, then each increment: index of its operation u32, value f64
+ */
+export function completeReceipt(
+  { sessionId, sequence, resultPrefix }: OnePhaseReceipt,
+  results: readonly OperationResult[],
+): Receipt {
+  const writer = new ByteWriter();
+  writer.raw(resultPrefix);
+  writer.u32(results.filter(({ kind }) => kind === 'increment').length);
+  for (const [index, result] of results.entries()) {
+    if (result.kind !== 'increment') continue;
+    writer.u32(index);
+    writer.f64(result.value);
+  }
+  return { kind: 'receipt', sessionId, sequence, result: writer.finish() };
+}
+
+/** Reads the values that `completeReceipt` has appended, by the index of their operation. */
+export function decodeCounterValues(reader: ByteReader): ReadonlyMap<number, number> {
+  return new Map(reader.list(() => [reader.u32(), reader.f64()] as const));
 }
 
 export function storeReceipt(

@@ -188,6 +188,7 @@ export class ClientCalls {
     path: string,
     request: Uint8Array,
     timeoutMs: number,
+    forwarded = false,
   ): Promise<Uint8Array> {
     const { place, life } = this;
     return new Promise((resolve, reject) => {
@@ -195,7 +196,7 @@ export class ClientCalls {
         const text = `${address}: no answer within the deadline`;
         reject(new KvError(text, { code: 'KV_DEADLINE', outcome: 'unknown' }));
       });
-      const call = { place, life, address, path, request, timeoutMs, forwarded: false };
+      const call = { place, life, address, path, request, timeoutMs, forwarded };
       this.world.calls.call(call, (error, reply) => {
         cancel();
         if (error !== undefined) reject(error);

@@ -1,0 +1,125 @@
+/**
+ * Plays a node that forwards pipelines of increments, which a leader may commit in one phase. Each
+ * pipeline is a transfer between the bank's accounts, so the tellers check that it is atomic (T10). It
+ * also increments a counter, which shows that it counts exactly when its receipt says so (D141).
+ */
+import { isOnePhase } from '../../../src/shard/apply/commands/write-slot.js';
+import { rpc } from '../../../src/wire/rpc.js';
+import { KvError } from '../../../src/runtime/errors.js';
+import { ClientCalls } from '../node/clients/client-calls.js';
+import { addressOf, type SimNode } from '../node/sim-node.js';
+import type { SimRandom } from '../random.js';
+import { isOutcomeUnknown, toText } from './txn-calls.js';
+import type { TxnWorld } from './txn-world.js';
+
+const timeoutMs = 500;
+const attemptsMax = 10;
+
+interface Pipeline {
+  readonly lines: readonly string[];
+  readonly sequence: number;
+  readonly firstKeyPosition: number;
+}
+
+export function countForwardedCommits({ coverage }: TxnWorld, node: SimNode): void {
+  node.port?.components.shards.onShardOpened(({ shard }) => {
+    const write = shard.write.bind(shard);
+    shard.write = (writes, call, done) =>
+      write(writes, call, (error, applied) => {
+        const outcome = applied?.results[0]?.kind === 'transaction' ? 'applied' : 'rejected';
+        if (applied !== undefined && writes.some(({ operation }) => isOnePhase(operation)))
+          coverage.count(`forwarded one-phase commit ${outcome}`);
+        done(error, applied);
+      });
+  });
+}
+
+export class PipelineForwarder {
+  private readonly world: TxnWorld;
+  private readonly random: SimRandom;
+  private readonly calls: ClientCalls;
+  private readonly counts = new Map<string, number>();
+  private address = addressOf(1);
+  private sequence = 0;
+  /** After an unknown outcome, the pipelines go on with a new session and new counters. */
+  private generation = 0;
+
+  constructor(world: TxnWorld, place: number, random: SimRandom) {
+    this.world = world;
+    this.random = random;
+    this.calls = new ClientCalls(world.sim, place, random.split());
+  }
+
+  async transfer(): Promise<void> {
+    const { random, counts } = this;
+    const { sim, coverage } = this.world;
+    const from = random.pick(sim.plan.tags);
+    const to = random.chance(0.5) ? from : random.pick(sim.plan.tags);
+    const counter = `{${from}}pipelines${this.generation}`;
+    const lines = [
+      `INCR ${counter}`,
+      `DECR {${from}}account`,
+      `INCR {${to}}deposit`,
+      `INCR ${counter}`,
+    ];
+    const pipeline = { lines, sequence: ++this.sequence, firstKeyPosition: random.integer(1, 3) };
+    const sending = this.send(pipeline, false);
+    // The inquiry of an impatient sender races with the pipeline.
+    let replies = random.chance(0.6) ? await sending : undefined;
+    if (replies === undefined) {
+      await this.calls.pause(random.tailed(1, 200));
+      replies = await this.send(pipeline, true);
+      if (replies?.length === 0) coverage.count('pipeline stopped by an inquiry');
+      else if (replies !== undefined) coverage.count('pipeline answered by its receipt');
+    }
+    const others = [
+      await sending,
+      random.chance(0.2) ? await this.send(pipeline, false) : undefined,
+    ];
+    if (replies === undefined) {
+      this.generation++;
+      return;
+    }
+    for (const other of others)
+      if (other !== undefined && other.join() !== replies.join())
+        throw new Error(`a pipeline gave both [${replies.join()}] and [${other.join()}]`);
+    if (replies.length === 0) return;
+    const count = counts.get(counter) ?? 0;
+    if (replies[0] !== `:${count + 1}` || replies[3] !== `:${count + 2}`)
+      throw new Error(`${counter} was ${count}, but a pipeline gave ${replies.join()}`);
+    counts.set(counter, count + 2);
+  }
+
+  /** Looks for the leader, and returns its replies. Returns undefined if faults have prevented that. */
+  private async send(
+    { lines, ...ticket }: Pipeline,
+    isInquiry: boolean,
+  ): Promise<readonly string[] | undefined> {
+    const id = Buffer.alloc(16, 0xfd);
+    id.writeUInt32BE(this.generation);
+    const request = rpc.command.request.encode({
+      commands: lines.map((line) => ({ words: line.split(' ').map((word) => Buffer.from(word)) })),
+      plainPort: { allowsAnyKeys: true },
+      session: { ...ticket, id, isInquiry, prefersOnePhase: true },
+    });
+    for (let attempt = 0; attempt < attemptsMax; attempt++) {
+      try {
+        const reply = await this.calls.attempt(
+          this.address,
+          rpc.command.path,
+          request,
+          timeoutMs,
+          true,
+        );
+        const { replies = [] } = rpc.command.reply.decode(Buffer.from(reply));
+        return replies.map((each) => toText(each).trim());
+      } catch (error) {
+        const hint = error instanceof KvError ? error.fields.leaderAddress : undefined;
+        this.address = hint || addressOf(this.random.integer(1, this.world.sim.plan.nodes));
+        if (isOutcomeUnknown(error) && !isInquiry) return undefined;
+        await this.calls.pause(5 * attempt);
+      }
+    }
+    return undefined;
+  }
+}
