@@ -17,12 +17,13 @@ import {
   type ShardRecord,
   type Topology,
 } from '../../meta/topology/topology.js';
-import { formatBytes, formatDuration } from '../../overview/format.js';
+import { formatBytes, formatDuration, formatNames } from '../../overview/format.js';
 import { describeSlot } from '../../overview/large-slots.js';
 import { slotCount } from '../../slots/slot.js';
 import { listShardSpans } from '../../slots/slot-map.js';
 import { countSlots, iterateSlots, type SlotSpan } from '../../slots/slot-spans.js';
 import { divideSlots, sortHeaviestFirst, sumWeights } from '../../slots/slot-weights.js';
+import { nextReplicaMove } from '../balancing.js';
 import type { ShardFigures } from './figures.js';
 import {
   awaitsCopies,
@@ -88,25 +89,45 @@ export function* splitLargeShards(input: RuleInput): Generator<Action> {
 }
 
 /**
- * Splits shards until every node can lead one. A hold on any shard stops this rule, because more
+ * Splits shards until every node holds a replica. A node that only follows is no reason to split,
+ * because the same load costs more on more shards. A hold on any shard stops this rule, because more
  * shards would revert a manual merge.
  */
 export function* splitForIdleNodes(input: RuleInput): Generator<Action> {
-  const { topology, isHeld } = input;
+  const { topology, placement, isHeld } = input;
   const shard = chooseShardForIdleNode(input);
   const half = shard && chooseHalf(input, shard);
   if (shard === undefined || half === undefined || topology.shards.some(isHeld)) return;
-  const reason = `there are fewer shards than the ${countUpNodes(topology)} nodes, so not every node can lead one`;
+  const idle = listIdleNodes(topology).filter(
+    (node) =>
+      placement.hasRoom(node, 0) &&
+      (!awaitsCopies(topology, shard) || isAsSafe(input, shard, [node])),
+  );
+  if (idle.length === 0) return;
+  // If the balancer can give an idle node one of the existing replicas, no new shard is needed yet.
+  const move = nextReplicaMove(topology, placement, (each) => !awaitsCopies(topology, each));
+  if (move !== undefined && idle.includes(move.to)) return;
+  const reason = `${formatNames('node', idle)} would otherwise hold no replica`;
   yield splitShard(input, shard, half, { reason, shards: topology.shards });
 }
 
+/** Lists the nodes that are up and hold no replica, except of empty shards, such as a failed split leaves. */
+function listIdleNodes({ nodes, shards, slots, pins }: Topology): readonly NodeId[] {
+  const serving = new Set([...slots, ...pins].map(({ shard }) => shard));
+  const used = new Set(shards.filter(({ id }) => serving.has(id)).flatMap(listNodes));
+  return nodes.filter(({ id, state }) => state === 'up' && !used.has(id)).map(({ id }) => id);
+}
+
 /**
- * Chooses the shard to split if there are fewer shards than nodes. It takes the largest one that
- * has at least the average number of slots, because a few huge slots cannot be divided evenly.
+ * Chooses the shard to split if a node is idle, and there are fewer shards than nodes. It takes the
+ * largest one that has at least the average number of slots, because a few huge slots cannot be
+ * divided evenly.
  */
 function chooseShardForIdleNode(cluster: MeasuredCluster): ShardRecord | undefined {
+  const { topology } = cluster;
   const serving = listSmallestFirst(cluster).filter((each) => each.slotCount > 0);
-  if (serving.length >= countUpNodes(cluster.topology)) return undefined;
+  if (serving.length >= countUpNodes(topology) || listIdleNodes(topology).length === 0)
+    return undefined;
   return serving.findLast((each) => each.slotCount >= Math.floor(slotCount / serving.length))
     ?.shard;
 }

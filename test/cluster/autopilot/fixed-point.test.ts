@@ -82,7 +82,7 @@ describe('the autopilot as a whole', function () {
 
   it('grows, shrinks and outlives a zone without a command', () => {
     const phases = [...simulateLifeCycle(12)];
-    expect(phases.map(({ shards }) => shards)).to.deep.equal([12, 32, 24, 24, 24]);
+    expect(phases.map(({ shards }) => shards)).to.deep.equal([8, 32, 24, 24, 24]);
     expect(phases.map(({ groupsAtRisk }) => groupsAtRisk)).to.deep.equal([0, 0, 0, 25, 0]);
     for (const {
       largestShardBytes,

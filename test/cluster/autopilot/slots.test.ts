@@ -8,6 +8,7 @@ import {
   createModel,
   describeNext,
   hourMs,
+  inZones,
   listWarnings,
   takeActions,
 } from './models.js';
@@ -50,12 +51,44 @@ describe('automatic splits and merges', () => {
     );
   });
 
-  it('gives every node a shard to lead', () => {
-    const cluster = createModel('abcab', {}, 2);
+  it('keeps one shard on three nodes, and splits only if a new node would hold no replica', () => {
+    const cluster = createModel('abc', {}, 1);
     cluster.settle();
-    expect(cluster.topology.shards.map(({ replicas }) => replicas[0]?.node)).to.have.members([
-      1, 2, 3, 4, 5,
-    ]);
+    expect(takeActions(cluster)).to.deep.equal([]);
+    const shardCounts = inZones('abca').map((node) => {
+      cluster.addNode(node);
+      cluster.settle();
+      expect(countReplicas(cluster)).not.to.include(0);
+      return cluster.topology.shards.length;
+    });
+    expect(shardCounts).to.deep.equal([2, 2, 2, 3]);
+    expect(takeActions(cluster)[0]).to.contain('node 4 would otherwise hold no replica');
+  });
+
+  it('gives every node of a large zone a replica', () => {
+    const cluster = createModel('aaaabc', {}, 1);
+    cluster.settle();
+    expect(countReplicas(cluster)).to.deep.equal([1, 1, 1, 1, 4, 4]);
+  });
+
+  it('keeps one shard while a single node grows to three', () => {
+    const cluster = createSingleShard(1, { replicas: 3 });
+    for (const node of inZones('bc')) {
+      cluster.addNode(node);
+      cluster.settle();
+    }
+    expect(countReplicas(cluster)).to.deep.equal([1, 1, 1]);
+  });
+
+  it('does not split for a node without disk space, or for one that waits for the balancer', () => {
+    const full = createModel('abc', {}, 1);
+    full.addNode({ diskBytes: 100 * GiB, foreignBytes: 75 * GiB });
+    const waiting = createModel('abc', { repairsMax: 0 }, 2);
+    waiting.addNode({});
+    for (const cluster of [full, waiting]) {
+      cluster.settle();
+      expect(takeActions(cluster).join()).not.to.contain('split');
+    }
   });
 
   it('keeps the initial number of shards', () => {
