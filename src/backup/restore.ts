@@ -7,7 +7,8 @@
 import type { InitClusterRequest, TopologyReply } from '../../proto/messages.js';
 import { KvError, type QuorateClient } from '../client/index.js';
 import { decodeClusterLevel, featureTable } from '../config/level.js';
-import { groupBy } from '../runtime/collections.js';
+import { MiB } from '../runtime/bytes.js';
+import { groupBy, sumBy } from '../runtime/collections.js';
 import { slotCount, type Slot } from '../slots/slot.js';
 import { UsageError } from '../runtime/command-errors.js';
 import type { BackupRepository } from './repository.js';
@@ -19,11 +20,16 @@ import { addTotals, emptyTotals } from './records.js';
 /** The number of neighbouring slots of a shard that one worker imports sequentially. */
 const slotsPerBatch = 1024;
 const concurrentBatches = 8;
+/**
+ * With `auto`, the shards get at most this much data on average. It is half of the default size at which
+ * the autopilot splits a shard, so that restored data is not copied again at once.
+ */
+const autoShardBytesMax = 4096 * MiB;
 
 export interface RestoreOptions {
   /** The client addresses of the new cluster's nodes. */
   readonly endpoints: readonly string[];
-  readonly shards: number;
+  readonly shards: number | 'auto';
   readonly replicas: number;
   /** Called once the cluster exists, before this attempt imports its first slot. */
   readonly beforeImport?: (topology: TopologyReply) => Promise<void>;
@@ -89,7 +95,10 @@ export async function createCluster(
   { endpoints, shards, replicas }: RestoreOptions,
 ): Promise<TopologyReply> {
   await rejectSameClusterId(client, manifest, endpoints);
-  return initCluster(client, { shards, replicas, restoring: manifest.id });
+  const bytes = sumBy(manifest.slots, (slot) => slot.bytes);
+  const autoShardsMin = Math.max(1, Math.ceil(bytes / autoShardBytesMax));
+  const count = shards === 'auto' ? { shards: 0, autoShardsMin } : { shards };
+  return initCluster(client, { ...count, replicas, restoring: manifest.id });
 }
 
 /**

@@ -127,6 +127,13 @@ export function parseInteger(name: string, text: string, min: number, max: numbe
   return value;
 }
 
+/** The help text of the option --shards of the commands that create a cluster. */
+export const shardsHelp = 'number of shards, 1 to 1024, or auto for as few as the cluster needs';
+
+export function parseShardCount(text: string): number | 'auto' {
+  return text === 'auto' ? text : parseInteger('--shards', text, 1, 1024);
+}
+
 const byteUnits: Readonly<Record<string, number>> = {
   '': 1,
   B: 1,

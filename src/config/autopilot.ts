@@ -5,6 +5,9 @@ export const autopilotModes = ['off', 'advise', 'on'] as const;
 
 export type AutopilotMode = (typeof autopilotModes)[number];
 
+/** A node is busy if its event loop averages more than this utilization. */
+export const busyUtilization = 0.7;
+
 /**
  * The two limits on disk usage, as fractions from 0 to 1. The gap between them keeps a replica that
  * has left a node from moving back.

@@ -149,7 +149,11 @@ const configSchema = z
     bootstrap: booleanOption
       .default(false)
       .describe('whether empty seeds create the cluster without waiting for `cluster init`'),
-    bootstrapShards: integerOption(1, 1024).default(8).describe('shards that --bootstrap creates'),
+    bootstrapShards: integerOrAutoOption(1, 1024)
+      .default(8)
+      .describe(
+        'shards that --bootstrap creates, or auto: one if each node would hold every shard, and otherwise one per node or instance',
+      ),
     bootstrapReplicas: integerOption(1, 7)
       .optional()
       .describe(
@@ -409,7 +413,15 @@ export function readEnvironmentVariable(
   return value?.trim() === '' ? undefined : value;
 }
 
+/**
+ * This variable replaces the default of --bootstrap-shards. The deployment files set it to `auto`, so
+ * that they still work after a rollback: release 0.4.0 ignores an unknown variable, whereas it does not
+ * start with `auto` in the option itself.
+ */
+const defaultShardsVariable = 'QUORATE_BOOTSTRAP_SHARDS_DEFAULT';
+
 const nonOptionVariables = [
+  defaultShardsVariable,
   'QUORATE_CONFIG',
   'QUORATE_ENDPOINTS',
   'QUORATE_TOKEN',
@@ -451,6 +463,8 @@ export function loadConfig(sources: ConfigSources, machine: Resources = detectRe
     merged[name] = value;
     origins.set(name, origin);
   };
+  const defaultShards = readEnvironmentVariable(sources.environment, defaultShardsVariable);
+  setOption('bootstrapShards', defaultShards, defaultShardsVariable);
   for (const [name, value] of Object.entries(readConfigFile(sources.file, problems))) {
     setOption(name, value, sources.file ?? '');
   }

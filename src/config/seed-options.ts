@@ -5,7 +5,7 @@ export interface SeedOptions {
   /** The client addresses of the first nodes, as host:port. */
   readonly seeds: readonly string[];
   readonly bootstrap: boolean;
-  readonly bootstrapShards: number;
+  readonly bootstrapShards: number | 'auto';
   readonly bootstrapReplicas?: number | undefined;
   readonly bootstrapAdmin?: string | undefined;
   readonly expectCluster?: string | undefined;
@@ -14,7 +14,7 @@ export interface SeedOptions {
 }
 
 export interface BootstrapOptions {
-  readonly shards: number;
+  readonly shards: number | 'auto';
   readonly replicas: number;
   /** The certificate user who gets all permissions. Without one, permissions stay off. */
   readonly admin: string | undefined;

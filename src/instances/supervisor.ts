@@ -124,6 +124,7 @@ export class Supervisor {
     const labels = { ...this.labels, ...this.firstNode?.labels, [instanceLabel]: String(instance) };
     return {
       ...config,
+      instances: this.options.count,
       labels: Object.entries(labels).map((pair) => pair.join('=')),
       weight: this.firstNode?.weight ?? config.weight,
     };

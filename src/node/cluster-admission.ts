@@ -2,13 +2,13 @@
  * Handles the InitCluster, Discover and Join RPCs, which create a cluster and add a node to it. Any
  * node can serve them.
  */
-import type { JoinRequest } from '../../proto/messages.js';
+import type { InitClusterRequest, JoinRequest } from '../../proto/messages.js';
 import { admitNode } from '../cluster/node-replacement.js';
 import { formatAddress } from '../config/address.js';
 import { invalid, messageOf, unavailableError, type KvError } from '../runtime/errors.js';
 import { defaultWeight } from '../config/labels.js';
 import { decodeClusterLevel } from '../config/level.js';
-import { digestInitCommand } from '../meta/commands/init-command.js';
+import { digestInitCommand, shardCountMax } from '../meta/commands/init-command.js';
 import { findNode, type Topology } from '../meta/topology/topology.js';
 import { formatClusterIdentity } from '../router/admission/cluster-guard.js';
 import type { MetadataCalls } from '../router/admin/metadata-calls.js';
@@ -51,14 +51,33 @@ export class ClusterAdmission {
     const nodes = await this.listInitialNodes(options);
     // A metadata leader of an older release would reject a command with settings.
     const settings = metadata.isSupportedBy(nodes, 'autopilot') ? options.settings : [];
-    const command = buildInitCommand(config.clusterId, nodes, { ...options, settings });
+    const shards = this.findOriginalShardCount(nodes, options) ?? options.shards;
+    const command = buildInitCommand(config.clusterId, nodes, { ...options, shards, settings });
     await this.metadataCalls.submitJsonCommand(JSON.stringify(command), forwarded);
     return view.topology;
   }
 
-  /** Returns the founders, or the nodes of `--initial-cluster` with their labels and weights. */
+  /**
+   * If this init repeats the one that created the cluster, returns that one's number of shards. With `auto`
+   * any number matches, so that a restore can resume although a node is down or has other instances now.
+   */
+  private findOriginalShardCount(
+    nodes: readonly InitialNode[],
+    options: InitOptions,
+  ): number | undefined {
+    const { config, view } = this.components;
+    const { birth, next } = view.topology;
+    const command = buildInitCommand(config.clusterId, nodes, options);
+    const candidates =
+      options.shards === 'auto'
+        ? Array.from({ length: Math.min(shardCountMax, next.shard - 1) }, (_, at) => at + 1)
+        : [options.shards];
+    return candidates.find((shards) => digestInitCommand({ ...command, shards }) === birth);
+  }
+
+  /** Returns the founders, or the nodes of `--initial-cluster` with the options that they report. */
   private async listInitialNodes(options: InitOptions): Promise<readonly InitialNode[]> {
-    const { config, view, infrastructure } = this.components;
+    const { config, infrastructure } = this.components;
     const { founders } = infrastructure.seedRecord;
     if (founders.length > 0) return founders.map((node, at) => ({ ...node, id: at + 1 }));
     const plain = config.initialCluster.map(({ node, peer, client }) => ({
@@ -70,12 +89,11 @@ export class ClusterAdmission {
       weight: defaultWeight,
     }));
     // A repeated init must equal the first one (D40), which has no labels if release 0.2.0 sent it.
-    const digest = digestInitCommand(buildInitCommand(config.clusterId, plain, options));
-    if (digest === view.topology.birth) return plain;
-    return Promise.all(plain.map((node) => this.addLabelsAndWeight(node)));
+    if (this.findOriginalShardCount(plain, options) !== undefined) return plain;
+    return Promise.all(plain.map((node) => this.addReportedOptions(node)));
   }
 
-  private async addLabelsAndWeight(node: InitialNode): Promise<InitialNode> {
+  private async addReportedOptions(node: InitialNode): Promise<InitialNode> {
     const { view, infrastructure } = this.components;
     try {
       const report =
@@ -83,9 +101,9 @@ export class ClusterAdmission {
           ? this.report
           : await fetchReport(infrastructure.link, node.clientAddress);
       if (report === undefined) return node;
-      const { directoryId, labels, weight } = report.node;
+      const { directoryId, labels, weight, instances = 0 } = report.node;
       if (directoryId !== node.directoryId) throw new Error('another node has its client address');
-      return { ...node, labels, weight };
+      return { ...node, labels, weight, instances };
     } catch (error) {
       // Once the cluster exists, a node that is down must not fail a repeated init.
       const known = findNode(view.topology, node.id);
@@ -143,6 +161,12 @@ export class ClusterAdmission {
       retryAfterMs: 200,
     });
   }
+}
+
+export function toInitOptions(request: InitClusterRequest): InitOptions {
+  const { shards, autoShardsMin = 0, replicas, restoring, settings } = request;
+  const isAuto = shards === 0 && autoShardsMin > 0;
+  return { shards: isAuto ? 'auto' : shards, autoShardsMin, replicas, restoring, settings };
 }
 
 function binaryTooOldError(supportedLevel: number, clusterLevel: number): KvError {

@@ -14,7 +14,7 @@ import {
 import { createBackupMetadataMethods } from '../api/services/backup-metadata.js';
 import { BackupService } from '../api/services/backup-service.js';
 import type { Shard } from '../shard/shard.js';
-import { ClusterAdmission } from './cluster-admission.js';
+import { ClusterAdmission, toInitOptions } from './cluster-admission.js';
 import { LeaderCalls } from '../router/admin/leader-calls.js';
 import { createStepSender } from '../router/admin/migration-steps.js';
 import type { AdminMethods } from '../api/grpc/method-table.js';
@@ -47,6 +47,7 @@ import { sleep } from '../runtime/waits.js';
 import { openPortSecurity, type InfrastructureOptions } from './infrastructure.js';
 import { openComponents, type NodeComponents } from './components.js';
 import { createClusterSource, mountDashboard, previewJsonCommand } from './dashboard-port.js';
+import { CpuLoadWindow, readCpuCounters } from './cpu-load.js';
 import { NodeStatus, type MigrationStatsSource } from './node-status.js';
 import { ReplicaAdmin } from './replica-admin.js';
 import { SeedWatcher } from './seeds/seed-watcher.js';
@@ -86,6 +87,7 @@ export class QuorateNode {
   private readonly pinDrivers: PinDrivers;
   private readonly backupService: BackupService;
   private readonly history: ActivityHistory;
+  private readonly cpuLoad: CpuLoadWindow;
   private readonly adminMethods: AdminMethods;
   private readonly admission: ClusterAdmission;
   private readonly seedWatcher: SeedWatcher;
@@ -146,6 +148,7 @@ export class QuorateNode {
       metadataCalls: this.metadataCalls,
     });
     this.history = new ActivityHistory(infrastructure.meters.activity, clock);
+    this.cpuLoad = new CpuLoadWindow(clock, components.config, readCpuCounters);
     this.adminMethods = this.buildAdminMethods();
     const { services, adminMethods } = this;
     // Every user may read the status, so with access control it must not reveal keys.
@@ -181,8 +184,11 @@ export class QuorateNode {
       await components.infrastructure.host.start();
       node.seedWatcher.start();
       await node.clientPort.open();
-      // A simulated node needs no history, and its timer would only slow the simulation.
-      if (http !== undefined) node.history.start();
+      // A simulated node needs no statistics, and their timers would only slow the simulation.
+      if (http !== undefined) {
+        node.history.start();
+        node.cpuLoad.start();
+      }
       dashboard?.attach(createClusterSource(components, node.services, node.adminMethods));
     } catch (error) {
       await http?.close();
@@ -226,6 +232,7 @@ export class QuorateNode {
     this.pinDrivers.close();
     this.backupService.close();
     this.history.close();
+    this.cpuLoad.close();
     this.controller.close();
     // The client port stays open during the leadership transfer, and forwards requests to the new
     // leaders.
@@ -417,6 +424,7 @@ export class QuorateNode {
       status: () => ({
         ...this.readStatus(),
         autopilot: this.controller.describeAutopilot() ?? null,
+        cpuLoad: this.cpuLoad.read() ?? null,
       }),
       stats: ({ afterMs }) => this.history.read(afterMs),
       replicaHash: (request) => this.replicaAdmin.replicaHash(request),
@@ -431,7 +439,7 @@ export class QuorateNode {
       changeCluster: ({ command, ifVersion }, forwarded) =>
         metadataCalls.submitJsonCommand(command, forwarded, ifVersion),
       initCluster: async (request, forwarded) =>
-        buildTopologyReply(await admission.init(request, forwarded)),
+        buildTopologyReply(await admission.init(toInitOptions(request), forwarded)),
       discover: () => admission.report,
       join: async (request, forwarded) => {
         const { nodeId, topology } = await admission.join(request, forwarded);

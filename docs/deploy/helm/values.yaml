@@ -20,7 +20,8 @@ clusterDomain: cluster.local
 bootstrap:
   # If false, the pods wait for `quorate cluster init` or `quorate backup restore`.
   enabled: true
-  shards: 8
+  # The number of shards, or auto for as few as the cluster needs. The autopilot adds more as it grows.
+  shards: auto
   # The number of replicas of each shard.
   replicas: 3
   # With TLS, the certificate user who gets all permissions.

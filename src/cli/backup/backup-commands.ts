@@ -4,7 +4,7 @@ import type * as reports from './repository-commands.js';
 import type { CreateFlags } from './create-command.js';
 import type { RestoreFlags } from './restore-command.js';
 import type { RunFlags } from './run-command.js';
-import { parseOutputFormat, withClientFlags, type ClientFlags } from '../options.js';
+import { parseOutputFormat, shardsHelp, withClientFlags, type ClientFlags } from '../options.js';
 
 type RepositoryCommands = typeof reports;
 
@@ -90,7 +90,7 @@ and may hold only a part of a transaction.`,
 function addRestoreCommand(backup: Command): void {
   withClientFlags(backup.command('restore <directory> [backup]'))
     .description('create a new cluster from a backup')
-    .option('--shards <n>', 'number of shards, 1 to 1024', '8')
+    .option('--shards <n>', shardsHelp, '8')
     .option('--replicas <n>', 'replicas of each shard, 1 to 7, each on a different host', '3')
     .option('--at <time>', atHelp)
     .option('--with-tokens', 'also restore the tokens, including those revoked since the backup')

@@ -16,6 +16,7 @@ import {
   readCredentials,
   parseEndpoints,
   parseInteger,
+  parseShardCount,
   withClient,
   type ClientFlags,
 } from '../options.js';
@@ -52,7 +53,7 @@ export async function runRestore(
   const { manifest, ...gap } = await chooseBackup(repository, name, flags.at);
   const options = {
     endpoints: parseEndpoints(flags.endpoints),
-    shards: parseInteger('--shards', flags.shards, 1, 1024),
+    shards: parseShardCount(flags.shards),
     replicas: parseInteger('--replicas', flags.replicas, 1, 7),
   };
   const { tls } = readCredentials(flags);

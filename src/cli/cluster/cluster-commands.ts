@@ -21,6 +21,8 @@ import {
   readCredentials,
   parseInteger,
   parseNumber,
+  parseShardCount,
+  shardsHelp,
   withClient,
   withClientFlags,
   type ClientFlags,
@@ -43,7 +45,7 @@ export function clusterCommand(): Command {
     'after',
     `
 Examples:
-  quorate cluster init --shards 8 --replicas 3     create it, once the first nodes run
+  quorate cluster init --shards auto --replicas 3  create it, once the first nodes run
   quorate cluster status                           check its health; exit code 3 if unhealthy
   quorate cluster check                            compare all replicas
   quorate cluster upgrade --dry-run                check that all nodes run the new version
@@ -65,7 +67,7 @@ function addInitCommand(cluster: Command): void {
   withClientFlags(
     cluster.command('init').description('create a cluster from the first nodes (once)'),
   )
-    .option('--shards <n>', 'number of shards, 1 to 1024', '8')
+    .option('--shards <n>', shardsHelp, '8')
     .option('--replicas <n>', 'replicas of each shard, 1 to 7, each on a different host', '3')
     .addHelpText(
       'after',
@@ -75,8 +77,9 @@ permissions are enabled from the start: the first user has all of them, and its 
     )
     .action((flags: InitFlags) =>
       withClient(flags, async (client) => {
+        const shards = parseShardCount(flags.shards);
         const topology = await client.initCluster({
-          shards: parseInteger('--shards', flags.shards, 1, 1024),
+          ...(shards === 'auto' ? { shards: 0, autoShardsMin: 1 } : { shards }),
           replicas: parseInteger('--replicas', flags.replicas, 1, 7),
         });
         const { tls } = readCredentials(flags);

@@ -9,6 +9,7 @@ import { describePlan, summarizeAutopilot } from '../../overview/autopilot.js';
 import { describeBackups, summarizeBackups } from '../../overview/backups.js';
 import { findLabel, hasZone } from '../../overview/failure-domains.js';
 import { computeFaultTolerance } from '../../overview/fault-tolerance.js';
+import { listLoadAdvice } from '../../overview/load-advice.js';
 import type { GroupOverview, ClusterOverview } from '../../overview/overview.js';
 import { listProblems, makesUnhealthy, type Problem } from '../../overview/problems.js';
 import { findDiskPercent, findShardBytes } from '../../overview/sizes.js';
@@ -89,6 +90,8 @@ function printStatus(overview: ClusterOverview, problems: readonly Problem[]): v
   const healthyShards = overview.groups.slice(1).filter(({ problem }) => problem === '').length;
   console.log('');
   printProblems(problems);
+  for (const { text, remedy } of listLoadAdvice(overview))
+    console.log(`advice: ${text}\n  ${remedy}`);
   if (nodes.some(({ reply }) => reply?.mayBootstrap === true))
     console.log(
       `Add --expect-cluster ${topology.identity} to the servers' options, so that they create no new cluster if all seeds lose their disks.`,
@@ -253,6 +256,7 @@ function formatStatusJson(overview: ClusterOverview, problems: readonly Problem[
     healthy: !problems.some(makesUnhealthy),
     problems: problems.filter(makesUnhealthy).map(({ text }) => text),
     warnings: problems.filter((each) => !makesUnhealthy(each)).map(({ text }) => text),
+    advice: listLoadAdvice(overview),
     survives: computeFaultTolerance(overview),
     backups: summarizeBackups(overview),
     autopilot: summarizeAutopilot(overview),

@@ -11,6 +11,7 @@ import type {
   StatusReply,
 } from '../../../proto/messages.js';
 import type { NodeId } from '../../../raft/index.js';
+import { busyUtilization } from '../../config/autopilot.js';
 import { addToGroup } from '../../runtime/collections.js';
 import { KvError } from '../../runtime/errors.js';
 import type { DiskFigures } from '../../meta/topology/placement.js';
@@ -25,8 +26,6 @@ import { describePlan, listShardsNeedingSlots, planNextAction } from './plan.js'
 import { ProblemTracker } from './problems.js';
 
 const parallelCallsMax = 16;
-/** A node is busy if its event loop averages more than this utilization. */
-const busyUtilization = 0.7;
 /** A node counts as flapping once it has come back up this many times within `backoffMs`. */
 const flappingReturns = 3;
 

@@ -6,6 +6,8 @@ import { supportedClusterLevel } from '../../config/level.js';
 import { formatSeedOptions } from '../../config/seed-options.js';
 import { KvError, unavailableError } from '../../runtime/errors.js';
 import type { CommandOf } from '../../meta/commands/schema.js';
+import { shardCountMax } from '../../meta/commands/init-command.js';
+import { sumBy } from '../../runtime/collections.js';
 import type { NodeLink } from '../../router/forwarding/node-link.js';
 
 const addressSchema = z.string().refine((text) => parseAddress(text) !== undefined);
@@ -20,6 +22,8 @@ const nodeSchema = z.object({
   weight: z.number(),
   /** The highest cluster level that the node's binary supports. */
   level: z.number(),
+  /** The number of instances that the node's server runs. It is 0 or absent without --instances. */
+  instances: z.number().exactOptional(),
 });
 
 /** The durable state of the bootstrap protocol. */
@@ -61,6 +65,8 @@ export function buildReport(config: Config, state: NodeState): NodeReport {
     labels,
     weight,
     level: supportedClusterLevel,
+    // The supervisor has replaced `auto` with a number.
+    instances: typeof config.instances === 'number' ? config.instances : 0,
   };
   const { identity, nodeId, record } = state;
   return { clusterId, identity, nodeId, node, options: formatSeedOptions(config), ...record };
@@ -87,18 +93,35 @@ export async function fetchReport(
 export type InitialNode = Omit<NodeDescription, 'level'> & { readonly id: number };
 
 export interface InitOptions {
-  readonly shards: number;
+  readonly shards: number | 'auto';
+  /** The fewest shards that `auto` may choose. */
+  readonly autoShardsMin?: number | undefined;
   readonly replicas: number;
   readonly restoring?: string | undefined;
   readonly admin?: string | undefined;
   readonly settings?: readonly { readonly name: string; readonly value: number }[] | undefined;
 }
 
+/**
+ * Resolves `auto` to a number of shards. If every node would hold every shard, more than one would only
+ * make log entries smaller, and turn writes of several keys into two-phase commits. Otherwise each node
+ * gets a shard to lead. That includes the instances, although they join only after the bootstrap.
+ */
+function chooseShardCount(
+  nodes: readonly InitialNode[],
+  { shards, replicas, autoShardsMin = 1 }: InitOptions,
+): number {
+  if (shards !== 'auto') return shards;
+  const nodeCount = sumBy(nodes, ({ instances = 0 }) => Math.max(1, instances));
+  return Math.min(shardCountMax, Math.max(autoShardsMin, nodeCount <= replicas ? 1 : nodeCount));
+}
+
 export function buildInitCommand(
   clusterId: string,
   nodes: readonly InitialNode[],
-  { shards, replicas, restoring = '', admin, settings = [] }: InitOptions,
+  options: InitOptions,
 ): Omit<CommandOf<'init'>, 'nowMs'> {
+  const { replicas, restoring = '', admin, settings = [] } = options;
   return {
     kind: 'init',
     clusterId,
@@ -111,7 +134,7 @@ export function buildInitCommand(
       weight,
     })),
     metadata: nodes.map(({ id }) => ({ replica: id, node: id })),
-    shards,
+    shards: chooseShardCount(nodes, options),
     replication: replicas,
     ...(restoring === '' ? {} : { restoring }),
     ...(admin === undefined ? {} : { admin }),

@@ -5,6 +5,7 @@ import type { TopologyReply } from '../../../proto/messages.js';
 import { BackupRepository } from '../../../src/backup/repository.js';
 import { DirectoryStore } from '../../../src/backup/stores/store.js';
 import { connect, QuorateClient } from '../../../src/client/index.js';
+import { isUnfinished } from '../../../src/overview/slot-moves.js';
 import { bytes, text } from '../support/fixture.js';
 import { QuorateCommand } from '../support/quorate-command.js';
 import {
@@ -96,6 +97,7 @@ describe('as processes', function () {
       [q0] = nodes as [Workload];
       await platform.startAll(nodes);
       await waitUntilHealthy(q0);
+      expect(await quorate(q0, 'cluster status')).to.contain('1 of 1 shards complete');
       expectNoIgnoredVariable(q0);
     });
 
@@ -193,7 +195,7 @@ describe('as processes', function () {
       platform.start(node);
       await platform.waitFor('the pod is alive', () => platform.passes(node, 'liveness'));
       await quorate(backup, 'backup verify /backup');
-      expect(await quorate(backup, 'backup restore /backup --shards 1 --replicas 1')).to.contain(
+      expect(await quorate(backup, 'backup restore /backup --shards auto --replicas 1')).to.contain(
         "'admin' may do everything",
       );
       await platform.waitFor('the pod is ready', () => platform.passes(node, 'readiness'));
@@ -282,18 +284,21 @@ describe('as processes', function () {
 
     it('grows to five pods, which get replicas', async () => {
       await platform.startAll(pods.slice(3));
-      for (const setting of ['spreadMax 4', 'spreadAfterMs 1000'])
+      for (const setting of ['diskPercentMax 100', 'spreadMax 4', 'spreadAfterMs 1000'])
         await quorate(pods[1], `cluster settings ${setting}`);
       await waitForTopology(
         'nodes 5 and 6 have replicas',
-        (topology) => hasReplica(topology, 5) && hasReplica(topology, 6),
+        (topology) =>
+          hasReplica(topology, 5) &&
+          hasReplica(topology, 6) &&
+          !topology.migrations.some(isUnfinished),
       );
     });
 
     it('shrinks to three pods, and then survives the loss of another, which forbids an upgrade', async () => {
       await quorate(pods[0], `node decommission ${pods[3].host} ${pods[4].host}`);
       await Promise.all(pods.slice(3).map((pod) => platform.stop(pod)));
-      expect(await quorate(pods[0], 'cluster check')).to.match(/^ok: 8 shards, 24 replicas/m);
+      expect(await quorate(pods[0], 'cluster check')).to.match(/^ok: 2 shards, 6 replicas/m);
       const check = { ...pods[0], ...(await readUpgradeCheck('tls.secretName=tls')) };
       const allowsUpgrade = (): Promise<boolean> =>
         platform.exec(check, check.argv).then(Boolean, () => false);

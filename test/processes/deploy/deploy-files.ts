@@ -38,6 +38,8 @@ export interface Workload {
   readonly volume: string;
   /** The path at which the platform provides the node's certificate. */
   readonly certificate?: string | undefined;
+  /** The `quorate` command of another release, which runs in place of today's. */
+  readonly program?: string;
   readonly readiness?: Probe;
   readonly liveness?: Probe;
 }

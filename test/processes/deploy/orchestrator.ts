@@ -190,7 +190,7 @@ export class Orchestrator {
     if (basename(program) !== 'quorate') throw new Error(`${program} is not the quorate command`);
     const network = new URL('private-network.js', import.meta.url).href;
     const localArgs = args.map((value) => this.toLocalPath(workload, value));
-    return [process.execPath, '--import', network, quorate, ...localArgs];
+    return [process.execPath, '--import', network, workload.program ?? quorate, ...localArgs];
   }
 
   private toEnvironment(workload: Workload): Variables {

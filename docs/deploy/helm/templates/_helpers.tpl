@@ -53,7 +53,12 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- end -}}
 {{- if .Values.bootstrap.enabled -}}
 {{- $_ := set $options "bootstrap" true -}}
+{{- if eq (toString .Values.bootstrap.shards) "auto" -}}
+{{- /* After a rollback, version 0.4.0 ignores this variable, but would reject auto in the option itself. */ -}}
+{{- $_ := set $options "bootstrap-shards-default" "auto" -}}
+{{- else -}}
 {{- $_ := set $options "bootstrap-shards" .Values.bootstrap.shards -}}
+{{- end -}}
 {{- $_ := set $options "bootstrap-replicas" .Values.bootstrap.replicas -}}
 {{- if .Values.tls.secretName -}}
 {{- $_ := set $options "bootstrap-admin" .Values.bootstrap.admin -}}
