@@ -288,11 +288,17 @@ describe('as processes', function () {
         await quorate(pods[1], `cluster settings ${setting}`);
       await waitForTopology(
         'nodes 5 and 6 have replicas',
-        (topology) =>
-          hasReplica(topology, 5) &&
-          hasReplica(topology, 6) &&
-          !topology.migrations.some(isUnfinished),
+        (topology) => hasReplica(topology, 5) && hasReplica(topology, 6),
       );
+      // The split for the new pods moves half of all slots, so it fails only if it makes no progress.
+      for (
+        let seen = await client?.topology();
+        seen?.migrations.some(isUnfinished);
+        seen = await client?.topology()
+      ) {
+        const { version } = seen;
+        await waitForTopology('the split proceeds', (topology) => topology.version > version);
+      }
     });
 
     it('shrinks to three pods, and then survives the loss of another, which forbids an upgrade', async () => {
