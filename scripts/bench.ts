@@ -24,6 +24,7 @@ import { compareRedisWithCommit, compareWithRedis } from './bench/compare/redis-
 import { compareWithCommit, compareWithEtcd } from './bench/compare/grpc-comparisons.js';
 import { measureScale } from './bench/scenarios/scale-cluster.js';
 import { measureTopologies } from './bench/scenarios/scale-topology.js';
+import { measureLargeWrites } from './bench/scenarios/large-writes.js';
 import { measureStreams } from './bench/scenarios/streams.js';
 import { measureImport } from './bench/scenarios/redis-import.js';
 import { measureViewers } from './bench/scenarios/viewers.js';
@@ -94,6 +95,7 @@ const scenarios: Readonly<Record<string, (options: BenchOptions) => Promise<void
   viewers: measureViewers,
   queue: measureJobQueue,
   sizes: measureLargeValues,
+  'large-writes': measureLargeWrites,
   streams: measureStreams,
   history: measureHistoryCost,
   watch: measureWatchLatency,
@@ -142,7 +144,7 @@ function defineProgram(): Command {
     .option('--vs <other>', 'compare with etcd, redis, or the build of a commit')
     .option(
       '--scale <share>',
-      'factor for the keys, rounds and warm-up of --vs, for the entries of streams, for the sizes of history, watch, watchers, ranges, queue-head, locks, lock-queues, memory and neighbours, or for the 1 GiB of catch-up',
+      'factor for the keys, rounds and warm-up of --vs, for the entries of streams, for the sizes of history, watch, watchers, ranges, queue-head, locks, lock-queues, large-writes, memory and neighbours, or for the 1 GiB of catch-up',
       parsePositiveNumber,
       1,
     )
@@ -152,7 +154,7 @@ function defineProgram(): Command {
     .option('--import', 'fill the shard of --only large in slot order, which is faster than SET')
     .option(
       '--steps <list>',
-      `steps of --only large, among ${largeDataStepNames.join(', ')}; or parts of the case names of --only memory, neighbours or overload`,
+      `steps of --only large, among ${largeDataStepNames.join(', ')}; or parts of the case names of --only large-writes, memory, neighbours or overload`,
       (list) => list.split(','),
     );
 }
@@ -165,6 +167,8 @@ async function compareBuilds(
 ): Promise<void> {
   if (options.only === 'history')
     return measureHistoryCost(options, { name, program: build.server });
+  if (options.only === 'large-writes')
+    return measureLargeWrites(options, { name, program: build.server });
   if (options.only === 'large') {
     console.log(`Commit ${name}:`);
     await measureLargeData({ ...options, program: build.server });
