@@ -13,7 +13,7 @@ import type { StageStep } from '../../apply/transactions/stage.js';
 import type { TransactionLink } from '../calls.js';
 import type { RoundLimits } from '../round-limits.js';
 import type { CoordinatorReader } from './coordinator-reader.js';
-import { cutIntoPieces } from './pieces.js';
+import { arePartsWithin, cutIntoPieces, type Size } from './pieces.js';
 import { classifyRefusal, type RoundCalls } from './round-calls.js';
 
 type PartsByShard = ReadonlyMap<GroupId, readonly Part[]>;
@@ -38,7 +38,8 @@ const keysPerPause = 1000;
 /**
  * The size limit of a piece is divided by the number of shards, because one node may apply a piece of
  * each in the same event-loop tick. The divisor is at most this, since still smaller pieces would
- * mostly add log entries.
+ * mostly add log entries. A shard whose whole part fits the smallest piece is not counted, such as one
+ * that only holds a source of ZUNIONSTORE.
  */
 const sharingShardsMax = 8;
 
@@ -109,8 +110,14 @@ export class Staging {
   /** Resolves once every locked shard has stored all its pieces, which is its vote to commit. */
   storePieces(partsByShard: PartsByShard, needsWholeChanges: boolean): Promise<void> {
     const { limits, reader } = this.options;
-    const shares = Math.min(this.locks.size, sharingShardsMax);
-    const size = { records: limits.pieceRecordsMax / shares, bytes: limits.pieceBytesMax / shares };
+    const divideLimits = (shares: number): Size => ({
+      records: limits.pieceRecordsMax / shares,
+      bytes: limits.pieceBytesMax / shares,
+    });
+    const busyShards = [...partsByShard.values()].filter(
+      (parts) => !arePartsWithin(parts, divideLimits(sharingShardsMax), reader),
+    );
+    const size = divideLimits(Math.min(Math.max(1, busyShards.length), sharingShardsMax));
     const options = { size, keys: reader, needsWholeChanges };
     return this.sendToAll(function* (shard) {
       for (const { piece, isLast } of cutIntoPieces(partsByShard.get(shard) ?? [], options))
