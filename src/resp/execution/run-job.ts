@@ -89,6 +89,7 @@ async function executeJobCommands(
       requireWithinBudget('milliseconds', Math.floor(stopwatch.monotonicMs() - startMs));
     if (run.keyspace.work.charge()) await run.keyspace.work.pause();
     run.isBlind &&= isBlindWrite(step);
+    run.keyspace.areWritesFinal = index === steps.length - 1 && step.command.group !== 'scripting';
     // Expired hash fields are deleted before a command sees its keys. EVAL and WATCH, which both have
     // `forbiddenInScripts`, are exceptions: each command of a script deletes the fields itself, and WATCH
     // must report the key's committed revision. EXEC runs each WATCH again to detect changes. That run

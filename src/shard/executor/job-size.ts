@@ -22,6 +22,10 @@ export class HeavyJobError extends KvError {
   }
 }
 
+export function requireLightRecords(count: number): void {
+  if (count > lightJob.records) throw new HeavyJobError();
+}
+
 /** Estimates the writes of a batch while it runs. A job is never split. */
 export class BatchSize {
   private records = 0;

@@ -40,7 +40,7 @@ import { createSessionReader, JobReceipts } from './job-receipts.js';
 import type { SlotTurns } from '../slot-waits/slot-turns.js';
 import { oneEntryLimits, upgradeRemedy } from '../../config/job-budget.js';
 import type { ClusterFeatures } from '../../config/level.js';
-import { BatchSize, HeavyJobError, lightJob } from './job-size.js';
+import { BatchSize, HeavyJobError, lightJob, requireLightRecords } from './job-size.js';
 import { readTooMuchError } from './snapshot-loader.js';
 import { sizeChecks, type SizeCheck } from './write-set.js';
 
@@ -596,6 +596,7 @@ export class OptimisticExecutor {
     if (blockedEntry !== undefined && !blocked.has(job)) woken.set(job, blockedEntry.result);
     try {
       batch.running = job;
+      keyspace.checkRecords = this.canRestartInRound(job) ? requireLightRecords : undefined;
       keyspace.beginJob();
       const result = await this.receipts.execute(job, keyspace);
       const mustBlock = job.blocking?.isEmpty(result) === true;

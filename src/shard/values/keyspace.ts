@@ -33,6 +33,7 @@ import {
 } from './value.js';
 import { bytesPerUnit, nonYieldingMeter, cheapStepUnits, type WorkMeter } from './work-meter.js';
 import { ExpandedString } from './string/expanded-string.js';
+import { requireWithinBudget } from '../../config/job-budget.js';
 import { defaultLimits, type ValueLimits } from '../../config/limits.js';
 import { ClusterFeatures, supportedClusterLevel } from '../../config/level.js';
 
@@ -168,6 +169,10 @@ export class TransactionKeyspace {
   useTimeOf?(key: Uint8Array | undefined, isStreamCommand: boolean): void;
   /** Receives the current job's events with their stored keys. Undefined while notifications are off. */
   onEvent: ((event: KeyspaceEvent, storedKey: Uint8Array) => void) | undefined;
+  /** True while the job's last command runs, unless that is a script. Nothing can undo its writes. */
+  areWritesFinal = false;
+  /** The slot's executor sets this. It throws if the running job needs a round to write so many records. */
+  checkRecords: ((count: number) => void) | undefined;
   /** The key that was created since the last event. */
   private createdKey: KeyState | undefined;
   private readonly source: KeySource | undefined;
@@ -305,6 +310,16 @@ export class TransactionKeyspace {
   /** Lets the current job also read the elements that it may move or remove. Called before a write. */
   raiseReadLimit(): void {
     if (this.work instanceof ElementBudget) this.work.raiseReadLimit();
+  }
+
+  /**
+   * Announces that the running command will store at least this many elements. Throws KvError if they
+   * exceed the job's budget, or if the job must restart in a round, so that it does not compute a large
+   * result twice. A result that a later command may delete again causes no restart.
+   */
+  announceElements(count: number): void {
+    requireWithinBudget('records', count);
+    if (this.areWritesFinal) this.checkRecords?.(count);
   }
 
   /** Whether so much was read or stored that the next job should use a new keyspace. */

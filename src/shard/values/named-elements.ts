@@ -8,7 +8,7 @@
  * is at least 1000.
  */
 import { crc32 } from 'node:zlib';
-import { KiB, MiB, toMapKey } from '../../runtime/bytes.js';
+import { KiB, MiB, noBytes, toMapKey } from '../../runtime/bytes.js';
 import { type Awaitable, mapAwaitable } from '../../runtime/awaitable.js';
 import type { ElementChange, CollectionMetadata } from './collection-value.js';
 import { damageError, requireCount } from './damage.js';
@@ -251,38 +251,48 @@ export abstract class NamedElements {
   }
 
   /**
-   * Returns for each name whether this set or sorted set has it. All sets are stored in the order
-   * of their members' hashes. The names in one page of another set therefore lie in a narrow range
-   * of this set, which is scanned instead of looking up each name.
+   * Returns the content of each name in this set or sorted set, or undefined for a missing one. With
+   * `names`, the contents may be empty. All sets are stored in the order of their members' hashes. The
+   * names in one page of another set therefore lie in a narrow range of this set, which is scanned
+   * instead of looking up each name.
    */
-  async hasEach(names: readonly Buffer[]): Promise<readonly boolean[]> {
-    const storedNames = this.stored && (await this.findInHashRange(this.stored, names));
-    if (storedNames === undefined) this.expect(names);
-    const results: boolean[] = [];
+  async findEach(
+    names: readonly Buffer[],
+    needed: 'names' | 'contents',
+  ): Promise<readonly (Buffer | undefined)[]> {
+    const scanned = this.stored && (await this.findInHashRange(this.stored, names, needed));
+    if (scanned === undefined) this.expect(names);
+    const contents: (Buffer | undefined)[] = [];
     for (const name of names)
-      if (storedNames === undefined || this.hasChanged(name)) {
+      if (scanned === undefined || this.hasChanged(name)) {
         await this.prepareFind(name);
-        results.push(this.find(name) !== undefined);
-      } else results.push(storedNames.has(toMapKey(name)));
-    return results;
+        contents.push(this.find(name)?.content);
+      } else contents.push(scanned.get(toMapKey(name)));
+    return contents;
   }
 
-  /** Returns those of the names that are stored, or undefined if looking up each one is cheaper. */
+  /** Returns the stored contents by name, or undefined if looking up each name is cheaper. */
   private async findInHashRange(
     stored: StoredElements,
     names: readonly Buffer[],
-  ): Promise<ReadonlySet<string> | undefined> {
+    needed: 'names' | 'contents',
+  ): Promise<ReadonlyMap<string, Buffer> | undefined> {
     const hashes = await this.work.map(names, hashName, lookupUnits);
     const [first, end] = [Math.min(...hashes), Math.max(...hashes) + 1];
     const expectedLength = (this.size * (end - first)) / hashSpaceSize;
     if (names.length <= elementsPerLookup || expectedLength > elementsPerLookup * names.length)
       return undefined;
     const to = end < hashSpaceSize ? encodeHashPrefix(end) : undefined;
-    const range = { from: encodeHashPrefix(first), to, mayOmitContents: true };
-    const [wanted, found] = [new Set(hashes), new Set<string>()];
+    const range = { from: encodeHashPrefix(first), to, mayOmitContents: needed === 'names' };
+    const [wanted, found] = [new Set(hashes), new Map<string, Buffer>()];
+    // The contents are copied, because they would keep their pages in memory.
     for await (const page of iteratePages(skim(stored), range, pageLength))
-      for (const { id } of page)
-        if (wanted.has(id.readUInt32BE())) found.add(id.toString('latin1', hashBytes));
+      for (const { id, content } of page)
+        if (wanted.has(id.readUInt32BE()))
+          found.set(
+            id.toString('latin1', hashBytes),
+            needed === 'names' ? noBytes : Buffer.from(content),
+          );
     return found;
   }
 

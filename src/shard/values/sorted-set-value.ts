@@ -21,7 +21,7 @@ import { scoreBytes } from './element-codec.js';
 import { pageLength, splitIntoPages } from './pages.js';
 
 /** The estimated memory of a selected member, in addition to its bytes. */
-const memberOverheadBytes = 64;
+export const memberOverheadBytes = 64;
 
 export class SortedSetValue extends NamedElements implements CollectionValue {
   readonly type = 'zset';

@@ -10,6 +10,7 @@ import {
   openForwardingRedis,
   type ForwardingRedis,
 } from '../support/forwarding-redis.js';
+import { buildTestJob } from '../support/test-job.js';
 import { freezeScriptTime } from '../support/world-redis.js';
 import { HeavyJobError } from '../../../src/shard/executor/job-size.js';
 import type { TransactionKeyspace } from '../../../src/shard/values/keyspace.js';
@@ -125,6 +126,40 @@ describe('a heavy Redis job', () => {
     ]);
     expect(replies.at(-1)).to.deep.equal([1_048_576, ...new Array<number>(2498).fill(0), 1]);
     expect(countRoundJobs()).to.equal(0);
+  });
+
+  it('leaves its executor before it has computed a large result that no later command can delete', async () => {
+    for (let from = 0; from < 2100; from += 300) {
+      const members = repeat(300, (n) => String(from + n));
+      expect(await direct.ask(`ZADD {a}z 1 ${members.join(' 1 ')}`)).to.equal(300);
+      expect(await direct.ask(`SADD {a}s ${members.join(' ')}`)).to.equal(300);
+    }
+    const { shard } = redis.leader.served;
+    const runInSlot = async (...lines: string[]): Promise<string> => {
+      const commands = lines.map((line) => line.split(' ').map((word) => Buffer.from(word)));
+      const { job } = buildTestJob({ commands, version: 2 });
+      let completions = 0;
+      const execute = (keyspace: TransactionKeyspace): Promise<number> =>
+        job.execute(keyspace).then(() => ++completions);
+      const outcome = await shard
+        .execute({ keys: job.keys, execute, canRestartInRound: true }, new Call())
+        .catch((error: unknown) => error);
+      return `${outcome instanceof HeavyJobError ? 'heavy' : 'light'} after ${completions}`;
+    };
+    for (const line of [
+      'ZUNIONSTORE {a}to 2 {a}z {a}s',
+      'ZINTERSTORE {a}to 2 {a}z {a}s',
+      'ZDIFFSTORE {a}to 2 {a}z {a}none',
+      'ZRANGESTORE {a}to {a}z 0 -1',
+      'SUNIONSTORE {a}to {a}s',
+      'SDIFFSTORE {a}to {a}s',
+      'COPY {a}s {a}to',
+    ])
+      expect(await runInSlot(line), line).to.equal('heavy after 0');
+    expect(await runInSlot('ZDIFFSTORE {a}to 2 {a}z {a}s')).to.equal('light after 1');
+    expect(await runInSlot('SUNIONSTORE {a}to {a}s', 'DEL {a}to')).to.equal('light after 1');
+    const script = "redis.call('sunionstore',KEYS[1],KEYS[2]);redis.call('del',KEYS[1])";
+    expect(await runInSlot(`EVAL ${script} 2 {a}to {a}s`)).to.equal('light after 1');
   });
 
   it('changes nothing beyond its budget', async () => {

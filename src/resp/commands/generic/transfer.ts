@@ -68,11 +68,14 @@ function notify(keyspace: TransactionKeyspace, event: KeyspaceEvent, target: Tar
  * Returns a copy whose elements are all in memory, so that it is stored under a new collection id.
  * Rejects with KvError if one job cannot write that many.
  */
-function loadElements(value: Exclude<Value, Buffer>): Promise<Value> {
+function loadElements(
+  keyspace: TransactionKeyspace,
+  value: Exclude<Value, Buffer>,
+): Promise<Value> {
   if (value.type === 'string') return value.read();
   // A stream's `size` includes trimmed entries that await garbage collection. They are not copied, so
   // its length counts instead.
-  requireWithinBudget('records', value.type === 'stream' ? value.head.length : value.size);
+  keyspace.announceElements(value.type === 'stream' ? value.head.length : value.size);
   if (value.type !== 'stream')
     requireWithinBudget('bytes', value.type === 'hash' ? value.visibleBytes : value.byteLength);
   return copyCollection(value);
@@ -95,7 +98,7 @@ async function moveValue(
     found.stored === undefined ||
     ((found.type !== 'string' || found.byteLength > finalValueBytesMax) &&
       keyspace.sharesSlot(keyspace.toStoredKey(from), toStoredKey(target.database, target.key)));
-  const value = keepsElements ? found : await loadElements(found);
+  const value = keepsElements ? found : await loadElements(keyspace, found);
   store(keyspace, target, { value, expiresAtMs: keyspace.getExpiry(from) });
   keyspace.delete(from);
   keyspace.notify(fromEvent, from);
@@ -190,7 +193,7 @@ const copy: SlotHandler = async ([from = noBytes, key = noBytes, ...options], ke
   const found = keyspace.get(from);
   if (found === undefined || (!shouldReplace && exists(keyspace, target))) return integer(0);
   // Collections are modified in place, so two keys must never share one.
-  const value = Buffer.isBuffer(found) ? found : await loadElements(found);
+  const value = Buffer.isBuffer(found) ? found : await loadElements(keyspace, found);
   store(keyspace, target, { value, expiresAtMs: keyspace.getExpiry(from) });
   notify(keyspace, 'copy_to', target);
   return integer(1);

@@ -1,6 +1,5 @@
 /** The set commands that compute intersections, unions and differences. */
 import { noBytes, toMapKey } from '../../../runtime/bytes.js';
-import { requireWithinBudget } from '../../../config/job-budget.js';
 import type { Awaitable } from '../../../runtime/awaitable.js';
 import { newCollection } from '../../../shard/values/collections.js';
 import type { KeyspaceEvent } from '../../../shard/values/keyspace-events.js';
@@ -79,12 +78,13 @@ function createReplyHandler(operation: SetOperation): SlotHandler {
 function createStoreHandler(operation: SetOperation, event: KeyspaceEvent): SlotHandler {
   return async ([target = noBytes, ...sources], keyspace) => {
     const sets = await findSets(sources, keyspace);
-    if (operation === union) for (const { size } of sets) requireWithinBudget('records', size);
+    if (operation === union)
+      keyspace.announceElements(sets.reduce((most, { size }) => Math.max(most, size), 0));
     const stored = findStored(sets);
     const result = newCollection('set', keyspace.work);
     for await (const page of operation(sets, keyspace.work)) {
       for (const member of page) await result.add(member);
-      requireWithinBudget('records', result.size);
+      keyspace.announceElements(result.size);
       // A union has already charged the overhead of each member.
       const entries = operation === union ? 0 : page.length;
       const bytes = page.reduce((sum, { length }) => sum + length, 0);

@@ -12,8 +12,8 @@ export async function* filterMembers(
     let members = page.map(({ name }) => name);
     for (const other of others) {
       if (members.length === 0) break;
-      const isMember = await other.hasEach(members);
-      members = members.filter((_, n) => isMember[n] === mustContain);
+      const found = await other.findEach(members, 'names');
+      members = members.filter((_, n) => (found[n] !== undefined) === mustContain);
     }
     yield detachFromPage(members, page);
   }

@@ -1,5 +1,4 @@
 /** Helpers that turn members with scores into a reply or into a new sorted set. */
-import { requireWithinBudget } from '../../../config/job-budget.js';
 import { newCollection } from '../../../shard/values/collections.js';
 import type { KeyspaceEvent } from '../../../shard/values/keyspace-events.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
@@ -32,7 +31,7 @@ export async function storeSortedSet(
   members: readonly ScoredMember[],
   event: KeyspaceEvent,
 ): Promise<Reply> {
-  requireWithinBudget('records', members.length);
+  keyspace.announceElements(members.length);
   const set = newCollection('zset', keyspace.work);
   // The members are inserted in sorted order, so that each insertion is an append.
   for (const { member, score } of await keyspace.work.sort(members, compareScoredMembers))

@@ -3,13 +3,17 @@
  * input, and its members then have the score 1.
  */
 import { noBytes } from '../../../runtime/bytes.js';
-import { jobBudget, requireWithinBudget } from '../../../config/job-budget.js';
+import { sumBy } from '../../../runtime/collections.js';
 import type { Awaitable } from '../../../runtime/awaitable.js';
 import { newCollection } from '../../../shard/values/collections.js';
 import { WrongTypeError, type TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { compareScoredMembers, type ScoredMember } from '../../../shard/values/score-order.js';
 import type { SetValue } from '../../../shard/values/set-value.js';
-import type { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
+import { detachFromPage } from '../../../shard/values/pages.js';
+import {
+  memberOverheadBytes,
+  type SortedSetValue,
+} from '../../../shard/values/sorted-set-value.js';
 import { bytesPerUnit, cheapStepUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
 import { noKeys, type SlotCommand, type SlotHandler } from '../../definition/command.js';
 import {
@@ -40,11 +44,10 @@ interface CombineOptions {
   weights: readonly number[];
   aggregate: ScoreAggregator;
   withScores: boolean;
-  /**
-   * The operation stops after this many members. It is the LIMIT of ZINTERCARD, or one more than a job
-   * may store.
-   */
+  /** The LIMIT of ZINTERCARD. */
   countMax: number;
+  /** An operation calls this with a lower bound of its result's size. It throws to stop the operation. */
+  checkSize: (size: number) => void;
 }
 
 type CombineInputs = (
@@ -81,26 +84,49 @@ async function listWeightedMembers({
     : work.map(await value.members(), (member) => weigh(member, 1), cheapStepUnits);
 }
 
-/** Lists the members of one input, and lets the other inputs prefetch them. */
-async function listCandidates(
-  input: WeightedInput | undefined,
-  others: readonly WeightedInput[],
-): Promise<readonly ScoredMember[]> {
-  if (input === undefined) return [];
-  const { work } = input.value;
-  const candidates = await listWeightedMembers(input);
-  const names = await work.map(candidates, ({ member }) => member, cheapStepUnits);
-  await work.forEach(others, ({ value }) => value.expect(names));
-  return candidates;
+function readWeightedScore({ value, weight }: WeightedInput, content: Buffer): number {
+  return value.type === 'set' ? weight : content.readDoubleBE() * weight;
 }
 
-async function findWeightedScore(
-  { value, weight }: WeightedInput,
-  member: Buffer,
-): Promise<number | undefined> {
-  if (value.type === 'set') return (await value.has(member)) ? weight : undefined;
-  const score = await value.score(member);
-  return score === undefined ? undefined : score * weight;
+/**
+ * Joins the first input with each of the others, page by page in the order of the members' hashes.
+ * `join` gets a member's score so far and its score in another input, if it has one there. It returns
+ * the new score, or undefined to drop the member.
+ */
+async function joinInputs(
+  [first, ...others]: readonly WeightedInput[],
+  { checkSize }: CombineOptions,
+  join: (score: number, otherScore: number | undefined) => number | undefined,
+): Promise<readonly ScoredMember[]> {
+  if (first === undefined) return [];
+  const { work, stored } = first.value;
+  const result: ScoredMember[] = [];
+  for await (const page of first.value.iterateElements('contents')) {
+    if (work.charge(page.length * cheapStepUnits)) await work.pause();
+    let kept = page.map(({ name, content }) => ({
+      member: name,
+      score: nanToZero(readWeightedScore(first, content)),
+    }));
+    for (const other of others) {
+      if (kept.length === 0) break;
+      const contents = await other.value.findEach(
+        kept.map(({ member }) => member),
+        'contents',
+      );
+      kept = kept.flatMap(({ member, score }, n) => {
+        const joined = join(score, contents[n] && readWeightedScore(other, contents[n]));
+        return joined === undefined ? [] : { member, score: joined };
+      });
+    }
+    const members = detachFromPage(
+      kept.map(({ member }) => member),
+      page,
+    );
+    result.push(...kept.map(({ member, score }, n) => ({ member: members[n] ?? member, score })));
+    checkSize(result.length);
+    stored?.chargeRetained(sumBy(members, ({ length }) => length + memberOverheadBytes));
+  }
+  return result;
 }
 
 /**
@@ -110,11 +136,13 @@ async function findWeightedScore(
 const sortBySize = (sources: readonly WeightedInput[], work: WorkMeter): Promise<WeightedInput[]> =>
   work.sort(sources, (left, right) => left.value.size - right.value.size);
 
-const computeUnion: CombineInputs = async (sources, { aggregate, countMax }, work) => {
+const computeUnion: CombineInputs = async (sources, { aggregate, checkSize }, work) => {
   const all = new Map<string, ScoredMember>();
-  for (const source of await sortBySize(sources, work))
+  const sorted = await sortBySize(sources, work);
+  checkSize(sorted.at(-1)?.value.size ?? 0);
+  for (const source of sorted)
     for (const { member, score } of await listWeightedMembers(source)) {
-      if (all.size >= countMax) return [...all.values()];
+      checkSize(all.size);
       if (work.charge(1 + member.length / bytesPerUnit)) await work.pause();
       const name = member.toString('latin1');
       const known = all.get(name);
@@ -126,36 +154,15 @@ const computeUnion: CombineInputs = async (sources, { aggregate, countMax }, wor
   return [...all.values()];
 };
 
-const computeIntersection: CombineInputs = async (sources, { aggregate, countMax }, work) => {
-  const [smallest, ...others] = await sortBySize(sources, work);
-  const common: ScoredMember[] = [];
-  for (const { member, score } of await listCandidates(smallest, others)) {
-    if (work.charge(cheapStepUnits)) await work.pause();
-    let total: number | undefined = score;
-    for (const other of others) {
-      const found = await findWeightedScore(other, member);
-      total = found === undefined ? undefined : aggregate(total, found);
-      if (total === undefined) break;
-    }
-    if (total !== undefined) common.push({ member, score: total });
-    if (common.length >= countMax) break;
-  }
-  return common;
-};
+const computeIntersection: CombineInputs = async (sources, options, work) =>
+  joinInputs(await sortBySize(sources, work), options, (score, otherScore) =>
+    otherScore === undefined ? undefined : options.aggregate(score, otherScore),
+  );
 
-const computeDifference: CombineInputs = async ([first, ...others], { countMax }, work) => {
-  const remaining: ScoredMember[] = [];
-  for (const scored of await listCandidates(first, others)) {
-    if (work.charge(cheapStepUnits)) await work.pause();
-    let isKept = true;
-    for (const other of others) {
-      isKept = (await findWeightedScore(other, scored.member)) === undefined;
-      if (!isKept) break;
-    }
-    if (isKept && remaining.push(scored) >= countMax) break;
-  }
-  return remaining;
-};
+const computeDifference: CombineInputs = (sources, options) =>
+  joinInputs(sources, options, (score, otherScore) =>
+    otherScore === undefined ? score : undefined,
+  );
 
 /** Parses `numkeys key [key ...]`, and returns the values of these keys. */
 function parseInputKeys(
@@ -189,6 +196,7 @@ async function parseOptions(
     aggregate: sumScores,
     withScores: false,
     countMax: Infinity,
+    checkSize: () => undefined,
   };
   for (let index = 0; index < args.length; index++) {
     if (work.charge()) await work.pause();
@@ -229,9 +237,7 @@ async function executeOperation(
   const { work } = keyspace;
   const values = await parseInputKeys(name, args, keyspace);
   const options = await parseOptions(args.slice(values.length + 1), names, values.length, work);
-  if (isStored) options.countMax = jobBudget.records + 1;
-  if (isStored && combine === computeUnion)
-    for (const { size } of values) requireWithinBudget('records', size);
+  if (isStored) options.checkSize = (size) => keyspace.announceElements(size);
   const sources = await work.map(values, (value, index) => ({
     value,
     weight: options.weights[index] ?? 1,

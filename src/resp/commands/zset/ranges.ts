@@ -199,8 +199,10 @@ const zrangestore: SlotHandler = async (
 ) => {
   const range = parseRange([first, last], parseRangeOptions(rest, {}, true));
   const set = keyspace.find(key, 'zset');
-  const members = set === undefined ? [] : await set.selectWithinBudget(await range(set));
-  return storeSortedSet(keyspace, target, members, 'zrangestore');
+  if (set === undefined) return storeSortedSet(keyspace, target, [], 'zrangestore');
+  const selection = await range(set);
+  keyspace.announceElements(set.countSelectedMin(selection));
+  return storeSortedSet(keyspace, target, await set.selectWithinBudget(selection), 'zrangestore');
 };
 
 const createCountHandler =
