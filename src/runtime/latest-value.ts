@@ -27,7 +27,10 @@ export class LatestValue<T> {
     return this.lastKnown;
   }
 
-  /** Works like `read`, but does not share a query that began before this call, which could miss the caller's writes. */
+  /**
+   * Works like `read`, but first awaits a query in flight, because that could miss the caller's writes. If that
+   * query is too slow, the result is the last known value.
+   */
   async readFresh(): Promise<T | undefined> {
     await this.inFlight;
     return this.read();

@@ -170,13 +170,10 @@ export class Shard {
     this.exports = new ShardExports(machine, clock, () => this.leadership * (isLeading() ? 1 : -1));
     this.views = new ShardViews({ ...common, gate });
     const commits = createCommitBatcher(group, clock, nowMs);
-    const fences = (this.fences = new Fences({ ...common, gate, commits }));
-    this.commands = new ShardCommands({
-      ...common,
-      fences,
-      initialSlots,
-      lockWaits: gate.lockWaits,
-    });
+    const fences = new Fences({ ...common, gate, batchers: [commits, writeBatcher] });
+    this.fences = fences;
+    const { lockWaits } = gate;
+    this.commands = new ShardCommands({ ...common, fences, initialSlots, lockWaits });
     const hooks = { ...common, ...this.createSweepHooks() };
     this.expirySweep = new ExpirySweep(hooks);
     this.collectionChecks = new CheckRuns({ ...hooks, gate });
@@ -186,7 +183,7 @@ export class Shard {
       commit: (run) => this.deferIfFenced(run) ?? commits.add(encodeCommit(run)),
       drainWrites: () => this.drainWrites(),
     });
-    this.writes = new ShardWrites({ ...common, writeBatcher, readGate: gate, slotLoad });
+    this.writes = new ShardWrites({ ...common, writeBatcher, readGate: gate, slotLoad, fences });
     const { leaseTimers: timers, writes } = this;
     const checkpointer = (this.leases = new LeaseCheckpointer({ ...common, timers }));
     this.renewals = new UnloggedRenewals({ ...common, gate, timers, writes, checkpointer });

@@ -39,6 +39,8 @@ export interface ShardWritesOptions {
   readonly machine: ShardMachine;
   readonly writeBatcher: WriteBatcher;
   readonly turns: SlotTurns;
+  /** A flush closes a fence, because it could otherwise delete only a part of a one-phase commit (D292). */
+  readonly fences: { isClosed(slot: Slot): boolean };
   readonly readGate: ReadGate;
   readonly slotLoad: SlotLoad;
   /** Returns true once this leader has initialized its log time. */
@@ -240,8 +242,10 @@ export class ShardWrites {
   private admit(write: Write): WriteResult | undefined {
     const { live } = this.machine;
     if (isOnePhase(write.operation)) {
-      const slots = resolveOnePhaseSlots(listWriteKeys(write.operation), live, (slot) =>
-        this.turns.mustWriteWait(slot),
+      const slots = resolveOnePhaseSlots(
+        listWriteKeys(write.operation),
+        live,
+        (slot) => this.turns.mustWriteWait(slot) || this.options.fences.isClosed(slot),
       );
       for (const slot of slots ?? []) this.noteWrite(slot);
       return slots === undefined ? refused('tooManySlots') : undefined;

@@ -1,6 +1,7 @@
 import { expect } from 'chai';
 import { FenceStep, type FenceShardRequest } from '../../../proto/messages.js';
 import { allSlots } from '../../../src/resp/store/key-scan.js';
+import { buildOnePhaseWrite } from '../../../src/resp/store/store.js';
 import { FlushFences } from '../../../src/resp/store/flush-fences.js';
 import {
   fenceClosedMsMax,
@@ -9,7 +10,7 @@ import {
 import { slotOf } from '../../../src/slots/slot.js';
 import { slotsToSpans } from '../../../src/slots/slot-spans.js';
 import { errorOf } from '../../client/support/fake-cluster.js';
-import { bytes } from '../support/command-texts.js';
+import { bytes, put } from '../support/command-texts.js';
 import { run } from '../support/redis-commands.js';
 import { ServedShard } from '../support/served-shard.js';
 import { track } from './direct-round.js';
@@ -126,6 +127,30 @@ describe('a closed fence', () => {
     await served.settle();
     await group.applyWaiting();
     expect(await closing).to.equal(change + 1);
+  });
+
+  it('D292: refuses a one-phase commit, of which a flush could delete only a part', async () => {
+    const mset = buildOnePhaseWrite([put('x', '1'), put('y', '1')]);
+    await served.written(mset);
+    expect(served.replica.machine.keys).to.equal(1);
+    served.shard.fences.end('test');
+    await served.written(mset);
+    expect(served.replica.machine.keys).to.equal(3);
+  });
+
+  it('D292: has applied the one-phase commits that were waiting for a log entry when it closed', async () => {
+    const { shard, group } = served;
+    shard.fences.end('test');
+    group.atOnce = false;
+    for (let n = 0; n < 5; n++) {
+      served.write(buildOnePhaseWrite([put(`x${n}`, '1'), put(`y${n}`, '1')]));
+      await served.settle();
+    }
+    await shard.drainForFlush('next', allSlots);
+    const closing = shard.fences.close('next').then(() => served.replica.machine.keys);
+    await served.settle();
+    await group.applyWaiting();
+    expect(await closing).to.equal(11);
   });
 
   it('D291: lapses without renewals, and a late call does not hide that', async () => {

@@ -42,8 +42,8 @@ export interface FencesOptions {
   readonly clock: Clock;
   readonly gate: ReadGate;
   readonly reservations: Reservations;
-  /** Batches the commits of single-slot jobs. */
-  readonly commits: { flush(): void };
+  /** These hold back the commits of single-slot jobs, and one-phase commits, until their next log entry. */
+  readonly batchers: readonly { flush(): void }[];
   readonly isLeading: () => boolean;
   /** Logs the current time, and resolves when that entry is applied here. */
   readonly commitLogTime: () => Promise<void>;
@@ -98,7 +98,7 @@ export class Fences {
 
   /** Stops all rounds, and awaits those that have proposed. Resolves with false if the fence is lost. */
   async close(name: string): Promise<boolean> {
-    const { commits, clock, gate, reservations, commitLogTime } = this.options;
+    const { batchers, clock, gate, reservations, commitLogTime } = this.options;
     // The log of a new leader may hold prepares whose locks it does not know yet.
     await gate.waitForReadIndex();
     const fence = this.byName.get(name);
@@ -106,8 +106,8 @@ export class Fences {
     fence.cancelClosedTimer ??= clock.after(fenceClosedMsMax, this.end.bind(this, name));
     fence.allRounds ??= reservations.exclude(fence.covers);
     await fence.allRounds.whenFree;
-    // The single-slot commits that have passed the open fence must be applied before any scan.
-    commits.flush();
+    // The commits that have passed the open fence must be applied before any scan.
+    for (const batcher of batchers) batcher.flush();
     await commitLogTime();
     return this.byName.get(name) === fence;
   }
@@ -124,10 +124,18 @@ export class Fences {
 
   /** Returns a promise for the end of a closed fence around the slot, if there is one. */
   waitIfClosed(slot: Slot): Promise<void> | undefined {
-    for (const { allRounds, covers, waiters } of this.byName.values())
-      if (allRounds !== undefined && covers(slot))
-        return new Promise((resolve) => waiters.push(resolve));
-    return undefined;
+    const fence = this.findClosed(slot);
+    return fence && new Promise((resolve) => fence.waiters.push(resolve));
+  }
+
+  isClosed(slot: Slot): boolean {
+    return !this.isEmpty && this.findClosed(slot) !== undefined;
+  }
+
+  private findClosed(slot: Slot): Fence | undefined {
+    return [...this.byName.values()].find(
+      ({ allRounds, covers }) => allRounds !== undefined && covers(slot),
+    );
   }
 
   end(name: string): void {
