@@ -167,7 +167,7 @@ export class Supervisor {
     if (shards < count)
       this.warnOnce(
         'shards',
-        `${shards} are too few to use ${count} instances: add some with quorate shard split`,
+        `${shards} are too few to use ${count} instances: unless the autopilot is on, add some with quorate shard split`,
       );
     if (host !== undefined && host !== (this.labels['host'] ?? host))
       this.warnOnce(

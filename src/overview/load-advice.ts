@@ -52,7 +52,9 @@ function adviseSplit({ groups }: ClusterOverview, nodes: readonly MeasuredNode[]
         `node ${busiest.id}, which leads ${formatNames('shard', shards)}, has been ${busiest.eventLoopPercent} % busy ` +
         `for five minutes, and ${nameNodes(idle)} at most half as busy`,
       remedy:
-        'Spread the clients over all nodes. If `quorate slot hot` shows that the load is on many slots, divide it with ' +
+        'Spread the clients over all nodes' +
+        (shards.length > 1 ? ', and the leaders with `quorate shard transfer-leader`' : '') +
+        '. If `quorate slot hot` shows that the load is on many slots, divide it with ' +
         `\`quorate shard split ${shards.length === 1 ? shards[0] : 'SHARD'}\`. Commands with keys in several shards are slower.`,
     },
   ];
@@ -68,7 +70,7 @@ function adviseInstances(nodes: readonly MeasuredNode[]): Advice[] {
       text: `${nameNodes(limited)} stayed busy for five minutes, with at least ${countNoun(cores, 'idle core')} on the same machine`,
       remedy:
         'A node uses about one core. Run more nodes on each machine with the server option `--instances`, and allow ' +
-        'at least 1 GiB of memory for each.',
+        'at least 1 GiB of memory for each. That does not help if `quorate slot hot` shows that the load is on one slot.',
     },
   ];
 }

@@ -32,7 +32,7 @@ describe('the advice on load', () => {
   it('leaves the choice to the operator if the node leads several shards', async () => {
     const nodes = [1, 2, 3];
     expect(await advise([90, 10, 10], 0, { shards: [nodes, nodes] })).to.match(
-      /shards 1 and 2.*split SHARD/,
+      /shards 1 and 2.*transfer-leader.*split SHARD/,
     );
   });
 

@@ -111,7 +111,7 @@ export function* splitForIdleNodes(input: RuleInput): Generator<Action> {
   yield splitShard(input, shard, half, { reason, shards: topology.shards });
 }
 
-/** Lists the nodes that are up and hold no replica, except of empty shards, such as a failed split leaves. */
+/** Lists the nodes that are up and hold no replica. A shard without slots, as after a failed split, does not count. */
 function listIdleNodes({ nodes, shards, slots, pins }: Topology): readonly NodeId[] {
   const serving = new Set([...slots, ...pins].map(({ shard }) => shard));
   const used = new Set(shards.filter(({ id }) => serving.has(id)).flatMap(listNodes));
