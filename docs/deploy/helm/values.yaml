@@ -18,7 +18,7 @@ clusterDomain: cluster.local
 
 # These values apply to the first start only.
 bootstrap:
-  # If false, the pods wait for `quorate cluster init` or `quorate backup restore`.
+  # If false, the pods wait for `quorate cluster init` or `quorate backup restore`. Both accept `--shards auto`.
   enabled: true
   # The number of shards, or auto for as few as the cluster needs. The autopilot adds more as it grows.
   shards: auto
