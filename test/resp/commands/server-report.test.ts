@@ -14,7 +14,7 @@ describe('the Redis INFO command', () => {
       info: () => ({ ...facts, Commandstats: buildCommandStatsSection(counts.stats()) }),
     }),
     // INFO uses no other part of the client.
-    client: { socket: {} },
+    client: { socket: {}, details: { hasWritten: false } },
   } as CommandContext;
   const ask = async (...sections: string[]): Promise<string> => {
     const words = sections.map((each) => Buffer.from(each));
