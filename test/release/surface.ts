@@ -11,6 +11,7 @@ import { json, text } from 'node:stream/consumers';
 import { pathToFileURL } from 'node:url';
 import protobuf from 'protobufjs';
 import { LocalCluster } from '../../src/testing/local-cluster.js';
+import { patientTimers } from '../processes/support/fixture.js';
 import { withRedis } from './recorded-redis.js';
 import type { Ran } from './run-commands.js';
 import { serverOptions, shownCommands } from './surface-samples.js';
@@ -176,8 +177,11 @@ async function optionLines(program: string): Promise<readonly string[]> {
 async function clusterLines(program: string, server: string): Promise<readonly string[]> {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-test-'));
   const options = { nodes: 2, shards: 2, replicas: 1, directory, basePort: 0, program: server };
-  const cluster = await LocalCluster.start({ ...options, redis: true });
+  const cluster = await LocalCluster.start({ ...options, redis: true, flags: patientTimers });
   try {
+    // Only the leader of the metadata group reports the autopilot and the cluster's problems.
+    if ((await cluster.leader(0)) !== 1)
+      await cluster.admin.transferLeader({ groupId: 0, toReplica: 0 });
     const commands = shownCommands.map((line) => [...line.split(' '), '-o', 'json']);
     const ran = await run(program, commands, cluster.endpoints.join(','), directory);
     const response = await fetch(`http://${cluster.node(1).httpAddress}/metrics`);
