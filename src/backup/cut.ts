@@ -59,7 +59,7 @@ const attemptsMax = 3;
 const backoffMsMax = 1000;
 /** The pause between two rounds of attempts doubles, because each attempt delays writes. */
 const roundPauseMsMin = 2000;
-/** A cluster that has recovered gets the next round within this time. */
+/** The maximum backoff between retries, which bounds the delay after the cluster has recovered. */
 const roundPauseMsMax = 30_000;
 /**
  * The timeout for opening a snapshot. A shard pauses its writes for a backup for at most one

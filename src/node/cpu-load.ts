@@ -21,7 +21,7 @@ export interface CpuCounters {
   readonly processMs: number;
   /** The total idle time of the cores on which this process may run. */
   readonly idleMs: number;
-  /** The number of those cores, or the CPU quota of the process's container if that is lower. */
+  /** The number of cores on which this process may run, or its container's CPU quota if that is lower. */
   readonly coresMax: number;
 }
 

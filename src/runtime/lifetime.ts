@@ -6,7 +6,7 @@
  */
 import type { Cancel } from './clock.js';
 
-/** The view of a lifetime for code that must stop with it, but may not end it. */
+/** The read-only side of a `Lifetime`, as an `AbortSignal` is that of an `AbortController`. */
 export type EndSignal = Pick<Lifetime, 'ended' | 'onEnded'>;
 
 export class Lifetime {
@@ -14,7 +14,7 @@ export class Lifetime {
   private hasEnded = false;
   private listeners: Set<() => void> | undefined;
 
-  /** A lifetime ends at the latest with its parent. */
+  /** Ending the parent also ends this lifetime. */
   constructor(parent?: Lifetime) {
     this.parent = parent;
   }
@@ -28,7 +28,7 @@ export class Lifetime {
     this.listeners?.forEach((notify) => notify());
   }
 
-  /** Calls `listener` once at the end, or at once if that has passed. */
+  /** Calls `listener` when the lifetime ends, or immediately if it has already ended. */
   onEnded(listener: () => void): Cancel {
     if (this.ended) {
       listener();

@@ -27,9 +27,9 @@ import type { Subscriptions } from './subscriptions.js';
 import type { Subscriber, Track } from './track.js';
 import type { WatchedKeys } from './watch-types.js';
 
-/** One read from disk serves at most this many watches. */
+/** Watches that have fallen behind share a read of the history on disk, up to this many at a time. */
 const sharedWatchesMax = 1000;
-/** A read from disk takes no further watch once the keys in its request add up to this size. */
+/** No more watches join a shared read of the history once their watched keys add up to this size. */
 const sharedKeyBytesMax = 64 * KiB;
 
 /**

@@ -25,7 +25,7 @@ const retryMsMax = 5 * 60_000;
 const shortRetryMsMax = 10_000;
 /** The pause before a retry starts at this length, and doubles with each failure. */
 const firstBackoffMs = 100;
-/** A service that has recovered gets the next attempt within this time. */
+/** The maximum backoff between retries, which bounds the delay after the S3 service has recovered. */
 const backoffMsMax = 15_000;
 
 /** The clock, timer and warning output that the retry loop uses. Tests replace them. */

@@ -19,7 +19,10 @@ const windowBytesMax = 8 * MiB;
 const steadyGrowth = 0.125;
 
 export class AdaptiveWindow {
-  /** Its capacity is the window in bytes. The import's `--concurrency` bounds the number of waiters. */
+  /**
+   * The semaphore's capacity is the number of bytes that may be in flight. The import's `--concurrency`
+   * bounds the number of waiters.
+   */
   private readonly window = new Semaphore(firstWindowBytes);
   /** The share by which the window grows in a round trip. During the slow start, it doubles. */
   private growth = 1;

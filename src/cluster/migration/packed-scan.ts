@@ -15,7 +15,7 @@ import type { Chunks, SourceShard } from './spec.js';
 const chunkBytesMax = MiB;
 /** The target's leader validates each record on its event loop, which limits their number. */
 const chunkRecordsMax = 4096;
-/** The window starts at this size, and never shrinks below it. */
+/** The congestion window, which is the size of one request, starts here and never shrinks below this. */
 const windowBytesMin = 256 * KiB;
 /** Quick requests double the window up to this size. */
 const windowBytesMax = 4 * MiB;

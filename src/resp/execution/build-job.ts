@@ -193,7 +193,10 @@ function buildHistoryPositionReply(
 }
 
 interface JobBlocking extends BlockingOptions<readonly Reply[]> {
-  /** Returns the steps of a blocking stream read, whose handler changes once the job has been blocked. */
+  /**
+   * Returns the commands to run for a blocking XREAD or XREADGROUP, which uses another handler after its
+   * first wait.
+   */
   readonly findWaitingSteps?: () => readonly JobCommand[];
 }
 

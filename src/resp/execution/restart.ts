@@ -37,11 +37,15 @@ export type Restart =
    * wait is for the largest reply, which it cannot outgrow.
    */
   | { readonly kind: 'memoryNeeded' }
-  /** A read has found due hash fields. It becomes a write, which logs their expiry and goes on (D440). */
+  /**
+   * A read has found expired hash fields. It restarts as a write, because their deletion must be logged
+   * (D440).
+   */
   | { readonly kind: 'fieldsDue' }
   /**
-   * Such a write has an unknown outcome. It can only have deleted due fields, so it becomes a read again. Only
-   * the call's deadline ends this loop, but each turn needs another lost leader or connection.
+   * The write of `fieldsDue` has an unknown outcome. It can only have deleted expired fields, so the
+   * read is safe to repeat. Only the call's deadline ends this loop, but each repetition needs another
+   * lost leader or connection.
    */
   | { readonly kind: 'expiryUnknown'; readonly read: RoutedJob }
   /**
@@ -49,12 +53,15 @@ export type Restart =
    * that answer fails shortly before the call's deadline (D190).
    */
   | { readonly kind: 'listingStalled' }
-  /** A script without keys has named its first one. It moves to that key's slot, and then has a key. */
+  /**
+   * A script that declares no keys has accessed one. It restarts in that key's slot, which can happen
+   * only once.
+   */
   | { readonly kind: 'slotNeeded'; readonly key: Uint8Array }
   /** The leader lacks a script that was sent as a hash (D271). From then on, the job carries the sources. */
   | { readonly kind: 'scriptsNeeded' };
 
-/** How a job is tried once. */
+/** One attempt to execute a job. */
 export interface JobAttempt {
   readonly path: 'noSlot' | 'slot' | 'round';
   readonly request: RoutedJob;

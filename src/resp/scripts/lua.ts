@@ -32,13 +32,17 @@ import { isTable, LuaAbort, type LuaValue } from './lua-values.js';
 const turnMs = timeSliceMs;
 /** A script that offers no such opportunity for this long moves to the worker thread. */
 const sliceMsMax = 40;
-/** A script gets this much longer once per slice, because the whole process may have been paused. */
+/**
+ * A script that exceeds its time slice gets this grace period once, because the whole process may have
+ * been paused.
+ */
 const graceMs = 10;
 /** A script whose recorded calls and replies exceed this size may have to move to a worker thread. */
 const recordedBytesMax = 8 * MiB;
 /**
- * Such a script moves only if the records of all running scripts exceed this size. A single long script
- * can therefore stay on the main thread, where its calls are cheap.
+ * A script above `recordedBytesMax` moves to a worker only if all running scripts together have
+ * recorded more than this. A single long script can therefore stay on the main thread, where its calls
+ * are cheap.
  */
 const allRecordedBytesMax = 96 * MiB;
 /** More keys and arguments would take too long to copy into Lua on the main thread. */

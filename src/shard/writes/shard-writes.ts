@@ -39,7 +39,10 @@ export interface ShardWritesOptions {
   readonly machine: ShardMachine;
   readonly writeBatcher: WriteBatcher;
   readonly turns: SlotTurns;
-  /** A flush closes a fence, because it could otherwise delete only a part of a one-phase commit (D292). */
+  /**
+   * Tells whether FLUSHALL or FLUSHDB is emptying a slot. It could delete half of a one-phase commit, so
+   * those are refused (D292).
+   */
   readonly fences: { isClosed(slot: Slot): boolean };
   readonly readGate: ReadGate;
   readonly slotLoad: SlotLoad;

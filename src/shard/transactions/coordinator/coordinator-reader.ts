@@ -60,17 +60,20 @@ const executionBytesMax = 8 * MiB;
 /** A round takes no further job after executing for this long, plus an allowance for its keys. */
 const executionMsBase = 20;
 /**
- * A round may execute 1 ms longer for each this many declared keys, because the next round would
- * have to read them again.
+ * A round's time limit grows by `keys / keysPerMs` milliseconds, because the next round would have to
+ * read the declared keys again.
  */
 const keysPerMs = 10;
-/** A round takes no further job after executing for this long, however many keys it has. */
+/**
+ * A batch of transactions (a round) accepts no more of them after this execution time, even with the
+ * allowance for its keys.
+ */
 const executionMsMax = 100;
 /** A `reserve` call gets about 300 ms: the shard's 200 ms wait for a slot, plus 100 ms to reply. */
 const reserveTicksMax = 3;
 /** Keys are prefetched this many at a time, so that no call times out. */
 const prefetchStepKeys = 500;
-/** Prefetching stops once this many bytes have been read. */
+/** The coordinator stops prefetching a transaction's keys once it has read this many bytes. */
 const prefetchedBytesMax = 32 * MiB;
 
 export interface CoordinatorReaderOptions {

@@ -13,7 +13,7 @@ import type { RoundCalls } from './round-calls.js';
  * and any stall of the process, so that load alone makes no job heavy.
  */
 const sampleIntervalMs = 25;
-/** A job is slow once it was computing in this many samples. */
+/** A job counts as slow once the sampling timer has found it running this many times. */
 const samplesMax = 4;
 const readBytesMax = 8 * MiB;
 

@@ -42,7 +42,7 @@ export interface FencesOptions {
   readonly clock: Clock;
   readonly gate: ReadGate;
   readonly reservations: Reservations;
-  /** These hold back the commits of single-slot jobs, and one-phase commits, until their next log entry. */
+  /** The batchers in which single-slot jobs and one-phase commits wait for their log entry. */
   readonly batchers: readonly { flush(): void }[];
   readonly isLeading: () => boolean;
   /** Logs the current time, and resolves when that entry is applied here. */

@@ -46,9 +46,15 @@ export interface RedisRoundExecutorOptions {
   readonly listKeys: KeyLister;
 }
 
-/** A job's keys are predicted after it has made this many calls for them. */
+/**
+ * After this many separate fetches of undeclared keys, the executor predicts the job's further keys
+ * and prefetches them.
+ */
 const firstFetchesMax = 32;
-/** Each prediction multiplies the allowed calls, so a job whose keys cannot be predicted runs only a few times. */
+/**
+ * Each prediction raises the limit on fetches by this factor, so a job with unpredictable keys runs
+ * only a few times.
+ */
 const fetchesGrowth = 8;
 
 interface Failure {

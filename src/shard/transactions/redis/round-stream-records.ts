@@ -15,9 +15,9 @@ import {
 import { findIdPrefix } from '../../values/stream/stream-codec.js';
 import { RoundElements } from './round-elements.js';
 
-/** A window has at most this many records. */
+/** One read-ahead (a window) fetches at most this many stream records. */
 const windowLengthMax = 128;
-/** A window has fewer records if they would exceed this size, judging by their average. */
+/** One read-ahead fetches about this many bytes at most, estimated from the stream's average record size. */
 const windowBytesMax = 32 * KiB;
 
 /** All records from `from` up to, but not including, `to`. */

@@ -26,13 +26,13 @@ const logLengthMin = 256;
 /** The change log stops growing at this length, which bounds its memory. */
 const logLengthMax = 8192;
 /**
- * The change log grows by one entry for each this many members. A job whose snapshot is older than
+ * The change log may hold `set size / membersPerLogEntry` entries. A job whose snapshot is older than
  * the log must count without landmarks, which takes longer in a larger set.
  */
 const membersPerLogEntry = 32;
 /** An empty table takes about this much memory. */
 const tableBytes = 1024;
-/** A landmark takes about this much memory, without its id. */
+/** The estimated memory of one cached rank (a landmark), apart from the id of its member. */
 const landmarkBytes = 48;
 
 export class LandmarkTable {

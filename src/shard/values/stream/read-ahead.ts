@@ -13,7 +13,10 @@ import type { KeyRange } from './stream-codec.js';
 const cachedPagesMax = 8;
 /** Pages grow by one record at a time, up to this length. */
 const pageLengthMax = 32;
-/** After a page with more bytes than this, pages start again with one record. */
+/**
+ * If one read-ahead returns more bytes than this, the records are large, and the next one fetches a
+ * single record.
+ */
 const cachedPageBytesMax = 32 * KiB;
 
 /** Holds every stored record from the key `from` through the last of `records`. */
