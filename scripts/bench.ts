@@ -19,6 +19,7 @@ import { measureOverload } from './bench/isolation/overload.js';
 import { measureMemory } from './bench/memory/peak-memory.js';
 import { measureMigrations } from './bench/scenarios/migrations.js';
 import { measureJobQueue } from './bench/compare/job-queue.js';
+import { compareLayouts } from './bench/compare/layouts.js';
 import { compareScripts } from './bench/compare/script-comparison.js';
 import { compareRedisWithCommit, compareWithRedis } from './bench/compare/redis-comparison.js';
 import { compareWithCommit, compareWithEtcd } from './bench/compare/grpc-comparisons.js';
@@ -73,7 +74,7 @@ interface BenchOptions {
   readonly engineMemoryMib: number | undefined;
   /** True if `large` fills its shard by an import. */
   readonly import: boolean | undefined;
-  /** The steps of `large` or the cases of `memory`, `neighbours` and `overload`, or undefined for all. */
+  /** The steps of `large` or the cases of `layouts`, `memory`, `neighbours` and `overload`, or undefined for all. */
   readonly steps: readonly string[] | undefined;
   /** True if `neighbours` and `overload` name the functions of long event-loop turns. */
   readonly profile: boolean | undefined;
@@ -93,6 +94,7 @@ const scenarios: Readonly<Record<string, (options: BenchOptions) => Promise<void
   failover: measureFailover,
   'catch-up': measureCatchUp,
   viewers: measureViewers,
+  layouts: compareLayouts,
   queue: measureJobQueue,
   sizes: measureLargeValues,
   'large-writes': measureLargeWrites,
@@ -131,7 +133,7 @@ function defineProgram(): Command {
     .option('--turns <n>', 'rounds of each case', parseCount, 3)
     .option(
       '--keys <n>',
-      'keys for --vs, and for the figures of memory and restart',
+      'keys for --vs and --only layouts, and for the figures of memory and restart',
       parseCount,
       1e6,
     )
@@ -144,7 +146,7 @@ function defineProgram(): Command {
     .option('--vs <other>', 'compare with etcd, redis, or the build of a commit')
     .option(
       '--scale <share>',
-      'factor for the keys, rounds and warm-up of --vs, for the entries of streams, for the sizes of history, watch, watchers, ranges, queue-head, locks, lock-queues, large-writes, memory and neighbours, or for the 1 GiB of catch-up',
+      'factor for the keys, rounds and warm-up of --vs and layouts, for the entries of streams, for the sizes of history, watch, watchers, ranges, queue-head, locks, lock-queues, large-writes, memory and neighbours, or for the 1 GiB of catch-up',
       parsePositiveNumber,
       1,
     )
@@ -154,7 +156,7 @@ function defineProgram(): Command {
     .option('--import', 'fill the shard of --only large in slot order, which is faster than SET')
     .option(
       '--steps <list>',
-      `steps of --only large, among ${largeDataStepNames.join(', ')}; or parts of the case names of --only large-writes, memory, neighbours or overload`,
+      `steps of --only large, among ${largeDataStepNames.join(', ')}; or parts of the case names of --only layouts, large-writes, memory, neighbours or overload`,
       (list) => list.split(','),
     );
 }

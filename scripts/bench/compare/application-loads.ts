@@ -3,7 +3,7 @@ import { valueBytes } from '../load/key-space.js';
 import { LoadRecorder, type LoadStats } from '../load/load-stats.js';
 import { formatKeyNumber, runRedisBenchmark, type RespServer } from '../load/redis-benchmark.js';
 import { setKeys, withRedisClient } from '../load/redis-keys.js';
-import { runQueueRound } from './job-queue.js';
+import { runQueueLoad } from './job-queue.js';
 import { runByDuration, type Workload } from './rounds.js';
 import type { ComparisonTable } from './tables.js';
 
@@ -78,13 +78,10 @@ export function buildApplicationLoads(
 }
 
 export function buildQueueTable(label: string): ComparisonTable<RespServer> {
-  const run = async (
+  const run = (
     { port, followerPort = port, pids }: RespServer,
     duration: number,
-  ): Promise<LoadStats> => {
-    const { jobs, jobsPerSecond } = await runQueueRound({ port: followerPort, pids }, duration);
-    return { operations: jobs, failures: 0, seconds: jobs / jobsPerSecond, p50Us: NaN, p99Us: NaN };
-  };
+  ): Promise<LoadStats> => runQueueLoad({ port: followerPort, pids }, duration);
   return {
     title: 'BullMQ jobs in database 1, one shard, plain port of a follower',
     shards: 1,

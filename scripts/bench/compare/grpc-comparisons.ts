@@ -22,7 +22,10 @@ function buildAllTables(options: ComparisonOptions): readonly ComparisonTable<Co
 export function compareWithEtcd(options: ComparisonOptions): Promise<void> {
   requireEtcd();
   requirePrograms(h2loadPackage);
-  const base = { name: 'etcd', start: startEtcd };
+  const base: Competitor<ComparedStore> = {
+    name: 'etcd',
+    start: (directory) => startEtcd(directory),
+  };
   const tables = buildAllTables(options);
   return runComparison({ base, measured: defineVariant('Quorate'), tables }, options);
 }

@@ -9,6 +9,7 @@ import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { printTable } from '../../../src/cli/output.js';
 import { prepareProgram } from '../../application-programs.js';
+import type { LoadStats } from '../load/load-stats.js';
 import type { RespServer } from '../load/redis-benchmark.js';
 import { median } from '../median.js';
 import { sumCpuSeconds } from '../process-figures.js';
@@ -18,13 +19,18 @@ import { warmUpSeconds } from '../warm-up.js';
 
 const execFileAsync = promisify(execFile);
 const workerCount = 50;
+/** A round fails if its remaining jobs take this long. */
+const drainTimeoutMs = 60_000;
 
 interface QueueOptions {
   readonly seconds: number;
   readonly turns: number;
 }
 
-type Target = Pick<RespServer, 'port' | 'pids'>;
+interface Target extends Pick<RespServer, 'port' | 'pids'> {
+  /** The ports of further nodes. The workers are then divided among all nodes. */
+  readonly otherPorts?: readonly number[];
+}
 
 interface Round {
   readonly jobs: number;
@@ -33,24 +39,39 @@ interface Round {
 }
 
 export async function runQueueRound(
-  { port, pids }: Target,
+  { port, pids, otherPorts = [] }: Target,
   duration: number,
   database = 1,
 ): Promise<Round> {
+  const formatUrl = (each: number): string => `redis://127.0.0.1:${each}/${database}`;
   const { command, args, env } = prepareProgram(
     'queues/bullmq-rate.cjs',
-    `redis://127.0.0.1:${port}/${database}`,
+    formatUrl(port),
     String(workerCount),
     String(duration),
+    ...otherPorts.map(formatUrl),
   );
   const cpuBefore = sumCpuSeconds(pids);
-  const { stdout } = await execFileAsync(command, args, { env });
+  const { stdout } = await execFileAsync(command, args, {
+    env,
+    timeout: Math.ceil(duration * 1000) + drainTimeoutMs,
+  });
   const { jobs, seconds } = JSON.parse(stdout) as { jobs: number; seconds: number };
   return {
     jobs,
     jobsPerSecond: jobs / seconds,
     cpuUsPerJob: ((sumCpuSeconds(pids) - cpuBefore) * 1e6) / jobs,
   };
+}
+
+/** Runs a round as the load of a comparison, in which each job counts as an operation. */
+export async function runQueueLoad(
+  target: Target,
+  duration: number,
+  database = 1,
+): Promise<LoadStats> {
+  const { jobs, jobsPerSecond } = await runQueueRound(target, duration, database);
+  return { operations: jobs, failures: 0, seconds: jobs / jobsPerSecond, p50Us: NaN, p99Us: NaN };
 }
 
 async function compareServers(

@@ -78,7 +78,7 @@ function sendRequests(
 }
 
 /** Runs the cases of one table, and hands out key numbers that no store of the table has seen. */
-class ManyKeyLoad {
+export class ManyKeyLoad {
   private readonly loadedKeyCount: number;
   private nextNewKey: number;
 

@@ -53,6 +53,8 @@ export interface RoundMeasurement extends LoadStats {
   readonly cpuUs: number;
   /** The worst node's p99.9 event loop delay, or NaN for a system other than Quorate. */
   readonly loopDelayMs: number;
+  /** The CPU time per operation of the busiest event loop, which limits Quorate on separate machines. */
+  readonly busiestLoopUs?: number | undefined;
   /** The work per operation, if the system counts it. */
   readonly work?: RoundWork | undefined;
 }
@@ -96,6 +98,7 @@ export function describeRun(options: ComparisonOptions): string {
 export function selectWorkloads<Named extends { readonly name: string }>(
   all: readonly Named[],
   only: string | undefined,
+  option = '--only',
 ): readonly Named[] {
   if (only === undefined) return all;
   const selected = only.split(',').flatMap((text) => {
@@ -103,7 +106,7 @@ export function selectWorkloads<Named extends { readonly name: string }>(
     const exact = all.filter(({ name }) => name === term);
     const found = exact.length > 0 ? exact : all.filter(({ name }) => name.includes(term));
     if (found.length === 0)
-      throw new Error(`--only: no case matches '${term}': ${all.map((w) => w.name).join(', ')}`);
+      throw new Error(`${option}: no case matches '${term}': ${all.map((w) => w.name).join(', ')}`);
     return found;
   });
   return all.filter((workload) => selected.includes(workload));
@@ -156,14 +159,18 @@ async function measureRound<System extends ComparedSystem>(
 ): Promise<RoundMeasurement> {
   await workload.reset?.(system, seconds);
   await system.takeLoopDelay?.();
-  const readLoopSeconds = (): number => readThreadCpuSeconds(system.pids, ({ isMain }) => isMain);
+  const readLoopSeconds = (): number[] =>
+    system.pids.map((pid) => readThreadCpuSeconds([pid], ({ isMain }) => isMain));
   const countsBefore = await system.readWorkCounts?.();
   const [cpuBefore, loopBefore] = [sumCpuSeconds(system.pids), readLoopSeconds()];
   const stats = await workload.run(system, seconds);
   const loopDelay = await system.takeLoopDelay?.();
   await waitUntilIdle(system.pids, backgroundWorkTimeoutMs);
   const cpuUs = ((sumCpuSeconds(system.pids) - cpuBefore) * 1e6) / stats.operations;
-  const loopCpuUs = ((readLoopSeconds() - loopBefore) * 1e6) / stats.operations;
+  const loopsUs = readLoopSeconds().map(
+    (total, n) => ((total - (loopBefore[n] ?? NaN)) * 1e6) / stats.operations,
+  );
+  const loopCpuUs = loopsUs.reduce((sum, each) => sum + each, 0);
   const counts = Object.entries((await system.readWorkCounts?.()) ?? {}).map(
     ([name, total]) => [name, (total - (countsBefore?.[name] ?? NaN)) / stats.operations] as const,
   );
@@ -171,6 +178,7 @@ async function measureRound<System extends ComparedSystem>(
     ...stats,
     perSecond: stats.operations / stats.seconds,
     cpuUs,
+    busiestLoopUs: loopDelay && Math.max(...loopsUs),
     work: countsBefore && { loopCpuUs, counts: Object.fromEntries(counts) },
     loopDelayMs: loopDelay?.p999Ms ?? NaN,
   };
@@ -194,14 +202,14 @@ export interface ComparedSystems<System> {
 }
 
 /** Reverses the sides in every other round, so that a drift of the machine affects them equally. */
-const orderSides = <Side>(sides: readonly Side[], turn: number): readonly Side[] =>
+const orderSides = <Item>(sides: readonly Item[], turn: number): readonly Item[] =>
   turn % 2 === 0 ? sides : sides.toReversed();
 
 /** Warms the systems up, and runs a workload on them in alternating rounds. */
 export async function runAlternatingRounds<System extends ComparedSystem>(
   systems: ComparedSystems<System>,
   workload: Workload<System>,
-  { turns, seconds, scale }: ComparisonOptions,
+  options: ComparisonOptions,
 ): Promise<WorkloadResult> {
   const rounds: Record<keyof typeof systems | 'baseline', RoundMeasurement[]> = {
     base: [],
@@ -215,11 +223,26 @@ export async function runAlternatingRounds<System extends ComparedSystem>(
     { system: systems.measured, load: workload, results: rounds.measured },
     { system: systems.measured, load: workload.baseline, results: rounds.baseline },
   ].flatMap(({ system, load, results }) => (system && load ? { system, load, results } : []));
+  await measureSides(sides, options);
+  return { name: workload.name, target: workload.target, ...rounds };
+}
+
+/** A system with its load, and the list that receives its rounds. */
+export interface Side<System> {
+  readonly system: System;
+  readonly load: Workload<System>;
+  readonly results: RoundMeasurement[];
+}
+
+/** Warms each side up, and then lets the sides take turns. */
+export async function measureSides<System extends ComparedSystem>(
+  sides: readonly Side<System>[],
+  { turns, seconds, scale }: RoundOptions,
+): Promise<void> {
   for (const { system, load } of sides) await warmUp(system, load, scale);
   for (let turn = 0; turn < turns; turn++)
     for (const { system, load, results } of orderSides(sides, turn))
       results.push(await measureRound(system, load, scaleSeconds(seconds, scale)));
-  return { name: workload.name, target: workload.target, ...rounds };
 }
 
 export interface RatioCase {

@@ -138,7 +138,7 @@ const columnTitles = [
 ];
 
 /** Formats ratios as their median and range. */
-const formatRatios = (ratios: readonly number[]): string =>
+export const formatRatios = (ratios: readonly number[]): string =>
   `${median(ratios).toFixed(2)} (${Math.min(...ratios).toFixed(2)} to ${Math.max(...ratios).toFixed(2)})`;
 
 function formatVerdict({ figure }: Target, bound: number, ratio: number): string {

@@ -19,6 +19,8 @@ export interface UnaryRequests {
   /** Encodes the protobuf body of a request. A get ignores the value. */
   readonly encodeRequest: (key: Uint8Array, value: Uint8Array) => Uint8Array;
   readonly nextKey: KeySource;
+  /** Replaces the keys of key-space.ts with others of the same length. */
+  readonly writeKey?: typeof writeKey;
   /** The deadline that each request carries, if any. */
   readonly timeoutMs?: number;
 }
@@ -82,10 +84,13 @@ class RequestTemplate {
   private readonly frames: Buffer;
   private readonly dataOffset: number;
   private readonly keyOffset: number;
+  private readonly writeKey: typeof writeKey;
   private readonly valueOffset: number | undefined;
 
   /** The first request of a connection adds its headers to the HPACK table for the later ones. */
-  constructor({ operation, path, encodeRequest, timeoutMs }: UnaryRequests, isFirst: boolean) {
+  constructor(requests: UnaryRequests, isFirst: boolean) {
+    const { operation, path, encodeRequest, timeoutMs } = requests;
+    this.writeKey = requests.writeKey ?? writeKey;
     const fields = Object.entries({
       ':method': 'POST',
       ':scheme': 'http',
@@ -115,7 +120,7 @@ class RequestTemplate {
     const frames = Buffer.from(this.frames);
     frames.writeUInt32BE(streamId, streamIdOffset);
     frames.writeUInt32BE(streamId, this.dataOffset + streamIdOffset);
-    writeKey(keyNumber, frames, this.keyOffset);
+    this.writeKey(keyNumber, frames, this.keyOffset);
     if (this.valueOffset !== undefined) frames.set(deriveValue(keyNumber), this.valueOffset);
     return frames;
   }
@@ -268,7 +273,9 @@ class LoadConnection implements OpenLoopConnection {
     else if (load.operation === 'put' || reply.includes(deriveValue(keyNumber)))
       recorder.recordSuccess(sentMs);
     else {
-      this.socket.destroy(new Error(`a get of ${buildKey(keyNumber).toString()} lacks its value`));
+      const key = buildKey(keyNumber);
+      load.writeKey?.(keyNumber, key, 0);
+      this.socket.destroy(new Error(`a get of ${key.toString()} lacks its value`));
       return;
     }
     this.calls.delete(streamId);

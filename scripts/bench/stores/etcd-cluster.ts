@@ -146,7 +146,12 @@ async function stopMembers(members: readonly EtcdMember[]): Promise<void> {
 }
 
 /** Writes the keys with numbers from `first` up to `end` in one transaction. */
-async function putKeyRange(session: ClientHttp2Session, first: number, end: number): Promise<void> {
+async function putKeyRange(
+  session: ClientHttp2Session,
+  first: number,
+  end: number,
+  nameKey: typeof buildKey,
+): Promise<void> {
   // The tags are those of TxnRequest.success and RequestOp.request_put.
   const writer = Writer.create();
   for (let n = first; n < end; n++)
@@ -154,7 +159,7 @@ async function putKeyRange(session: ClientHttp2Session, first: number, end: numb
       .uint32(18)
       .fork()
       .uint32(18)
-      .bytes(encodeKeyValue(buildKey(n), deriveValue(n)))
+      .bytes(encodeKeyValue(nameKey(n), deriveValue(n)))
       .ldelim();
   const stream = session.request({
     ':method': 'POST',
@@ -169,14 +174,14 @@ async function putKeyRange(session: ClientHttp2Session, first: number, end: numb
   if (status !== '0') throw new Error(`etcd answers a transaction with status ${String(status)}`);
 }
 
-async function loadKeys(address: string, count: number): Promise<void> {
+async function loadKeys(address: string, count: number, nameKey: typeof buildKey): Promise<void> {
   const session = connect(`http://${address}`);
   let next = 0;
   const sendTransactions = async (): Promise<void> => {
     while (next < count) {
       const first = next;
       next = Math.min(count, first + putsPerTransaction);
-      await putKeyRange(session, first, next);
+      await putKeyRange(session, first, next, nameKey);
     }
   };
   try {
@@ -193,7 +198,8 @@ export function requireEtcd(): void {
   printVersion('etcd');
 }
 
-export async function startEtcd(directory: string): Promise<ComparedStore> {
+/** Starts three members. `nameKey` names the keys that `loadKeys` writes. */
+export async function startEtcd(directory: string, nameKey = buildKey): Promise<ComparedStore> {
   const members = await startMembers(directory);
   let addresses: readonly string[];
   try {
@@ -215,7 +221,7 @@ export async function startEtcd(directory: string): Promise<ComparedStore> {
     getPath: '/etcdserverpb.KV/Range',
     encodePutRequest: encodeKeyValue,
     encodeGetRequest: (key) => encodeKeyValue(key),
-    loadKeys: (count) => loadKeys(leader, count),
+    loadKeys: (count) => loadKeys(leader, count, nameKey),
     findFollower: async () => {
       const [, address = ''] = await listAddressesLeaderFirst(members);
       return { address, forwardsKey: () => true };

@@ -32,13 +32,19 @@ export interface QuorateOptions extends ClusterOptions {
   readonly library?: string;
 }
 
+export interface ProbedCluster {
+  readonly cluster: LocalCluster;
+  readonly system: ComparedSystem;
+}
+
 /** Starts three nodes with the probe for event loop delay. */
 export async function startProbedCluster(
   directory: string,
   { flags, execArguments = [], environment, ...options }: ClusterOptions,
-): Promise<{ readonly cluster: LocalCluster; readonly system: ComparedSystem }> {
+  launch = (all: LocalClusterOptions): Promise<LocalCluster> => LocalCluster.start(all),
+): Promise<ProbedCluster> {
   const probe = buildProbeOptions(directory);
-  const cluster = await LocalCluster.start({
+  const cluster = await launch({
     ...options,
     nodes: 3,
     directory: join(directory, 'quorate'),
@@ -114,7 +120,13 @@ export async function startQuorate(
   { library, ...options }: QuorateOptions = {},
 ): Promise<ComparedStore> {
   const Client = await importClientClass(library);
-  const { cluster, system } = await startProbedCluster(directory, options);
+  return connectGrpcStore(await startProbedCluster(directory, options), Client);
+}
+
+export async function connectGrpcStore(
+  { cluster, system }: ProbedCluster,
+  Client = QuorateClient,
+): Promise<ComparedStore> {
   // The other load generators set no deadline, so that queueing shows as latency, not as failure.
   const client = new Client({
     endpoints: cluster.endpoints,

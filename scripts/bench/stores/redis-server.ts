@@ -10,7 +10,7 @@ import type { LocalCluster, LocalClusterOptions } from '../../../src/testing/loc
 import { freePortBlock, parsePort } from '../../../src/testing/ports.js';
 import { readWorkCounts, sumMetric } from '../node-metrics.js';
 import type { RespServer } from '../load/redis-benchmark.js';
-import { startProbedCluster } from './quorate-cluster.js';
+import { startProbedCluster, type ProbedCluster } from './quorate-cluster.js';
 
 const execFileAsync = promisify(execFile);
 const startTimeoutMs = 10_000;
@@ -26,11 +26,15 @@ export async function startQuorateRedis(
   shards: number,
   options: Pick<LocalClusterOptions, 'program' | 'flags'> = {},
 ): Promise<QuorateRespServer> {
-  const { cluster, system } = await startProbedCluster(directory, {
-    shards,
-    redis: true,
-    ...options,
-  });
+  return describeRespServer(
+    await startProbedCluster(directory, { shards, redis: true, ...options }),
+  );
+}
+
+export async function describeRespServer({
+  cluster,
+  system,
+}: ProbedCluster): Promise<QuorateRespServer> {
   const leader = (await cluster.leader(1)) ?? 1;
   const { redisAddress = '', redisPlainAddress = '' } = cluster.node(leader);
   return {
