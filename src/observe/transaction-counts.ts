@@ -6,6 +6,9 @@ export const transactionCounts = {
   attempts: 0,
   conflicts: 0,
   wounds: 0,
+  local_keys: 0,
+  local_queries: 0,
+  unconfirmed_rounds: 0,
 };
 
 /** Describes each count, which is exported as the metric `transaction_NAME_total`. */
@@ -17,4 +20,10 @@ export const transactionCountHelp: readonly (readonly [keyof typeof transactionC
     ['attempts', 'Transactions in those rounds, counted again for each repetition'],
     ['conflicts', 'Rounds that were repeated because their reads were no longer valid'],
     ['wounds', 'Rounds that were repeated because an older round took one of their slots'],
+    ['local_keys', 'Undeclared keys that rounds have read from a replica on this node'],
+    ['local_queries', 'Reads of collection elements that rounds have made from such a replica'],
+    [
+      'unconfirmed_rounds',
+      'Rounds that were repeated because the leaders had not confirmed their local reads',
+    ],
   ];

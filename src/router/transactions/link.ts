@@ -11,6 +11,7 @@ import { Call } from '../../shard/base/call.js';
 import {
   groupId,
   type GroupId,
+  type ReplicaView,
   type TransactionCalls,
   type TransactionLink,
 } from '../../shard/transactions/calls.js';
@@ -76,6 +77,10 @@ export class NodeTransactionLink implements TransactionLink {
 
   nearestOf(shard: GroupId): ReturnType<TransactionLink['nearestOf']> {
     return this.createReadCalls(shard, 'nearest');
+  }
+
+  async openView(shard: GroupId): Promise<ReplicaView | undefined> {
+    return this.options.findReplica(shard)?.transactions.openView();
   }
 
   /** Stops the timer. Calls that are still waiting end when their shard or connection closes. */

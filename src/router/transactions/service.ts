@@ -1,7 +1,7 @@
 /** Answers the transaction calls of other nodes, for the shards that this node leads. */
 import type { ClusterView } from '../../cluster/cluster-view.js';
 import { invalid, KvError, messageOf } from '../../runtime/errors.js';
-import type { GroupId, TransactionCalls } from '../../shard/transactions/calls.js';
+import type { GroupId, LocalTransactionCalls } from '../../shard/transactions/calls.js';
 import { pinSlotOr, slotOf } from '../../slots/slot.js';
 import { toKvError } from '../../wire/status.js';
 import { notLeaderError } from '../forwarding/delivery-errors.js';
@@ -13,7 +13,7 @@ import type { CallDefinition, CallName, Redirect } from './messages.js';
 export interface LocalReplica {
   readonly isLeader: boolean;
   readonly leaderNode: number | undefined;
-  readonly transactions: TransactionCalls;
+  readonly transactions: LocalTransactionCalls;
 }
 
 export interface TransactionServiceOptions {

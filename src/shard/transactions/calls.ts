@@ -211,6 +211,25 @@ export interface TransactionCalls {
   awaitChange(request: AwaitRequest): Promise<'changed' | 'timedOut'>;
 }
 
+/** A key as this node's replica has it. The slot is not reserved. */
+export interface LocalKey {
+  readonly slot: ReservedSlot;
+  /** The encoded value record, even if it has expired. */
+  readonly record: Uint8Array | undefined;
+}
+
+/** Reads this node's replica of a shard. A result is undefined if only the leader can give it. */
+export interface ReplicaView {
+  readKeys(keys: readonly Uint8Array[]): Promise<readonly (LocalKey | undefined)[]>;
+  answer(queries: ReadRequest['queries']): Promise<readonly SlotAnswer[] | undefined>;
+}
+
+/** What a replica offers to its own node, in addition to the calls that other nodes can make. */
+export interface LocalTransactionCalls extends TransactionCalls {
+  /** Waits briefly for the replica to catch up with its leader, and returns undefined if it does not. */
+  openView(): Promise<ReplicaView | undefined>;
+}
+
 /** How a shard reaches other shards and itself. */
 export interface TransactionLink {
   /** Returns the slot and shard of a key as far as this node knows, or undefined before bootstrap. */
@@ -223,4 +242,6 @@ export interface TransactionLink {
   leaderOf(shard: GroupId): TransactionCalls;
   /** Returns this node's replica of a shard, or else its leader. Any replica answers calls without a claim. */
   nearestOf(shard: GroupId): Pick<TransactionCalls, 'reserve' | 'read' | 'check'>;
+  /** Opens a view of this node's replica of a shard. Returns undefined if there is none, or if it lags. */
+  openView(shard: GroupId): Promise<ReplicaView | undefined>;
 }

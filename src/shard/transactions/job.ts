@@ -43,7 +43,7 @@ export function isAbandonedWait({ isBlocking = false, call }: RoundJob): boolean
   return isBlocking && call.ended;
 }
 
-/** A slot that a round has reserved. All its reads show the state with the change number `change`. */
+/** A slot that a round has read. All its reads show the state with the change number `change`. */
 export interface SlotSnapshot extends ReservedSlot {
   /** The time of the slot's own shard, which decides what has expired. It is fixed for an execution. */
   readonly time: ShardTime;
@@ -85,10 +85,10 @@ export interface RoundReader {
   /** Returns a key that is declared or loaded, and otherwise undefined. */
   find(key: Uint8Array): LoadedKey | undefined;
   /**
-   * Reserves and reads further keys. If that fails, it rejects with `RoundInterrupted`. The
-   * coordinator then discards the execution, even if a job has caught the error.
+   * Reads further keys, and returns `local` if that needed no call to a leader. If it fails, it rejects with
+   * `RoundInterrupted`. The coordinator then discards the execution, even if a job has caught the error.
    */
-  load(keys: readonly Uint8Array[], job: RoundJob): Promise<void>;
+  load(keys: readonly Uint8Array[], job: RoundJob): Promise<'local' | 'leader'>;
   /** Like `load`, but returns the records without their values. `find` does not return them. */
   loadHeads(keys: readonly Uint8Array[], job: RoundJob): Promise<readonly LoadedKey[]>;
   /**

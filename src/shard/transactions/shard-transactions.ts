@@ -1,11 +1,11 @@
 /** Assembles the two roles that a replica has in transactions: coordinator and participant. */
 import { unavailableError } from '../../runtime/errors.js';
-import type { TransactionCalls, TransactionLink } from './calls.js';
+import type { LocalTransactionCalls, TransactionCalls, TransactionLink } from './calls.js';
 import { Coordinator, type CoordinatorOptions } from './coordinator/coordinator.js';
 import type { RoundRunner } from './job.js';
 import { Participant, type ParticipantOptions } from './participant/participant.js';
 
-export class ShardTransactions implements TransactionCalls, RoundRunner {
+export class ShardTransactions implements LocalTransactionCalls, RoundRunner {
   private readonly participant: Participant;
   private readonly coordinator: Coordinator;
 
@@ -37,6 +37,7 @@ export class ShardTransactions implements TransactionCalls, RoundRunner {
   readonly check: TransactionCalls['check'] = (request) => this.participant.check(request);
   readonly awaitChange: TransactionCalls['awaitChange'] = (request) =>
     this.participant.awaitChange(request);
+  readonly openView: LocalTransactionCalls['openView'] = () => this.participant.views.open();
 }
 
 /** The link of a shard that runs alone, and so takes part in no transaction. */
@@ -46,4 +47,5 @@ export const noLink: TransactionLink = {
     throw unavailableError('this shard has no link to other shards');
   },
   nearestOf: (shard) => noLink.leaderOf(shard),
+  openView: () => Promise.resolve(undefined),
 };

@@ -81,6 +81,7 @@ describe('jobs that list or visit many keys of three shards', function () {
   });
 
   it('D186: fetch predictable keys together, and keep nothing of the reconnaissance run', async () => {
+    world.hasLocalReplicas = false;
     await redis.run(['MSET', ...numbers(400).flatMap((n) => [`job${n}`, `parent${n}`])]);
     const reserves = countReserves();
     const script = `redis.call('publish', 'news', redis.call('incr', KEYS[1]))
@@ -103,6 +104,7 @@ describe('jobs that list or visit many keys of three shards', function () {
   });
 
   it('D186: do not wait for a silent shard whose keys they only seemed to need', async () => {
+    world.hasLocalReplicas = false;
     await redis.run(['MSET', ...numbers(100).flatMap((n) => [`{${b}}cache${n}`, 1])]);
     world.link.hold('any', 3);
     const script = `local sum = 0
@@ -128,6 +130,7 @@ describe('jobs that list or visit many keys of three shards', function () {
   });
 
   it('follow a chain of keys that cannot be predicted', async () => {
+    world.hasLocalReplicas = false;
     await redis.run(['MSET', ...numbers(300).flatMap((n) => [`link${n}`, n + 1])]);
     const script =
       'local at = 0 while at < 300 do at = redis.call("get", "link" .. at) + 0 end return at';
@@ -135,11 +138,15 @@ describe('jobs that list or visit many keys of three shards', function () {
   });
 
   // Below level 6, a shard rejects a prefetch whose values exceed one reply, instead of sending a part.
-  for (const level of [5, 6])
+  for (const [level, hasLocalReplicas] of [
+    [5, false],
+    [6, false],
+    [6, true],
+  ] as const)
     itAtFullSize(
-      `D186: are not failed by wrong predictions, and gain no room from right ones, at level ${level}`,
+      `D186: are not failed by wrong predictions, and gain no room from right ones, at level ${level}${hasLocalReplicas ? ' with local reads' : ''}`,
       async () => {
-        world.level = level;
+        Object.assign(world, { level, hasLocalReplicas });
         for (const n of numbers(90)) {
           const call = world.write(2, write(put(`{${b}}${n}`, 'x'.repeat(MiB / 2))));
           await world.until('the put', () => call.answers.length > 0);

@@ -14,7 +14,7 @@ import { NodeTransactionLink } from '../../../src/router/transactions/link.js';
 import { callDefinitions, encodeRequest } from '../../../src/router/transactions/messages.js';
 import type { CallName, ReplyOf, RequestOf } from '../../../src/router/transactions/messages.js';
 import { createTransactionMethods } from '../../../src/router/transactions/service.js';
-import type { TransactionCalls } from '../../../src/shard/transactions/calls.js';
+import type { LocalTransactionCalls } from '../../../src/shard/transactions/calls.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { CallChannel, type ChannelSocket } from '../../../src/transport/call-channel.js';
 import { FrameParser } from '../../../src/transport/frame.js';
@@ -51,7 +51,7 @@ class LinkedNode {
     const view = new ClusterView(nodeId(id));
     view.update(topology);
     for (const { node } of replicas) view.movedNodes.set(node, `node${node}:7400`);
-    const transactions = new Proxy({} as TransactionCalls, {
+    const transactions = new Proxy({} as LocalTransactionCalls, {
       get: (_, name: CallName) => (request: unknown) => {
         this.served.push({ name, request });
         return this.answer(name);

@@ -66,6 +66,7 @@ export class ServedShard {
     locate: (key) => ({ slot: this.replica.machine.findSlot(key), shard: this.group.id }),
     leaderOf: (id) => (id === this.group.id ? this.shard.transactions : noLink.leaderOf(id)),
     nearestOf: () => this.shard.transactions,
+    openView: () => this.shard.transactions.openView(),
   };
   level = supportedClusterLevel;
   readonly fatal: Error[] = [];

@@ -91,6 +91,11 @@ export class MemoryLink implements TransactionLink {
     return this.leaderOf(shard);
   }
 
+  /** This link belongs to no node, and so has no local replicas. */
+  openView(): Promise<undefined> {
+    return Promise.resolve(undefined);
+  }
+
   private send<T>(
     shard: GroupId,
     name: CallName,

@@ -32,6 +32,7 @@ export class TextJob implements RoundJob {
   isReadOnly = false;
   isBlocking = false;
   isHeavy = false;
+  loadsKeys = false;
   waitedMs = 0;
   executions = 0;
   outcome: { readonly result: unknown } | { readonly error: Error } | undefined;

@@ -12,6 +12,7 @@ import { Host } from '../../../src/group/host.js';
 import type { CommandResult, Write } from '../../../src/shard/apply/command.js';
 import { ShardMachine } from '../../../src/shard/apply/shard-machine.js';
 import { Shard, type AppliedWrites, type ReadResult } from '../../../src/shard/shard.js';
+import type { TransactionLink } from '../../../src/shard/transactions/calls.js';
 import type { RoundLimits } from '../../../src/shard/transactions/round-limits.js';
 import { slotCount, slotOf, type Slot } from '../../../src/slots/slot.js';
 import { MemoryNetwork } from '../../transport/memory-transport.js';
@@ -78,6 +79,8 @@ export class World {
   level = supportedClusterLevel;
   readonly features = new ClusterFeatures(() => this.level);
   slotsMax = Infinity;
+  /** If false, coordinators behave as if their nodes had no replicas to read from. */
+  hasLocalReplicas = true;
   private roundLimits: RoundLimits | undefined;
   private readonly hosts: Host[] = [];
   private fatal: Error | undefined;
@@ -245,7 +248,14 @@ export class World {
     node: NodeId,
     id: GroupId,
   ): Promise<void> {
-    const { clock, link, onFatal } = this;
+    const { clock, onFatal } = this;
+    const link: TransactionLink = {
+      locate: (key) => this.link.locate(key),
+      leaderOf: (shard) => this.link.leaderOf(shard),
+      nearestOf: (shard) => this.link.nearestOf(shard),
+      openView: async (shard) =>
+        this.hasLocalReplicas ? this.replica(shard, node).shard.transactions.openView() : undefined,
+    };
     let machine: PausableMachine | undefined;
     const group = await host.addGroup<CommandResult>({
       id,

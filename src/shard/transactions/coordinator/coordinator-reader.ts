@@ -9,7 +9,7 @@ import { MiB, toMapKey } from '../../../runtime/bytes.js';
 import { jobBudget } from '../../../config/job-budget.js';
 import { addToGroup, groupBy, sumBy } from '../../../runtime/collections.js';
 import { KvError } from '../../../runtime/errors.js';
-import type { Clock } from '../../../runtime/clock.js';
+import { runAsMicrotask, type Clock } from '../../../runtime/clock.js';
 import { timeSlice, type Pause } from '../../../runtime/time-slice.js';
 import type { Slot } from '../../../slots/slot.js';
 import type { Part, RoundId, SlotRead } from '../../apply/transactions/part.js';
@@ -22,6 +22,7 @@ import {
   measureAnswer,
   needsWholeSlot,
   type Claim,
+  type LocalKey,
   type ReadRequest,
   type ReservedSlot,
   type ReserveReply,
@@ -37,6 +38,7 @@ import {
   type SlotSnapshot,
 } from '../job.js';
 import type { JobMeter } from './job-meter.js';
+import { LocalReads } from './local-reads.js';
 import { checkReads } from './read-check.js';
 import { classifyRefusal, keysPerCallMax, type Blockage, type RoundCalls } from './round-calls.js';
 import {
@@ -84,6 +86,8 @@ export interface CoordinatorReaderOptions {
   /** Undefined if nothing is to be reserved (T8). */
   readonly claim: Claim | undefined;
   readonly now: () => ShardTime;
+  /** Set if the round may read undeclared keys and elements from this node's replicas (local-reads.ts). */
+  readonly openView?: TransactionLink['openView'] | undefined;
   /**
    * Resolves when the next queries may be sent, given the bytes that earlier ones have returned. If it
    * rejects, they fail. By default they are sent at the end of the tick.
@@ -115,6 +119,7 @@ export class CoordinatorReader implements RoundReader {
   readonly times = new RoundTimes();
   /** Once this is set, the round is interrupted instead of waiting for a slot or a listing (T16). */
   holdsLocks = false;
+  readonly localReads: LocalReads | undefined;
   private readonly options: CoordinatorReaderOptions;
   private readonly slots = new Map<Slot, { shard: GroupId; snapshot: SlotSnapshot }>();
   private readonly shardStates = new Map<GroupId, ShardState>();
@@ -136,6 +141,10 @@ export class CoordinatorReader implements RoundReader {
     this.options = options;
     this.time = options.now();
     this.yieldIfDue = timeSlice(options.clock);
+    const { clock, calls, openView } = options;
+    const reserve = (keys: readonly Uint8Array[]): Promise<void> =>
+      this.inSteps(keys, (step) => this.reserveLocalKeys(step));
+    this.localReads = openView && new LocalReads({ clock, calls, openView, reserve });
   }
 
   get signal(): AbortSignal {
@@ -160,7 +169,7 @@ export class CoordinatorReader implements RoundReader {
 
   get isFull(): boolean {
     const { ms, msMax, bytes } = this.execution;
-    const elapsedMs = this.options.clock.monotonicMs() - ms;
+    const elapsedMs = this.options.clock.monotonicMs() - ms - (this.localReads?.waitedMs ?? 0);
     return elapsedMs >= msMax || this.bytes - bytes >= executionBytesMax;
   }
 
@@ -204,12 +213,20 @@ export class CoordinatorReader implements RoundReader {
     this.execution = { ms: this.options.clock.monotonicMs(), msMax, bytes: this.bytes };
   }
 
-  load(keys: readonly Uint8Array[], job: RoundJob): Promise<void> {
-    return this.inSteps(keys, (step) => {
-      const missing = this.listMissing(step);
+  async load(keys: readonly Uint8Array[], job: RoundJob): Promise<'local' | 'leader'> {
+    let source: 'local' | 'leader' = 'local';
+    await this.inSteps(keys, async (step) => {
+      let missing = this.listMissing(step);
       this.admitKeys(missing, job);
-      return this.loadValues(missing);
+      if (this.localReads !== undefined && !this.holdsLocks) {
+        await this.loadLocally(this.localReads, missing);
+        missing = this.listMissing(missing);
+      }
+      if (missing.length === 0) return;
+      source = 'leader';
+      await this.loadValues(missing);
     });
+    return source;
   }
 
   async loadHeads(keys: readonly Uint8Array[], job: RoundJob): Promise<readonly LoadedKey[]> {
@@ -299,6 +316,37 @@ export class CoordinatorReader implements RoundReader {
     for (const [at, key] of keys.entries()) this.keys.set(toMapKey(key), getAt(loaded, at));
   }
 
+  /** Loads those of the keys that this node's replicas can serve. */
+  private async loadLocally(localReads: LocalReads, keys: readonly Uint8Array[]): Promise<void> {
+    for (const [shard, own] of groupBy(keys, (key) => this.options.locate(key)?.shard)) {
+      if (shard === undefined) continue;
+      await localReads.readKeys(shard, own, (key, found) => this.acceptLocalKey(shard, key, found));
+      this.countBytes(sumBy(own, (key) => this.find(key)?.record?.length ?? 0));
+      await this.pause();
+    }
+  }
+
+  /** Returns false if the round has already seen the key's slot in another state. */
+  private acceptLocalKey(shard: GroupId, key: Uint8Array, { slot, record }: LocalKey): boolean {
+    const state = this.shardStates.get(shard);
+    if (state === undefined) throw new Error(`the round does not know the time of shard ${shard}`);
+    if (!this.slots.has(slot.slot)) this.addSlot(shard, slot, state);
+    const { snapshot } = this.getSlot(slot.slot);
+    if (snapshot.historyPosition !== slot.historyPosition) return false;
+    this.keys.set(toMapKey(key), { slot: snapshot, record });
+    return true;
+  }
+
+  /**
+   * Confirms local reads (T19). As for any reply, `acceptReply` detects a slot that has changed, and notes
+   * the expiries. A key may also have moved to a pin, which leaves its old slot unchanged.
+   */
+  private async reserveLocalKeys(keys: readonly Uint8Array[]): Promise<void> {
+    const heads = await this.reserve(keys, 'confirmation');
+    if (keys.some((key, at) => this.find(key)?.slot !== getAt(heads, at).slot))
+      this.options.calls.fail({ kind: 'conflict' });
+  }
+
   /**
    * The record of a lease is loaded whole, because the revision that clients see is in its value. So is
    * that of a stream, which has the metadata that WATCH compares, and no entries.
@@ -318,11 +366,11 @@ export class CoordinatorReader implements RoundReader {
    */
   private async reserve(
     keys: readonly Uint8Array[],
-    purpose: 'values' | 'heads' | 'prefetch',
+    purpose: 'values' | 'heads' | 'prefetch' | 'confirmation',
   ): Promise<LoadedKey[]> {
     if (keys.length === 0) return [];
     this.requireNoLocks();
-    const withoutValues = purpose === 'heads';
+    const withoutValues = purpose === 'heads' || purpose === 'confirmation';
     const { calls, locate, reach, claim } = this.options;
     const indexesByShard = new Map<GroupId, number[]>();
     for (const [at, key] of keys.entries()) {
@@ -344,7 +392,7 @@ export class CoordinatorReader implements RoundReader {
       const answered = this.acceptReply(shard, request.keys, reply);
       for (const [n, each] of answered.entries()) {
         if (purpose === 'prefetch') this.prefetchedBytes += each.record?.length ?? 0;
-        else this.countBytes(each.record?.length ?? 0);
+        else if (purpose !== 'confirmation') this.countBytes(each.record?.length ?? 0);
         loaded[getAt(indexes, n)] = each;
       }
       if (answered.length === indexes.length) return;
@@ -379,6 +427,7 @@ export class CoordinatorReader implements RoundReader {
       isTimeCurrent: reply.time.isLeader,
       isDiskFull: reply.isDiskFull,
     };
+    if (!this.shardStates.has(shard)) this.localReads?.addShard(shard);
     this.shardStates.set(shard, state);
     for (const slot of reply.slots) this.addSlot(shard, slot, state);
     if (this.slots.size > slotsMax)
@@ -437,7 +486,8 @@ export class CoordinatorReader implements RoundReader {
         });
       };
       // A round does not wait in the run queue, because its reservations keep other jobs waiting.
-      if (waitToQuery === undefined) clock.atEndOfTick(send);
+      if (this.localReads?.hasView(shard) === true) runAsMicrotask(send);
+      else if (waitToQuery === undefined) clock.atEndOfTick(send);
       else
         waitToQuery(this.queriedBytes).then(send, (error: unknown) => {
           rejectAll(takePending(), error);
@@ -446,17 +496,31 @@ export class CoordinatorReader implements RoundReader {
   }
 
   private async sendQueries(shard: GroupId, pending: readonly PendingQuery[]): Promise<void> {
-    const { calls, reach, claim } = this.options;
     const queries = pending.map(({ request }) => request);
-    const reply = await calls.ask({ shard, send: () => reach(shard).read({ claim, queries }) });
-    if (reply.kind !== 'answered') return calls.fail(classifyRefusal(reply.kind));
-    const bytes = sumBy(reply.answers, measureAnswer);
+    const answers = await this.fetchAnswers(shard, queries);
+    const bytes = sumBy(answers, measureAnswer);
     this.queriedBytes += bytes;
     this.countBytes(bytes);
     const countRecords = (sum: number, answer: SlotAnswer): number =>
       sum + (answer.kind === 'page' ? answer.pairs.length : 1);
-    this.options.meter?.countReads(reply.answers.reduce(countRecords, 0), bytes);
-    for (const [at, { resolve }] of pending.entries()) resolve(getAt(reply.answers, at));
+    this.options.meter?.countReads(answers.reduce(countRecords, 0), bytes);
+    for (const [at, { resolve }] of pending.entries()) resolve(getAt(answers, at));
+  }
+
+  private async fetchAnswers(
+    shard: GroupId,
+    queries: ReadRequest['queries'],
+  ): Promise<readonly SlotAnswer[]> {
+    const { calls, reach, claim } = this.options;
+    if (this.localReads !== undefined) {
+      await this.pause();
+      const answers = await this.localReads.answer(shard, queries);
+      if (answers !== undefined) return answers;
+      // A leader relies on the reservation to keep a collection in its slot between two queries.
+      await this.localReads.confirm();
+    }
+    const reply = await calls.ask({ shard, send: () => reach(shard).read({ claim, queries }) });
+    return reply.kind === 'answered' ? reply.answers : calls.fail(classifyRefusal(reply.kind));
   }
 
   /** Notes a job's undeclared keys, and interrupts the round if they cannot be read. */

@@ -228,6 +228,7 @@ export class Coordinator implements RoundRunner {
       isPatient: entries.some(({ isPatient }) => isPatient),
       mustLock: lane === 'heavy' && first.ownConflicts >= conflictsBeforeLock,
       acceptsSkew: entries.some(({ hasWaitedForSkew }) => hasWaitedForSkew),
+      mayReadLocally: entries.every(({ mayReadLocally }) => mayReadLocally),
       findBlockage: (keys) => queue.findBlockage(keys),
     });
     return (this.running[lane] = { round, entries });
@@ -260,5 +261,9 @@ function preferOwnShard({ group, machine, link }: CoordinatorOptions): RoundOpti
     const slot = machine.findSlot(key);
     return isServing(machine.slotState(slot)) ? { slot, shard: group.id } : link.locate(key);
   };
-  return { locate, leaderOf: (shard) => link.leaderOf(shard) };
+  return {
+    locate,
+    leaderOf: (shard) => link.leaderOf(shard),
+    openView: (shard) => link.openView(shard),
+  };
 }

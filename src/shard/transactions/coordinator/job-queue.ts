@@ -33,6 +33,8 @@ export interface QueuedJob {
   /** The number of conflicts in rounds that contained only this job. */
   ownConflicts: number;
   hasWaitedForSkew: boolean;
+  /** False after a conflict or an unconfirmed round, because late reservations could starve the job (T20). */
+  mayReadLocally: boolean;
   /** True while no round may take the job; see `holdUntil`. */
   isHeld: boolean;
   obstacle: Obstacle | undefined;
@@ -83,6 +85,7 @@ export class JobQueue {
       isPatient: false,
       ownConflicts: 0,
       hasWaitedForSkew: false,
+      mayReadLocally: true,
       isHeld: false,
       obstacle: undefined,
       giveUpMs: undefined,

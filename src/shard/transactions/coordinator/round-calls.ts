@@ -17,6 +17,8 @@ export type Setback =
   | { readonly kind: 'conflict' }
   /** An older round has taken a reservation. The jobs run again at once. */
   | { readonly kind: 'wounded' }
+  /** The round has ended before its local reads were confirmed. The jobs run again without such reads (T20). */
+  | { readonly kind: 'unconfirmed' }
   | Blockage
   /** The jobs that need these keys wait until their slots are vacant, and the others run again. */
   | { readonly kind: 'occupied'; readonly shard: GroupId; readonly keys: readonly Uint8Array[] }

@@ -2,7 +2,7 @@
  * One attempt to commit a batch of jobs with two-phase commit:
  *
  * 1. Reserve the slots of the declared keys, and read the keys. Nothing is logged.
- * 2. Execute the jobs. The result is one part for each slot.
+ * 2. Execute the jobs, and reserve what they have read locally (local-reads.ts). The result is one part for each slot.
  * 3. Prepare: every other shard validates its parts, logs them and locks their slots.
  * 4. Commit: this shard validates and applies its own parts, and stores a decision record.
  *
@@ -59,7 +59,7 @@ import { Staging } from './staging.js';
 export interface RoundOptions {
   readonly machine: Pick<ShardMachine, 'logTimeMs'>;
   readonly clock: Clock;
-  readonly link: Pick<TransactionLink, 'locate' | 'leaderOf'>;
+  readonly link: Pick<TransactionLink, 'locate' | 'leaderOf' | 'openView'>;
   readonly now: () => ShardTime;
   /**
    * Proposes the commit, unless the round has lost a reservation here. That is also how a backup
@@ -82,6 +82,8 @@ export interface Batch {
   /** True if a heavy round is staged whatever its size, so that no expiry can invalidate it. */
   readonly mustLock: boolean;
   readonly acceptsSkew: boolean;
+  /** False if the round must reserve every key before it reads it. */
+  readonly mayReadLocally: boolean;
   readonly findBlockage: (keys: readonly Uint8Array[]) => Blockage | undefined;
 }
 
@@ -126,6 +128,11 @@ export class Round {
     this.startMs = clock.monotonicMs();
     const isLight = !this.isHeavy && features.has('largeCommits');
     this.meter = isLight ? new JobMeter(clock, this.calls, limits) : undefined;
+    // A read-only job mostly needs a round because its reads without reservations have already failed.
+    const readsLocally =
+      batch.mayReadLocally &&
+      features.has('largeCommits') &&
+      batch.jobs.some(({ loadsKeys = false, isReadOnly }) => loadsKeys && !isReadOnly);
     this.reader = new CoordinatorReader({
       clock,
       now,
@@ -143,6 +150,7 @@ export class Round {
       findBlockage: batch.findBlockage,
       locate: (key) => link.locate(key),
       reach: (shard) => link.leaderOf(shard),
+      openView: readsLocally ? (shard) => link.openView(shard) : undefined,
     });
   }
 
@@ -179,10 +187,20 @@ export class Round {
       const commit = await this.prepare(parts);
       return await this.commit(() => this.options.commit(commit), commit.participants, finished);
     } catch (thrown) {
-      return this.calls.interrupt({ kind: 'failed', error: asError(thrown) });
+      const setback = this.calls.interrupt({ kind: 'failed', error: asError(thrown) });
+      return this.mayStemFromStaleReads(setback) ? { kind: 'unconfirmed' } : setback;
     } finally {
       stopTicks();
     }
+  }
+
+  /**
+   * With outdated values, a script may exceed a limit, loop, or ask for a blocked key that it does not
+   * need. Such a setback must not count against any job (T20). A mere wound counts against none anyway.
+   */
+  private mayStemFromStaleReads({ kind }: Setback): boolean {
+    if (this.reader.localReads?.isConfirmed !== false) return false;
+    return kind !== 'wounded' || this.meter?.slowJob !== undefined;
   }
 
   /** Aborts the round, unless its commit is proposed. */
@@ -193,6 +211,7 @@ export class Round {
   private async execute(): Promise<Execution<RoundJob>> {
     const running = this.batch.executor.execute(this.batch.jobs, this.reader);
     const execution = await (this.meter?.watch(running) ?? running);
+    if (this.reader.localReads !== undefined) await this.reader.localReads.confirm();
     this.calls.throwIfInterrupted();
     if (execution.finished.size === 0) throw new Error('the executor has finished no job');
     return execution;
@@ -308,12 +327,17 @@ export class Round {
     finished.catch(() => undefined);
   }
 
-  /** Times out unanswered calls, and renews the reservations of a long round. */
+  /** Times out unanswered calls, and confirms the local reads and renews the reservations of a long round. */
   private tick(): void {
     const { claim, isPatient } = this.batch;
     if (this.isHeavy) this.limitHeavyJob();
     else if (!isPatient) this.calls.tick();
     const isReserving = !this.isProposed && this.calls.setback === undefined;
+    // Confirming early stops a script that loops because it has read inconsistent values.
+    if (isReserving)
+      this.reader.localReads?.confirm().catch((thrown: unknown) => {
+        this.calls.interrupt({ kind: 'failed', error: asError(thrown) });
+      });
     if (++this.ticks % ticksPerRenewal !== 0 || !isReserving) return;
     for (const shard of this.calls.shards) {
       // If a renewal is lost, the shard refuses the prepare.

@@ -63,7 +63,7 @@ export class Settlement {
           queue.reject(entry, outcome.error);
     } else {
       // A slow job leaves the lane even if something else has interrupted the round first.
-      const job = round.meter?.slowJob;
+      const job = outcome.kind === 'unconfirmed' ? undefined : round.meter?.slowJob;
       this.repeat(round, entries, job === undefined ? outcome : { kind: 'heavy', job });
     }
   }
@@ -73,6 +73,7 @@ export class Settlement {
     switch (setback.kind) {
       case 'conflict': {
         transactionCounts.conflicts++;
+        for (const entry of entries) entry.mayReadLocally = false;
         queue.regroupAfterConflict(entries);
         const [alone, other] = entries;
         if (alone === undefined || other !== undefined || isAbandonedWait(alone.job)) break;
@@ -81,6 +82,10 @@ export class Settlement {
       }
       case 'wounded':
         transactionCounts.wounds++;
+        break;
+      case 'unconfirmed':
+        transactionCounts.unconfirmed_rounds++;
+        this.repeatWithReservations(round, entries);
         break;
       case 'blocked':
         queue.block(entries, setback, (job) => round.reader.listUndeclaredKeys(job));
@@ -114,10 +119,20 @@ export class Settlement {
     }
   }
 
+  private repeatWithReservations(round: Round, entries: Entries): void {
+    const { meter } = round;
+    for (const entry of entries) entry.mayReadLocally = false;
+    // A slow job is still executing, and must end before it runs again.
+    const slow = entries.filter(({ job }) => job === meter?.slowJob);
+    if (meter !== undefined) this.getQueue(round).holdUntil(slow, meter.whenSettled);
+  }
+
   private moveToHeavyLane({ meter }: Round, entries: Entries): void {
     if (meter === undefined) return;
     const { light, heavy } = this.options.queues;
     for (const entry of entries) heavy.adopt(entry, light);
+    // A job that was merely too large for the light lane gains the most from local reads.
+    for (const entry of entries) entry.mayReadLocally = entry.ownConflicts === 0;
     // Two executions of a job must not overlap, because they share its buffers.
     heavy.holdUntil(entries, meter.whenSettled);
   }

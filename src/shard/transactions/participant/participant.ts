@@ -45,6 +45,7 @@ import type {
 } from '../calls.js';
 import { KeyWaits } from './key-waits.js';
 import { LockResolver } from './lock-resolver.js';
+import { ReplicaViews } from './replica-views.js';
 import type { Reservations } from './reservations.js';
 import { RoundLog } from './round-log.js';
 import {
@@ -77,6 +78,7 @@ export interface ParticipantOptions extends ParticipantReaderOptions {
 }
 
 export class Participant implements Omit<TransactionCalls, 'status'> {
+  readonly views: ReplicaViews;
   private readonly options: ParticipantOptions;
   private readonly reader: ParticipantReader;
   private readonly roundLog: RoundLog;
@@ -93,6 +95,7 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
   constructor(options: ParticipantOptions) {
     this.options = options;
     this.reader = new ParticipantReader(options);
+    this.views = new ReplicaViews({ ...options, reader: this.reader });
     this.roundLog = new RoundLog(options);
     this.resolver = new LockResolver({ ...options, finish: (finish) => this.finish(finish) });
     this.keyWaits = new KeyWaits({ ...options, reader: this.reader });

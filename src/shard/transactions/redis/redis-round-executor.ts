@@ -47,8 +47,8 @@ export interface RedisRoundExecutorOptions {
 }
 
 /**
- * After this many separate fetches of undeclared keys, the executor predicts the job's further keys
- * and prefetches them.
+ * After this many separate fetches of undeclared keys from leaders, the executor predicts the job's
+ * further keys and prefetches them.
  */
 const firstFetchesMax = 32;
 /**

@@ -122,12 +122,15 @@ export class RoundSource implements KeySource, ReadBudget {
     return [key, stored && decodeStored(stored), expired?.revision];
   }
 
-  /** Reserves and reads those keys that the round lacks, with one call for each shard. */
+  /** Reads those keys that the round lacks, with at most one call for each shard. */
   fetch(keys: readonly Uint8Array[]): Promise<void> | undefined {
     const missing = keys.filter((key) => this.reader.find(key) === undefined && this.isInSlot(key));
     if (missing.length === 0 || this.job === undefined) return undefined;
-    if (++this.used.fetches > this.options.fetchesMax) throw new PredictionDue();
-    return this.reader.load(missing, this.job);
+    const { used } = this;
+    if (used.fetches >= this.options.fetchesMax) throw new PredictionDue();
+    return this.reader.load(missing, this.job).then((source) => {
+      if (source === 'leader') used.fetches++;
+    });
   }
 
   load(key: Uint8Array): Awaitable<FoundKey> {

@@ -1,0 +1,124 @@
+/**
+ * Optimistic reads for scripts. A script names its undeclared keys one by one, and a call to a leader for
+ * each would take most of its time. So a round reads them from this node's replicas, and reserves them
+ * together afterwards, which *confirms* the reads. For example, a script that visits 100 keys on three
+ * shards needs three further `reserve` calls instead of 100.
+ *
+ * Invariant (T19, T20): until its reads are confirmed, a round may have seen a state that never existed,
+ * so it neither prepares nor decides anything about its jobs. Afterwards it holds the same reservations
+ * and values as if it had asked the leaders in the first place.
+ */
+import type { GroupId } from '../../../../raft/index.js';
+import { transactionCounts } from '../../../observe/transaction-counts.js';
+import type { Clock } from '../../../runtime/clock.js';
+import {
+  needsWholeSlot,
+  type LocalKey,
+  type ReadRequest,
+  type ReplicaView,
+  type SlotAnswer,
+  type TransactionLink,
+} from '../calls.js';
+import type { RoundCalls } from './round-calls.js';
+
+export interface LocalReadsOptions {
+  readonly clock: Clock;
+  readonly calls: RoundCalls;
+  readonly openView: TransactionLink['openView'];
+  /** Reserves keys that were read locally. Rejects with `RoundInterrupted` if one is no longer as it was read. */
+  readonly reserve: (keys: readonly Uint8Array[]) => Promise<void>;
+}
+
+export class LocalReads {
+  /** The total time for which the round has waited for replicas to catch up. */
+  waitedMs = 0;
+  private readonly options: LocalReadsOptions;
+  /** The shards that have granted a reservation, and whose views have not been requested yet. */
+  private readonly newShards: GroupId[] = [];
+  private readonly views = new Map<GroupId, ReplicaView>();
+  private opening: Promise<void> | undefined;
+  /** The keys for which no reservation has been requested yet. */
+  private readonly unreservedKeys: Uint8Array[] = [];
+  private unconfirmedCount = 0;
+  private confirming: Promise<void> = Promise.resolve();
+
+  constructor(options: LocalReadsOptions) {
+    this.options = options;
+  }
+
+  get isConfirmed(): boolean {
+    return this.unconfirmedCount === 0;
+  }
+
+  /**
+   * Allows local reads of a shard, once its leader has granted a reservation. That reply has the shard's
+   * time, which a follower does not know (D176).
+   */
+  addShard(shard: GroupId): void {
+    this.newShards.push(shard);
+  }
+
+  hasView(shard: GroupId): boolean {
+    return this.views.has(shard);
+  }
+
+  /** Reads keys of one shard, and passes each that the replica can serve to `accept`, which may decline it. */
+  async readKeys(
+    shard: GroupId,
+    keys: readonly Uint8Array[],
+    accept: (key: Uint8Array, found: LocalKey) => boolean,
+  ): Promise<void> {
+    const results = await this.read(shard, (view) => view.readKeys(keys));
+    for (const [n, key] of keys.entries()) {
+      const found = results?.[n];
+      if (found === undefined || !accept(key, found)) continue;
+      this.unreservedKeys.push(key);
+      this.unconfirmedCount++;
+      transactionCounts.local_keys++;
+    }
+  }
+
+  /** Answers queries for the elements of loaded keys, or returns undefined if the leader must do so. */
+  async answer(
+    shard: GroupId,
+    queries: ReadRequest['queries'],
+  ): Promise<readonly SlotAnswer[] | undefined> {
+    if (queries.some(({ query }) => query.kind === 'history' || needsWholeSlot(query)))
+      return undefined;
+    const answers = await this.read(shard, (view) => view.answer(queries));
+    transactionCounts.local_queries += answers?.length ?? 0;
+    return answers;
+  }
+
+  /** Confirms all reads so far. Rejects with `RoundInterrupted` if that fails. */
+  confirm(): Promise<void> {
+    return (this.confirming = this.confirming.then(async () => {
+      const keys = this.unreservedKeys.splice(0);
+      await this.options.reserve(keys);
+      this.unconfirmedCount -= keys.length;
+    }));
+  }
+
+  private async read<T>(
+    shard: GroupId,
+    use: (view: ReplicaView) => Promise<T>,
+  ): Promise<T | undefined> {
+    if (this.newShards.includes(shard)) this.opening = this.openViews();
+    if (!this.views.has(shard)) await this.opening;
+    const view = this.views.get(shard);
+    // The read counts as a call, so that a slow disk makes no job heavy, and a stuck one ends the round.
+    return view && this.options.calls.ask({ shard, send: () => use(view) });
+  }
+
+  /** Opens the views of all new shards together, so that the round waits for their read indexes only once. */
+  private async openViews(): Promise<void> {
+    const { clock, calls, openView } = this.options;
+    const startMs = clock.monotonicMs();
+    const open = async (shard: GroupId): Promise<void> => {
+      const view = await calls.ask({ shard, send: () => openView(shard) });
+      if (view !== undefined) this.views.set(shard, view);
+    };
+    await Promise.all(this.newShards.splice(0).map(open));
+    this.waitedMs += clock.monotonicMs() - startMs;
+  }
+}
