@@ -2,6 +2,7 @@
 import { deepStrictEqual } from 'node:assert/strict';
 import { expect } from 'chai';
 import fc from 'fast-check';
+import { transactionCounts } from '../../../src/observe/transaction-counts.js';
 import { choosePath, jobPath, type Path } from '../../../src/resp/execution/choose-path.js';
 import { keepWrites } from '../../../src/resp/execution/write-coalescing.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
@@ -25,6 +26,8 @@ interface Forcing {
   readonly separatesCommands?: boolean;
   /** True if another node forwards the commands. Every second reply to plain writes is lost. */
   readonly isForwarded?: boolean;
+  /** True if rounds reserve every key before they read it. */
+  readonly lacksLocalReplica?: boolean;
 }
 
 const onlyJobs: Forcing = { choose: () => jobPath };
@@ -102,6 +105,28 @@ const scenarios = fc.record({
 });
 type Scenario = typeof scenarios extends fc.Arbitrary<infer T> ? T : never;
 
+/** These commands use a list whose long elements have records of their own, and a hash field that expires. */
+const onElements = fc.oneof(
+  line('RPUSH', key, 'x'.repeat(2100), value),
+  line(fc.constantFrom('LPOP', 'RPOP', 'HGETALL'), key),
+  line('LRANGE', key, '0 -1'),
+  line('HSET', key, 'f', value),
+  line('HPEXPIRE', key, ttlMs, 'FIELDS 1 f'),
+);
+/** Wraps a command in a script that does not declare its keys. */
+const inScript = (command: string): string =>
+  `EVAL return(redis.pcall(unpack(ARGV))) 1 own ${command}`;
+const scriptSteps = fc.array(
+  fc.record({
+    afterMs: fc.constantFrom<number[]>(0, 0, 15),
+    pipeline: fc.array(fc.oneof(read, write, other, onElements, onElements).map(inScript), {
+      minLength: 1,
+      maxLength: 3,
+    }),
+  }),
+  { maxLength: 20, size: 'max' },
+);
+
 /** Events by key. Only the events of one key have a defined order. */
 type Events = Record<string, string[]>;
 
@@ -116,7 +141,7 @@ interface Observation {
 /** Returns one observation per step, and a last one whose replies hold the final state. */
 async function observe(
   { database, notifies, steps }: Scenario,
-  { choose, usesRounds = false, isForwarded = false }: Forcing,
+  { choose, usesRounds = false, isForwarded = false, lacksLocalReplica = false }: Forcing,
   taken: Set<PathName>,
 ): Promise<readonly Observation[]> {
   let [notifications, watched]: [Events, Events] = [{}, {}];
@@ -146,6 +171,7 @@ async function observe(
   const redis = await ShardRedis.open(port);
   const forwarding = isForwarded ? await forwardTo(redis, port, port) : undefined;
   const { served, jobs } = redis;
+  if (lacksLocalReplica) served.link.openView = () => Promise.resolve(undefined);
   const execute = jobs.execute.bind(jobs);
   if (usesRounds) jobs.execute = (job, done) => execute({ ...job, reach: 'leaves' }, done);
   served.shard.history.observe((entries) => {
@@ -232,6 +258,25 @@ describe('the paths of Redis commands', function () {
       expect([...taken]).to.have.members(
         'job oneByOne split pointRead logWrite snapshotRead onePhase forwardedOnePhase'.split(' '),
       );
+  });
+
+  it('give the same for scripts that read locally as for those that reserve each key first', async () => {
+    const before = { ...transactionCounts };
+    const inRounds = { ...onlyJobs, usesRounds: true };
+    const property = fc.asyncProperty(scriptSteps, async (steps) => {
+      const scenario: Scenario = { database: 0, notifies: true, steps };
+      const { local_keys } = transactionCounts;
+      const expected = await observe(scenario, { ...inRounds, lacksLocalReplica: true }, new Set());
+      expect(transactionCounts).to.include({ local_keys });
+      deepStrictEqual(await observe(scenario, inRounds, new Set()), expected);
+    });
+    const popOfLongElement = [`RPUSH c ${'x'.repeat(2100)} y`, 'LPOP c'].map((each) => ({
+      afterMs: 0,
+      pipeline: [inScript(each)],
+    }));
+    await fc.assert(property, { numRuns: 1 + cases(25), examples: [[popOfLongElement]] });
+    expect(transactionCounts.local_keys).to.be.above(before.local_keys);
+    expect(transactionCounts.local_queries).to.be.above(before.local_queries);
   });
 
   it('differ for a counter that holds -0, because the increment of the log is a released format', async () => {

@@ -14,6 +14,8 @@ import type { TxnWorld } from './txn-world.js';
 const ownConflictsMax = conflictsBeforeLock + 3;
 /** Limits the rounds of one job whatever ends them, which reveals a retry that does not wait. */
 const attemptsMax = 100;
+/** Local reads may cost a job one round in each lane (T20). */
+const unconfirmedMax = 2;
 
 interface Conflicts {
   /** The number of conflicts that the job has had in rounds with other jobs. */
@@ -55,6 +57,7 @@ export function boundAttempts({ sim, coverage }: TxnWorld): () => void {
       outcomesByJob.set(job, outcomes);
       if (
         outcomes.length > attemptsMax ||
+        outcomes.filter((each) => each.startsWith('unconfirmed')).length > unconfirmedMax ||
         outcomes.filter((each) => each === 'conflict alone').length > ownConflictsMax
       )
         sim.fail(new Error(`a job makes no progress: ${outcomes.join(', ')}`));

@@ -15,7 +15,7 @@ const redisListName = 'line';
 /** With three elements of this size, a Redis list has a record for each element. */
 const elementBytes = 700;
 
-/** Executes the commands in ARGV, of which only the first one's key is declared. */
+/** Executes the commands in ARGV, whose keys need not be declared. */
 const script = `local replies = {}
 for n, text in ipairs(ARGV) do replies[n] = redis.call(unpack(cjson.decode(text))) or '' end
 return replies`;
@@ -51,6 +51,11 @@ export class ListClient {
     else if (choice < 5) await this.sendToRedis(this.drawSteps(1, 0.6), 'single-key operation ok');
     else if (choice < 6) await this.sendToRedis(this.drawSteps(length, 0), 'MULTI ok');
     else await this.sendToRedis(this.drawSteps(length, 0.6), choice < 9 ? 'MULTI ok' : 'script ok');
+  }
+
+  /** Runs a script that declares these keys, and none of its lists. */
+  async runScript(declared: readonly string[]): Promise<void> {
+    await this.sendToRedis(this.drawSteps(this.random.integer(2, 5), 0.5), 'script ok', declared);
   }
 
   /** Reads every list in one transaction, and returns whether that has succeeded. */
@@ -149,15 +154,17 @@ export class ListClient {
   private sendToRedis(
     steps: readonly TxnStep[],
     how: 'MULTI ok' | 'script ok' | 'single-key operation ok',
+    declared: readonly string[] = [steps[0]?.[1] ?? ''],
   ): Promise<readonly TxnStep[] | undefined> {
-    const first = steps[0]?.[1] ?? '';
+    const [first = ''] = declared;
     const commands = steps.map(toCommand);
     return this.record(steps, async () => {
       const texts = commands.map((command) => JSON.stringify(command));
       const source = script + this.world.scriptSuffix;
+      const call = ['EVAL', source, String(declared.length), ...declared, ...texts];
       const replies =
         how === 'script ok'
-          ? ((await this.calls.multi(first, [['EVAL', source, '1', first, ...texts]]))[0] ?? [])
+          ? ((await this.calls.multi(first, [call]))[0] ?? [])
           : await this.calls.multi(first, commands);
       this.world.coverage.count(how);
       return steps.map((step, n) =>

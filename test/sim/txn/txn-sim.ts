@@ -24,6 +24,7 @@ import { Teller } from './bank.js';
 import { raceWithExpiry } from './expiry-race.js';
 import { countForwardedCommits, PipelineForwarder } from './forwarded-pipelines.js';
 import { ListClient } from './list-client.js';
+import { LocalReadsWorkload } from './local-reads.js';
 import { RoundFaults } from './round-faults.js';
 import { requireNoPieces } from './staged-rounds.js';
 import type { TxnCalls } from './txn-calls.js';
@@ -76,6 +77,7 @@ class TxnScript implements Script {
   private readonly backlogs: readonly Backlog[];
   private readonly watchers: readonly WatchClient[];
   private readonly ranges: RangeReader;
+  private readonly localReads: LocalReadsWorkload | undefined;
   /** The shard whose leader dies after the current event. */
   private victim: GroupId | undefined;
   private work: Promise<unknown> = Promise.resolve();
@@ -103,16 +105,24 @@ class TxnScript implements Script {
       const keys = { key, prefix: n < 2, keysOnly: false };
       return new WatchClient(this.watchWorld, n, keys, random.split());
     });
+    // The expiry of hash fields needs an upgraded cluster.
+    if (plan.seed % 5 >= 3 && !plan.isUpgraded)
+      this.localReads = new LocalReadsWorkload(
+        world,
+        [firstPlace + 7, firstPlace + 8],
+        random.split(),
+      );
   }
 
   onAssembled(node: SimNode): void {
     this.watchWorld.log.follow(node);
     this.faults.follow(node);
+    this.localReads?.follow(node);
     countForwardedCommits(this.world, node);
   }
 
   async play(): Promise<void> {
-    const { random, faults, lists, tellers } = this;
+    const { random, faults, lists, tellers, localReads } = this;
     const { sim } = this.world;
     faults.faultChance = random.pick([0, 0, 0.002, 0.02]) ?? 0;
     // A plan without crashes promises its watchers that they lose no event.
@@ -134,6 +144,8 @@ class TxnScript implements Script {
       random.chance(0.4) && this.repeat(2000, () => this.backUp()),
       random.chance(0.7) && this.sendLargeJobs(),
       sim.plan.seed % 2 === 1 && this.forwardPipelines(),
+      ...(localReads?.clients.map((each) => this.repeat(thinkMs, () => localReads.operate(each))) ??
+        []),
     ]).catch((error: unknown) => {
       sim.fail(error);
     });
