@@ -131,7 +131,12 @@ export function parseInteger(name: string, text: string, min: number, max: numbe
 export const shardsHelp = 'number of shards, 1 to 1024, or auto for as few as the cluster needs';
 
 export function parseShardCount(text: string): number | 'auto' {
-  return text === 'auto' ? text : parseInteger('--shards', text, 1, 1024);
+  if (text === 'auto') return text;
+  const count = Number(text);
+  if (Number.isInteger(count) && count >= 1 && count <= 1024) return count;
+  throw new UsageError(
+    `--shards must be an integer from 1 to 1024, got '${text}'; it may also be auto`,
+  );
 }
 
 const byteUnits: Readonly<Record<string, number>> = {

@@ -220,7 +220,11 @@ describe('invalid input to the operator commands', function () {
       });
       const rows: readonly (readonly [line: string, code: number, shown: RegExp])[] = [
         ['cluster init --shards 5', 1, /cluster 'local' exists already/],
-        ['cluster init --shards 0', 2, /--shards must be an integer from 1 to 1024, got '0'/],
+        [
+          'cluster init --shards 0',
+          2,
+          /--shards must be an integer from 1 to 1024, got '0'; it may also be auto/,
+        ],
         ['cluster settings speed 9', 1, /unknown setting 'speed': use one of suspectAfterMs/],
         ['cluster settings repairsMax 65', 1, /repairsMax must be an integer from 0 to 64, got 65/],
         [
