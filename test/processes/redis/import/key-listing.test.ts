@@ -11,6 +11,21 @@ describe("an import's listing of the keys in Quorate", function () {
   this.timeout(180_000);
   const getTarget = useTarget({ nodes: 3, shards: 4 });
 
+  it('sees a database that another client has filled since the last INFO', async () => {
+    const { plainPort, redis } = getTarget();
+    const connection = await RedisConnection.open(
+      parseRedisUrl(`redis://127.0.0.1:${plainPort}`, 30_000),
+    );
+    try {
+      for (const database of [1, 2, 3]) {
+        await redis.askAll([`SELECT ${database}`, 'SET a 1', 'SELECT 0']);
+        expect((await connection.readInfoOfPrimaries()).join()).to.contain(`db${database}:keys=1,`);
+      }
+    } finally {
+      connection.close();
+    }
+  });
+
   it('is complete although the node that serves it is killed', async () => {
     const { cluster, redis } = getTarget();
     const [tagCount, keysPerTag] = [60, 100];
