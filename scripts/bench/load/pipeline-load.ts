@@ -5,6 +5,7 @@
 import { once } from 'node:events';
 import { connect, type ClientHttp2Session } from 'node:http2';
 import type { BatchReply } from '../../../proto/messages.js';
+import { timeoutMsMax } from '../../../src/client/client-options.js';
 import { MiB } from '../../../src/runtime/bytes.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { readMessages } from '../coordination/grpc-connection.js';
@@ -45,8 +46,10 @@ class BatchTemplate {
     const operations = Buffer.alloc(keyNumbers.length * encoded.length, encoded);
     for (const [n, keyNumber] of keyNumbers.entries())
       writeKey(keyNumber, operations, n * encoded.length + keyOffset);
+    // With the longest deadline, queueing on a slow machine shows as latency, and not as a failure.
+    const head = rpc.pipeline.request.encode({ id, timeoutMs: timeoutMsMax });
     // Concatenated protobuf messages decode as one merged message.
-    return frameMessage(Buffer.concat([rpc.pipeline.request.encode({ id }), operations]));
+    return frameMessage(Buffer.concat([head, operations]));
   }
 }
 

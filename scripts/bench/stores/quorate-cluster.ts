@@ -87,7 +87,7 @@ async function findFollower(cluster: LocalCluster, client: QuorateClient): Promi
   };
 }
 
-/** Runs unary puts on 64 connections, and rejects if any of them fails. */
+/** Runs unary puts on 64 connections with the longest deadline, and rejects if any of them fails. */
 export async function runPuts(
   addresses: readonly string[],
   streams: number,
@@ -101,6 +101,7 @@ export async function runPuts(
     connections: 64,
     streams,
     nextKey,
+    timeoutMs: timeoutMsMax,
   });
   if (stats.failures > 0) throw new Error(`${stats.failures} puts failed`);
   return stats;
@@ -127,7 +128,7 @@ export async function connectGrpcStore(
   { cluster, system }: ProbedCluster,
   Client = QuorateClient,
 ): Promise<ComparedStore> {
-  // The other load generators set no deadline, so that queueing shows as latency, not as failure.
+  // With the longest deadline, queueing shows as latency, not as failure.
   const client = new Client({
     endpoints: cluster.endpoints,
     timeoutMs: timeoutMsMax,

@@ -4,7 +4,7 @@ import { runPipelineLoad } from '../../../scripts/bench/load/pipeline-load.js';
 import { runPuts } from '../../../scripts/bench/stores/quorate-cluster.js';
 import { withCluster } from '../support/fixture.js';
 
-/** The load is a fixed number of operations, so that a slow machine runs the same test. */
+/** The load is a fixed number of operations with the longest deadline, so that a slow machine runs the same test. */
 const operations = 5000;
 
 describe('a cluster under load', function () {
