@@ -70,7 +70,8 @@ function adviseInstances(nodes: readonly MeasuredNode[]): Advice[] {
       text: `${nameNodes(limited)} stayed busy for five minutes, with at least ${countNoun(cores, 'idle core')} on the same machine`,
       remedy:
         'A node uses about one core. Run more nodes on each machine with the server option `--instances`, and allow ' +
-        'at least 1 GiB of memory for each. That does not help if `quorate slot hot` shows that the load is on one slot.',
+        'at least 1 GiB of memory for each. Spread the clients over them. Each needs a shard to lead, so wait for the ' +
+        'autopilot to add shards, or use `quorate shard split`. That does not help if `quorate slot hot` shows that the load is on one slot.',
     },
   ];
 }

@@ -7,6 +7,7 @@
  */
 import type { AutopilotProblem } from '../../../proto/messages.js';
 import type { NodeId } from '../../../raft/index.js';
+import { instanceLabel } from '../../config/instance-label.js';
 import { MiB } from '../../runtime/bytes.js';
 import { Placement, type Refusal } from '../../meta/topology/placement.js';
 import { getSetting } from '../../meta/topology/settings.js';
@@ -90,19 +91,24 @@ export function* splitLargeShards(input: RuleInput): Generator<Action> {
 
 /**
  * Splits shards until every node holds a replica. A node that only follows is no reason to split,
- * because the same load costs more on more shards. A hold on any shard stops this rule, because more
- * shards would revert a manual merge.
+ * because the same load costs more on more shards. However, an operator adds instances to use more
+ * cores, so a cluster that has them gets one shard per node, as from `--bootstrap-shards auto`. A hold
+ * on any shard stops this rule, because more shards would revert a manual merge.
  */
 export function* splitForIdleNodes(input: RuleInput): Generator<Action> {
   const { topology, placement, isHeld } = input;
   const shard = chooseShardForIdleNode(input);
   const half = shard && chooseHalf(input, shard);
   if (shard === undefined || half === undefined || topology.shards.some(isHeld)) return;
-  const idle = listIdleNodes(topology).filter(
-    (node) =>
-      placement.hasRoom(node, 0) &&
-      (!awaitsCopies(topology, shard) || isAsSafe(input, shard, [node])),
-  );
+  const canTakeReplica = (node: NodeId): boolean =>
+    placement.hasRoom(node, 0) &&
+    (!awaitsCopies(topology, shard) || isAsSafe(input, shard, [node]));
+  if (listSecondaryInstances(topology).some(canTakeReplica)) {
+    const reason = `there are fewer shards than the ${countUpNodes(topology)} nodes, so not every instance can lead one`;
+    yield splitShard(input, shard, half, { reason, shards: topology.shards });
+    return;
+  }
+  const idle = listIdleNodes(topology).filter(canTakeReplica);
   if (idle.length === 0) return;
   // If the balancer can give an idle node one of the existing replicas, no new shard is needed yet.
   const move = nextReplicaMove(topology, placement, (each) => !awaitsCopies(topology, each));
@@ -118,15 +124,23 @@ function listIdleNodes({ nodes, shards, slots, pins }: Topology): readonly NodeI
   return nodes.filter(({ id, state }) => state === 'up' && !used.has(id)).map(({ id }) => id);
 }
 
+/** Lists the instances that are up, except the first of each machine. */
+function listSecondaryInstances({ nodes }: Topology): readonly NodeId[] {
+  return nodes
+    .filter(({ state, labels }) => state === 'up' && (labels[instanceLabel] ?? '1') !== '1')
+    .map(({ id }) => id);
+}
+
 /**
- * Chooses the shard to split if a node is idle, and there are fewer shards than nodes. It takes the
- * largest one that has at least the average number of slots, because a few huge slots cannot be
- * divided evenly.
+ * Chooses the shard to split if there are fewer shards than nodes, and a node is idle or a machine
+ * has several instances. It takes the largest one that has at least the average number of slots,
+ * because a few huge slots cannot be divided evenly.
  */
 function chooseShardForIdleNode(cluster: MeasuredCluster): ShardRecord | undefined {
   const { topology } = cluster;
   const serving = listSmallestFirst(cluster).filter((each) => each.slotCount > 0);
-  if (serving.length >= countUpNodes(topology) || listIdleNodes(topology).length === 0)
+  if (serving.length >= countUpNodes(topology)) return undefined;
+  if (listIdleNodes(topology).length === 0 && listSecondaryInstances(topology).length === 0)
     return undefined;
   return serving.findLast((each) => each.slotCount >= Math.floor(slotCount / serving.length))
     ?.shard;

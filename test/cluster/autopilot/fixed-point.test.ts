@@ -39,7 +39,7 @@ describe('the autopilot as a whole', function () {
             labels: {
               host: `h${host}`,
               ...(zone && { zone }),
-              ...(instances > 1 && { instance: `${at + 1}` }),
+              ...(instances > 1 && { 'host-instance': `${at + 1}` }),
             },
             weight,
             ...(!isRoomy && {

@@ -1,5 +1,9 @@
 import { expect } from 'chai';
-import { GiB, type ModelCluster } from '../../../scripts/bench/autopilot/model-cluster.js';
+import {
+  GiB,
+  ModelCluster,
+  type ModelNode,
+} from '../../../scripts/bench/autopilot/model-cluster.js';
 import { planNextAction } from '../../../src/cluster/autopilot/plan.js';
 import { getDatabaseSlot } from '../../../src/slots/databases.js';
 import { slotCount } from '../../../src/slots/slot.js';
@@ -63,6 +67,21 @@ describe('automatic splits and merges', () => {
     });
     expect(shardCounts).to.deep.equal([2, 2, 2, 3]);
     expect(takeActions(cluster)[0]).to.contain('node 4 would otherwise hold no replica');
+  });
+
+  it('gives instances that are added later a shard each to lead, as a bootstrap with auto does', () => {
+    const listInstances = (instance: number): ModelNode[] =>
+      Array.from('abc', (host) => ({ labels: { host, 'host-instance': String(instance) } }));
+    const cluster = new ModelCluster(listInstances(1), { shards: 1, replication: 3, settings: {} });
+    cluster.settle();
+    expect(takeActions(cluster)).to.deep.equal([]);
+    for (const node of [2, 3, 4].flatMap(listInstances)) cluster.addNode(node);
+    cluster.settle();
+    const { nodes, shards } = cluster.topology;
+    expect(shards.map(({ replicas }) => replicas[0]?.node)).to.have.members(
+      nodes.map(({ id }) => id),
+    );
+    expect(countReplicas(cluster)).to.deep.equal(nodes.map(() => 3));
   });
 
   it('gives every node of a large zone a replica', () => {
