@@ -8,6 +8,7 @@ import { describePlan, findTarget, summarizeAutopilot } from '../overview/autopi
 import { describeBackups } from '../overview/backups.js';
 import { findLabel } from '../overview/failure-domains.js';
 import { computeFaultTolerance } from '../overview/fault-tolerance.js';
+import { listLoadAdvice } from '../overview/load-advice.js';
 import {
   gatherOverview,
   metadataGroupId,
@@ -107,6 +108,7 @@ export class ClusterStatus {
       hasQuorum: groups.slice(0, 1).every(hasQuorum),
       problems: problems.filter((problem) => !omitted.has(problem)),
       problemsOmitted: omitted.size,
+      advice: listLoadAdvice(overview),
       nodes: this.summarizeNodes(overview),
       groups: summarizeGroups(overview, problems),
       openMigrations: topology.migrations.filter(isUnfinished).length,

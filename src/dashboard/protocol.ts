@@ -95,6 +95,11 @@ export interface Overview extends Gathered {
   /** The most severe problems first. Of the problems of shards, it has at most 100. */
   readonly problems: readonly Problem[];
   readonly problemsOmitted: number;
+  /**
+   * How to relieve busy nodes. Advice does not affect the cluster's health. Behind a load balancer,
+   * the reply may come from a node of release 0.4.0, which omits this field.
+   */
+  readonly advice?: readonly Pick<Problem, 'text' | 'remedy'>[];
   /** All nodes except the removed ones. */
   readonly nodes: readonly NodeSummary[];
   /** The metadata group, whose id is 0, and then all shards. */

@@ -4,6 +4,7 @@ import { createServer, type Server } from 'node:http';
 import type { AddressInfo } from 'node:net';
 import type {
   ChangeClusterReply,
+  CpuLoad,
   KeyWatchRequest,
   PreviewChangeReply,
   ScanRequest,
@@ -53,6 +54,7 @@ export class FakeNode implements ClusterSource {
   /** The error with which a node answers every call. */
   readonly failures = new Map<number, KvError>();
   readonly samples = new Map<number, StatsSample[]>();
+  readonly cpuLoads = new Map<number, CpuLoad>();
   readonly server: Server;
   state: Topology;
   /** Runs when a change arrives, before it is applied. It may throw or wait. */
@@ -171,7 +173,8 @@ export class FakeNode implements ClusterSource {
   /** Every slot has one key of 10 bytes, and its number is its load. */
   private answer(node: number, path: string, request: object): object {
     if (this.reply?.version !== this.state.version) this.reply = buildOperatorReply(this.state);
-    if (path === rpc.status.path) return createStatus(this.reply, node);
+    if (path === rpc.status.path)
+      return { ...createStatus(this.reply, node), cpuLoad: this.cpuLoads.get(node) ?? null };
     if (path === rpc.stats.path) return { samples: this.samples.get(node) ?? [] };
     if (path === rpc.transferLeader.path) return { leaderNode: 0 };
     const { shardId } = request as ShardFiguresRequest;

@@ -28,7 +28,7 @@ import {
 } from '../text/format.js';
 import { AutopilotCard } from './autopilot.js';
 import { chartsIntervalMs } from './charts.js';
-import { Problems } from './problems.js';
+import { LoadAdvice, Problems } from './problems.js';
 import { ShardGrid } from './shard-grid.js';
 
 const sparklineSamples = 60;
@@ -47,6 +47,7 @@ export function OverviewPage(): JSX.Element {
       </PageHeader>
       {!isDisconnected && <Health />}
       <Problems problems={problems} omitted={problemsOmitted} />
+      <LoadAdvice advice={overview.advice ?? []} />
       <Tiles />
       <Card title="Nodes" remark={formatCount(nodes.length)}>
         <Table label="Nodes" columns={columns} rows={nodes} identify={({ id }) => id} />

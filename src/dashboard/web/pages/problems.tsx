@@ -1,7 +1,7 @@
-/** Lists problems with their remedies. Shards that have the same problem share one entry. */
+/** Lists problems and advice with their remedies. Shards that have the same problem share one entry. */
 import type { JSX } from 'preact';
 import { useState } from 'preact/hooks';
-import type { Problem } from '../../protocol.js';
+import type { Overview, Problem } from '../../protocol.js';
 import { Card } from '../components/card.js';
 import { GroupLink, metadataGroupId, nameGroup, NodeLink } from '../components/cluster.js';
 import { Badge, type Tone } from '../components/status.js';
@@ -64,6 +64,29 @@ export function Problems({ problems, omitted = 0 }: ProblemsProps): JSX.Element 
       <ul class="problems">
         {(isExpanded ? entries : entries.slice(0, entriesAtFirst)).map((entry, at) => (
           <ProblemEntry key={at} entry={entry} isPartial={omitted > 0} />
+        ))}
+      </ul>
+    </Card>
+  );
+}
+
+export function LoadAdvice({ advice }: Required<Pick<Overview, 'advice'>>): JSX.Element | null {
+  if (advice.length === 0) return null;
+  return (
+    <Card title="Advice on load">
+      <ul class="problems">
+        {advice.map(({ text, remedy }, at) => (
+          <li key={at}>
+            <Badge tone="neutral">Advice</Badge>
+            <div>
+              <strong>
+                <Sentence text={text} />
+              </strong>
+              <p class="muted">
+                <Sentence text={remedy} />
+              </p>
+            </div>
+          </li>
         ))}
       </ul>
     </Card>
