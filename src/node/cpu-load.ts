@@ -14,6 +14,11 @@ const sampleIntervalMs = 30_000;
 const intervalsPerWindow = 10;
 /** The unit of the times in /proc/stat. */
 const clockTickMs = 10;
+/**
+ * A core counts as spare although up to this share of it is in use. A busy node's other threads always
+ * take a little, so a machine with two cores would otherwise never have a spare one.
+ */
+const spareCoreUseMax = 0.3;
 
 export interface CpuCounters {
   readonly eventLoopBusyMs: number;
@@ -83,9 +88,10 @@ export class CpuLoadWindow {
       (last[counter] - first[counter]) / (last.atMs - first.atMs);
     // Each instance has a claim to one core, even while it does not use it.
     const unclaimed = last.coresMax - this.siblings - Math.max(1, average('processMs'));
+    const unused = Math.min(average('idleMs'), unclaimed);
     return {
       eventLoopPercent: Math.round(100 * average('eventLoopBusyMs')),
-      spareCores: Math.max(0, Math.floor(Math.min(average('idleMs'), unclaimed))),
+      spareCores: Math.max(0, Math.floor(unused + spareCoreUseMax)),
     };
   }
 

@@ -39,10 +39,16 @@ describe('the CPU load of a node', () => {
   });
 
   it('counts no core as spare that a limit, another instance or another program takes', () => {
-    expect(new Machine(4).run(5)).to.include({ spareCores: 2 });
+    expect(new Machine(4).run(5, { process: 1.4 })).to.include({ spareCores: 2 });
     expect(new Machine(0.5).run(5)).to.include({ spareCores: 0 });
     expect(new Machine(16, 16).run(5)).to.include({ spareCores: 0 });
-    expect(new Machine(16).run(5, { idle: 0.8 })).to.include({ spareCores: 0 });
+    expect(new Machine(16).run(5, { idle: 0.6 })).to.include({ spareCores: 0 });
+  });
+
+  it('counts the second of two cores as spare, although the other threads use a little of it', () => {
+    // These figures are from a node that redis-benchmark saturated with pipelines of SET.
+    const load = new Machine(2).run(5, { loop: 0.98, process: 1.06, idle: 0.82 });
+    expect(load).to.deep.equal({ eventLoopPercent: 98, spareCores: 1 });
   });
 
   function readWith(files: Readonly<Record<string, string>>): CpuCounters {
