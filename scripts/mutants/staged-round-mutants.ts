@@ -43,6 +43,14 @@ export const stagedRoundMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('shard/transactions/stage-entries', 'T12')],
   },
   {
+    name: 'txn-bulk-overwrite',
+    breaks: 'A bulk piece overwrites elements, and leaves their old scores in the index (D296)',
+    file: 'src/shard/executor/write-set.ts',
+    find: 'const isNew = collection.stored === undefined;',
+    replace: 'const isNew = true;',
+    checks: [tests('shard/transactions/large-writes', 'D296')],
+  },
+  {
     name: 'txn-piece-out-of-order',
     breaks: 'A shard stores a piece although an earlier one is missing (T12)',
     file: 'src/shard/apply/transactions/stage-applier.ts',

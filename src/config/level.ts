@@ -170,6 +170,11 @@ export const featureTable = {
     isInternal: true,
     summary: 'A forwarded MSET or pipeline of writes within one shard needs no transaction',
   },
+  bulkPieces: {
+    level: 7,
+    isInternal: true,
+    summary: 'A large new collection is stored in bulk, without looking for old elements',
+  },
   redisPeers: {
     level: 7,
     summary: 'PUBLISH, PUBSUB and CLIENT on the plain Redis port cover the clients of all nodes',

@@ -40,6 +40,7 @@ import {
 import { encodeSessionRecord, encodeValue } from '../../src/shard/apply/codecs/value-codec.js';
 import { BufferedSession } from '../../src/shard/apply/sessions/session-buffer.js';
 import * as rounds from '../../src/shard/apply/transactions/commands.js';
+import { packNewElements } from '../../src/shard/apply/transactions/new-elements.js';
 import { encodePrepare } from '../../src/shard/apply/transactions/part-codec.js';
 import type { Part } from '../../src/shard/apply/transactions/part.js';
 import type { StageStep } from '../../src/shard/apply/transactions/stage.js';
@@ -225,7 +226,10 @@ const commands: Readonly<
   ),
 };
 
-const stageSteps: ByKind<Exclude<StageStep, { readonly kind: 'piece' }>> = {
+const newElements = packNewElements(home, [{ kind: 'put', key, type: 'hash', content: value }]);
+const bulkPiece = { parts: [], keptCollections: [], newElements };
+const stageSteps: Record<Exclude<StageStep['kind'], 'piece'> | 'bulkPiece', StageStep> = {
+  bulkPiece: { kind: 'piece', isLast: false, piece: bulkPiece },
   lock: { kind: 'lock', slots: [{ slot: home, change: 5, lastPin: 2 }], footprint: [6] },
   time: { kind: 'time', logTimeMs: 9 },
 };

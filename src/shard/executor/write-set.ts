@@ -159,6 +159,7 @@ export class WriteSetBuilder {
     const value = encodeMetadata(collectionId, collection, features);
     this.add(writeSet, { kind: 'store', key, type, value, expiresAtMs, isExpanded: true });
     if (keyspace.work.charge()) await keyspace.work.pause();
+    const isNew = collection.stored === undefined;
     await keyspace.work.forEach(
       collection.elementChanges(),
       ({ id, content, type = collection.type }) => {
@@ -166,7 +167,9 @@ export class WriteSetBuilder {
         const key = Buffer.concat([collectionId, id]);
         this.add(
           writeSet,
-          content === undefined ? { kind: 'take', key } : { kind: 'put', key, type, content },
+          content === undefined
+            ? { kind: 'take', key }
+            : { kind: 'put', key, type, content, isNew },
         );
       },
     );

@@ -42,7 +42,8 @@ export function encodeElement({ type, change, content }: StoredElement): Uint8Ar
   const bytes = Buffer.allocUnsafe(headerBytes + content.byteLength);
   bytes[0] = formatVersion;
   bytes[1] = encodeElementType(type);
-  bytes.writeBigUInt64BE(BigInt(change), 2);
+  bytes.writeUInt32BE(Math.floor(change / 2 ** 32), 2);
+  bytes.writeUInt32BE(change >>> 0, 6);
   bytes.set(content, headerBytes);
   return bytes;
 }
@@ -85,27 +86,36 @@ function checkRecordHeader(stored: Uint8Array, bytesMin: number, recordName: str
   return bytes;
 }
 
-/** Returns the score index key of a sorted set member or an expiring field, or undefined for other types. */
-export function encodeScoreKey(
-  key: Uint8Array,
-  { type, content }: Pick<StoredElement, 'type' | 'content'>,
-): Uint8Array | undefined {
+/**
+ * Returns the score index key for the record of a sorted set member or an expiring field, or undefined
+ * for other types. Every replica calls this for each element, so it allocates only the result.
+ */
+export function deriveScoreKey(key: Uint8Array, stored: Uint8Array): Uint8Array | undefined {
+  const record = checkRecordHeader(stored, headerBytes, 'element');
+  const type = decodeElementType(record[1] ?? 0);
   if (type !== 'zset' && type !== 'expiringField') return undefined;
-  return Buffer.concat([
-    key.subarray(0, collectionIdBytes),
-    encodeSortableScore(asBuffer(content).readDoubleBE()),
-    key.subarray(collectionIdBytes + hashBytes),
-  ]);
+  const idBytes = Math.min(key.length, collectionIdBytes);
+  const nameBytes = Math.max(0, key.length - collectionIdBytes - hashBytes);
+  const scoreKey = Buffer.allocUnsafe(idBytes + scoreBytes + nameBytes);
+  // The first copy places the name, and the second the id. The score then overwrites what lies between.
+  scoreKey.set(key, scoreKey.length - key.length);
+  for (let at = 0; at < idBytes; at++) scoreKey[at] = key[at] ?? 0;
+  writeSortableScore(scoreKey, idBytes, record.readDoubleBE(headerBytes));
+  return scoreKey;
 }
 
 /** Encodes a score so that byte order equals numeric order. -0 is encoded as 0. */
 export function encodeSortableScore(score: number): Buffer {
-  const bytes = Buffer.allocUnsafe(8);
-  bytes.writeDoubleBE(score + 0);
-  const isNegative = (bytes[0] ?? 0) >= 0x80;
-  if (!isNegative) bytes[0] = (bytes[0] ?? 0) | 0x80;
-  else for (let at = 0; at < 8; at++) bytes[at] = ~(bytes[at] ?? 0);
+  const bytes = Buffer.allocUnsafe(scoreBytes);
+  writeSortableScore(bytes, 0, score);
   return bytes;
+}
+
+function writeSortableScore(bytes: Buffer, from: number, score: number): void {
+  bytes.writeDoubleBE(score + 0, from);
+  const isNegative = (bytes[from] ?? 0) >= 0x80;
+  if (!isNegative) bytes[from] = (bytes[from] ?? 0) | 0x80;
+  else for (let at = from; at < from + scoreBytes; at++) bytes[at] = ~(bytes[at] ?? 0);
 }
 
 const scoreScratch = new DataView(new ArrayBuffer(scoreBytes));

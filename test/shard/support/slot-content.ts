@@ -26,7 +26,7 @@ import {
 import {
   collectionIdBytes,
   decodeElement,
-  encodeScoreKey,
+  deriveScoreKey,
 } from '../../../src/shard/values/element-codec.js';
 import { text } from './command-texts.js';
 import type { Model, ModelElement } from './model.js';
@@ -133,7 +133,7 @@ class Content implements SlotContent {
     else if (kind === KeyKind.element) {
       const { type, change, content } = decodeElement(stored);
       this.elements.set(name, { type, change, content: text(content) });
-      const score = encodeScoreKey(userKey, { type, content });
+      const score = deriveScoreKey(userKey, stored);
       if (score !== undefined) this.wantedScores.push(text(score));
     } else return;
     this.bytes += userKey.byteLength + stored.byteLength;

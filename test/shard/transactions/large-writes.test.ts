@@ -1,5 +1,6 @@
 /** Counts the log entries and queries of large writes, because those determine their time. */
 import { expect } from 'chai';
+import { supportedClusterLevel } from '../../../src/config/level.js';
 import { sumBy } from '../../../src/runtime/collections.js';
 import type { ReadRequest } from '../../../src/shard/transactions/calls.js';
 import { defaultRoundLimits } from '../../../src/shard/transactions/round-limits.js';
@@ -28,6 +29,7 @@ describe('the work of a large write', () => {
   });
   beforeEach(() => {
     reads = [];
+    world.level = supportedClusterLevel;
     world.link.history.length = 0;
   });
   after(() => world.close());
@@ -38,14 +40,34 @@ describe('the work of a large write', () => {
       (shard) => world.link.history.filter((call) => call === `stage ${shard}`).length - 1,
     );
 
-  it('takes pieces of full size if the other shards are only read', async () => {
-    expect(await redis.run(`ZUNIONSTORE ${target} 2 ${a} ${b}`)).to.deep.equal([2400]);
-    expect(countPieces()).to.deep.equal([5, 1, 1]);
-  });
+  // From level 7 on, the elements of a new collection travel in bulk pieces.
+  for (const [level, alone, shared] of [
+    [6, 5, 7],
+    [7, 2, 3],
+  ] as const) {
+    it(`takes pieces of full size if the other shards are only read, at level ${level}`, async () => {
+      world.level = level;
+      expect(await redis.run(`ZUNIONSTORE ${target} 2 ${a} ${b}`)).to.deep.equal([2400]);
+      expect(countPieces()).to.deep.equal([alone, 1, 1]);
+      const [stored, computed] = await redis.run(
+        `ZRANGE ${target} 0 -1 WITHSCORES`,
+        `ZUNION 2 ${a} ${b} WITHSCORES`,
+      );
+      expect(stored).to.have.length(4800).and.deep.equal(computed);
+    });
 
-  it('takes pieces of half the size if two shards write much', async () => {
-    await redis.run(`COPY ${b} ${besideKey(target)}`, `COPY ${b} ${besideKey(a)}`);
-    expect(countPieces()).to.deep.equal([7, 7, 1]);
+    it(`takes pieces of half the size if two shards write much, at level ${level}`, async () => {
+      world.level = level;
+      await redis.run(`COPY ${b} ${besideKey(target, level)}`, `COPY ${b} ${besideKey(a, level)}`);
+      expect(countPieces()).to.deep.equal([shared, shared, 1]);
+    });
+  }
+
+  it('D296: replaces the old elements of a collection that already exists', async () => {
+    const key = besideKey(target, 'existing');
+    for (const score of [1, 2])
+      await redis.run(['ZADD', key, 0, 'first', ...listMembers(0).flatMap((n) => [score, n])]);
+    expect(await redis.run(`ZRANGEBYSCORE ${key} 0 1`)).to.deep.equal([['first']]);
   });
 
   for (const [command, count, last] of [

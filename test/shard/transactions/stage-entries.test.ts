@@ -1,5 +1,6 @@
 import { expect } from 'chai';
 import { groupId } from '../../../raft/index.js';
+import { encodeMigrationStep } from '../../../src/shard/apply/codecs/command-codec.js';
 import {
   encodeDecideCommand,
   encodeFinishPieceCommand,
@@ -12,14 +13,16 @@ import type {
   PartMutation,
 } from '../../../src/shard/apply/transactions/part.js';
 import type { SlotVersion, StageStep } from '../../../src/shard/apply/transactions/stage.js';
+import { SlotOwnership } from '../../../src/shard/migration/slot-state.js';
 import { cutIntoPieces } from '../../../src/shard/transactions/coordinator/pieces.js';
 import { RoundTimes } from '../../../src/shard/transactions/coordinator/round-times.js';
 import type { LoadedKey } from '../../../src/shard/transactions/job.js';
 import { slotOf } from '../../../src/slots/slot.js';
-import { KeyKind, MemoryEngine } from '../../../storage/index.js';
+import { KeyKind, MemoryEngine, type Engine } from '../../../storage/index.js';
 import { bytes, put, write } from '../support/command-texts.js';
 import { change, commit, drop, expireAt, readPart, round, store, vote } from '../support/parts.js';
 import { Replica } from '../support/replica.js';
+import { slotPairs } from '../support/slot-content.js';
 
 const slot = slotOf(bytes('k'));
 const stage = (number: number, step: StageStep, logTimeMs = 1000): Uint8Array =>
@@ -125,6 +128,101 @@ describe('the log entries of a staged round', () => {
   it('never divide a change of gRPC, or the creation and removal of one key', () => {
     expect(cut(writes, undefined, true)).to.have.length(1);
     expect(cut(change(store('k', ''), drop('k'), drop('{k}1')))).to.have.length(2);
+  });
+});
+
+describe('the bulk pieces of a staged round', () => {
+  const types = ['zset', 'hash', 'expiringField', 'list'] as const;
+  const elements = [...types, ...types].map((type, n): PartMutation => ({
+    kind: 'put',
+    key: Buffer.alloc(16 + n, n),
+    type,
+    content: Buffer.alloc(8, 30 * n),
+    isNew: true,
+  }));
+
+  function cutElements(records: number, hasBulkPieces: boolean, bytes = 999): Uint8Array[] {
+    const parts = [
+      { slot, change: 1, readSet: [], changes: [change(store('k', 'new'), ...elements)] },
+    ];
+    const options = {
+      size: { records, bytes },
+      keys: { find: () => undefined },
+      needsWholeChanges: false,
+      hasBulkPieces,
+    };
+    return Array.from(cutIntoPieces(parts, options), (each, n) =>
+      stage(n + 1, { kind: 'piece', ...each }),
+    );
+  }
+
+  /** Stores the pieces for a slot that is being exported, and applies them to a snapshot's copy. */
+  async function applyPieces(
+    pieces: readonly Uint8Array[],
+  ): Promise<{ replica: Replica; lookups: number }> {
+    const source = Replica.fresh();
+    await source.one(write(put('k', 'v')));
+    await source.apply([
+      encodeMigrationStep(
+        {
+          kind: 'exportBegin',
+          id: 1,
+          peer: 2,
+          slots: [
+            {
+              slot,
+              epoch: source.machine.slotState(slot).epoch,
+              change: 0,
+              keys: 0,
+              checksum: 0,
+              logTimeMs: 0,
+            },
+          ],
+        },
+        1000,
+      ),
+    ]);
+    expect(source.machine.slotState(slot).ownership).to.equal(SlotOwnership.exporting);
+    await source.apply([lock(), ...pieces]);
+    const engine: Engine = new MemoryEngine();
+    const replica = await source.copyTo(engine, 1);
+    const read = engine.getManyWithinBytes.bind(engine);
+    let lookups = 0;
+    engine.getManyWithinBytes = (keys, ...rest) => {
+      lookups += keys.length;
+      return read(keys, ...rest);
+    };
+    await replica.apply(pieces.map(() => finish()));
+    return { replica, lookups };
+  }
+
+  it('store the same records, indexes and totals as other pieces, without a lookup for each element', async () => {
+    const plain = await applyPieces(cutElements(4, false));
+    const bulk = await applyPieces(cutElements(1, true));
+    expect(await bulk.replica.count('k', KeyKind.element)).to.equal(elements.length);
+    expect(await slotPairs(bulk.replica)).to.deep.equal(await slotPairs(plain.replica));
+    expect(bulk.replica.machine.slotState(slot)).to.deep.equal(
+      plain.replica.machine.slotState(slot),
+    );
+    expect(plain.lookups - bulk.lookups).to.equal(elements.length);
+  });
+
+  it('keep the limit on bytes', () => {
+    expect(cutElements(1, true, 10)).to.have.length(elements.length + 1);
+  });
+
+  it('T2: are refused for a slot that their round has not locked', async () => {
+    const otherLock = lock({ slot: slotOf(bytes('other')), change: 0 });
+    expect(await vote(Replica.fresh(), otherLock, ...cutElements(1, true).slice(0, 1))).to.equal(
+      'valid changed',
+    );
+  });
+
+  it('are not proposed if they are empty or malformed', () => {
+    for (const packed of [Buffer.alloc(0), Buffer.alloc(3), Buffer.alloc(9)]) {
+      const piece = { parts: [], keptCollections: [], newElements: { slot, packed } };
+      expect(() => stage(1, { kind: 'piece', piece, isLast: false })).to.throw(RangeError);
+    }
   });
 });
 

@@ -7,9 +7,8 @@ import { groupId, replicaId } from '../../../raft/index.js';
 import { toMapKey } from '../../../src/runtime/bytes.js';
 import {
   collectionIdBytes,
-  decodeElement,
   encodeElement,
-  encodeScoreKey,
+  deriveScoreKey,
 } from '../../../src/shard/values/element-codec.js';
 import { ElementReader } from '../../../src/shard/values/stored-elements.js';
 import type {
@@ -137,6 +136,6 @@ export class StoredCollection<T extends CollectionValue> {
 }
 
 function scoreKey(name: Uint8Array, element: Uint8Array): Uint8Array | undefined {
-  const score = encodeScoreKey(name, decodeElement(element));
+  const score = deriveScoreKey(name, element);
   return score && slotKey(prefix, place, KeyKind.score, score);
 }

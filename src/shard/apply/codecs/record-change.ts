@@ -3,7 +3,7 @@ import { KeyKind } from '../../../../storage/index.js';
 import type { RecordKind } from '../../migration/change-index.js';
 import type { MigrationRecord } from '../../migration/migration-step.js';
 import type { DueRecord } from './command-codec.js';
-import { decodeElement, decodeGarbageMarker, encodeScoreKey } from '../../values/element-codec.js';
+import { decodeElement, decodeGarbageMarker, deriveScoreKey } from '../../values/element-codec.js';
 import {
   buildGarbageExpiry,
   listValueExpiries,
@@ -35,7 +35,7 @@ export function checkRecord({ kind, key, change, stored }: MigrationRecord): voi
   if (stored === undefined) return;
   const found = readChangeNumber(kind, stored);
   if (found !== change) throw new RangeError(`a record is of change ${found}, not ${change}`);
-  if (kind === KeyKind.element) encodeScoreKey(key, decodeElement(stored));
+  if (kind === KeyKind.element) deriveScoreKey(key, stored);
   if (kind === KeyKind.value && !isStringWithoutExpiry(stored))
     readExpiryEntries(kind, key, stored);
 }

@@ -47,14 +47,16 @@ export type Mutation =
   | ElementMutation;
 
 /** Writes (`put`) or deletes (`take`) one element record of a collection. */
-export type ElementMutation =
-  | {
-      readonly kind: 'put';
-      readonly key: Uint8Array;
-      readonly type: ElementType;
-      readonly content: Uint8Array;
-    }
-  | { readonly kind: 'take'; readonly key: Uint8Array };
+export type ElementMutation = ElementPut | { readonly kind: 'take'; readonly key: Uint8Array };
+
+export interface ElementPut {
+  readonly kind: 'put';
+  readonly key: Uint8Array;
+  readonly type: ElementType;
+  readonly content: Uint8Array;
+  /** True if this write set creates the element's collection. Only the proposer knows this. */
+  readonly isNew?: boolean;
+}
 
 export function isElementMutation(mutation: Mutation): mutation is ElementMutation {
   return mutation.kind === 'put' || mutation.kind === 'take';

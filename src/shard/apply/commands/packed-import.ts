@@ -28,7 +28,7 @@ import { encodeExpiryKey } from '../state/expiry-index.js';
 import { checkRecord, needsLevel4, readExpiryEntries } from '../codecs/record-change.js';
 import { isStringWithoutExpiry } from '../codecs/value-codec.js';
 import type { WorkingState } from '../state/working-state.js';
-import { decodeElement, encodeScoreKey } from '../../values/element-codec.js';
+import { deriveScoreKey } from '../../values/element-codec.js';
 import {
   decodeRecord,
   type PackedChunk,
@@ -130,7 +130,7 @@ function storePart(store: TaskStore, request: ImportRequest, part: AcceptedPart)
     totals.checksum = addChecksum(totals.checksum, computeRecordChecksum(kind, key, stored));
     if (kind === KeyKind.value && isStringWithoutExpiry(stored)) continue;
     totals.hasLevel4Records ||= needsLevel4(kind, stored);
-    const score = kind === KeyKind.element ? encodeScoreKey(key, decodeElement(stored)) : undefined;
+    const score = kind === KeyKind.element ? deriveScoreKey(key, stored) : undefined;
     if (score !== undefined) store.put(slotKey(prefix, part, KeyKind.score, score), noBytes);
     for (const due of readExpiryEntries(kind, key, stored)) {
       store.put(encodeExpiryKey(prefix, part, { slot, ...due }), noBytes);

@@ -14,6 +14,7 @@ import {
   slotRange,
   type EngineBatch,
   type KeyRange,
+  type Pair,
   type SlotInstance,
 } from '../../../../storage/index.js';
 import { noBytes } from '../../../runtime/bytes.js';
@@ -26,7 +27,7 @@ import {
   computeRecordChecksum,
   subtractChecksum,
 } from '../codecs/content-checksum.js';
-import { decodeElement, encodeScoreKey } from '../../values/element-codec.js';
+import { deriveScoreKey } from '../../values/element-codec.js';
 import { tallyValue, type TallyChange } from './expiring-keys.js';
 import { encodeExpiryKey } from './expiry-index.js';
 import type { KeyIndex } from './key-index.js';
@@ -380,6 +381,20 @@ export class WorkingState {
     this.recordInChangeIndex(slot, kind, key);
   }
 
+  /**
+   * Inserts element records that are known not to exist. They bypass the overlay, so nothing else in
+   * this batch may use them.
+   */
+  addNewElements(slot: Slot, records: readonly Pair[]): void {
+    // The entries of the score index stay together, because RocksDB inserts ascending keys faster.
+    for (const { key, value } of records) this.addToTotals(slot, KeyKind.element, key, value);
+    const instance = this.getSlotInstance(slot);
+    for (const { key, value } of records) {
+      this.batch.put(slotKey(this.prefix, instance, KeyKind.element, key), value);
+      this.recordInChangeIndex(slot, KeyKind.element, key);
+    }
+  }
+
   private recordInsert(slot: Slot, key: Uint8Array): void {
     this.insertedKeys.push({ slot, key });
     this.keyIndex.addEntry(this.batch, this.getSlotInstance(slot), key);
@@ -409,7 +424,7 @@ export class WorkingState {
     stored: Uint8Array,
     delta: CountDelta,
   ): void {
-    const name = encodeScoreKey(key, decodeElement(stored));
+    const name = deriveScoreKey(key, stored);
     if (name === undefined) return;
     const scoreKey = slotKey(this.prefix, this.getSlotInstance(slot), KeyKind.score, name);
     if (delta > 0) this.batch.put(scoreKey, noBytes);

@@ -7,6 +7,7 @@
 import { isServing } from '../../migration/slot-state.js';
 import type { ApplySteps } from '../apply-steps.js';
 import type { WorkingState } from '../state/working-state.js';
+import { unpackNewElements } from './new-elements.js';
 import { applyPart, areRequestsNew } from './part-applier.js';
 import { formatRoundId, type Finish, type Vote } from './part.js';
 import type { Decide, Piece, SlotVersion, Stage, StagedCommand } from './stage.js';
@@ -46,6 +47,8 @@ function* applyStage(state: WorkingState, stage: Stage, encoded: Uint8Array): Ap
     rounds.advance(batch, { ...prepared, preparedAtMs, progress });
     return 'valid';
   }
+  const { newElements } = step.piece;
+  if (newElements !== undefined && locks.get(newElements.slot) !== prepared) return 'changed';
   for (const part of step.piece.parts)
     if (locks.get(part.slot) !== prepared || !(yield* areRequestsNew(state, part)))
       return 'changed';
@@ -84,6 +87,10 @@ function* finishPiece(
     return;
   }
   if (piece === undefined) throw new Error('a piece of a staged round is missing from the engine');
+  if (piece.newElements !== undefined) {
+    const { slot } = piece.newElements;
+    state.addNewElements(slot, unpackNewElements(piece.newElements, state.nextChange(slot)));
+  }
   for (const part of piece.parts)
     yield* applyPart(state, part, prepared.preparedAtMs, piece.keptCollections);
   progress.appliedPieces++;

@@ -8,9 +8,11 @@
  *   step = kind u8: lock (1) list of (slot u16, change number u64, last pin u64), list of hashes u32
  *                   time (2) log time u64
  *                   piece (3) is last u8, list of parts, list of collection ids
+ *                   bulk piece (4) the fields of a piece, slot u16, packed (new-elements.ts); from level 7
  */
 import type { ByteReader, ByteWriter } from '../../../runtime/bytes.js';
 import { toSlotOrPin } from '../../../slots/slot.js';
+import { checkNewElements } from './new-elements.js';
 import {
   readFinish,
   readParts,
@@ -21,7 +23,7 @@ import {
 } from './part-codec.js';
 import type { Stage, StagedCommand, StageStep } from './stage.js';
 
-const stepCodes = { lock: 1, time: 2, piece: 3 } as const;
+const stepCodes = { lock: 1, time: 2, piece: 3, bulkPiece: 4 } as const;
 
 export function decodeStagedCommand(
   reader: ByteReader,
@@ -42,7 +44,8 @@ export function decodeStagedCommand(
 export function writeStage(writer: ByteWriter, { round, number, step }: Stage): void {
   writeRoundId(writer, round);
   writer.u32(number);
-  writer.u8(stepCodes[step.kind]);
+  const newElements = step.kind === 'piece' ? step.piece.newElements : undefined;
+  writer.u8(stepCodes[newElements === undefined ? step.kind : 'bulkPiece']);
   switch (step.kind) {
     case 'lock':
       writer.u32(step.slots.length);
@@ -62,6 +65,10 @@ export function writeStage(writer: ByteWriter, { round, number, step }: Stage): 
       writeParts(writer, step.piece.parts);
       writer.u32(step.piece.keptCollections.length);
       for (const id of step.piece.keptCollections) writer.lengthPrefixed(id);
+      if (newElements === undefined) break;
+      checkNewElements(newElements);
+      writer.u16(newElements.slot);
+      writer.lengthPrefixed(newElements.packed);
   }
 }
 
@@ -82,10 +89,14 @@ function readStep(reader: ByteReader): StageStep {
     }
     case stepCodes.time:
       return { kind: 'time', logTimeMs: reader.u64() };
-    case stepCodes.piece: {
+    case stepCodes.piece:
+    case stepCodes.bulkPiece: {
       const [isLast, parts] = [reader.bool(), readParts(reader)];
       const keptCollections = reader.list(() => reader.lengthPrefixed());
-      return { kind: 'piece', isLast, piece: { parts, keptCollections } };
+      const piece = { parts, keptCollections };
+      if (code === stepCodes.piece) return { kind: 'piece', isLast, piece };
+      const newElements = { slot: toSlotOrPin(reader.u16()), packed: reader.lengthPrefixed() };
+      return { kind: 'piece', isLast, piece: { ...piece, newElements } };
     }
     default:
       throw new RangeError(`stage step ${code}: use a newer program`);

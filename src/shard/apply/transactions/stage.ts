@@ -26,6 +26,14 @@ export interface Piece {
    * gives them another key, as RENAME does.
    */
   readonly keptCollections: readonly Uint8Array[];
+  /** These are stored before the parts. Requires cluster level 7. */
+  readonly newElements?: NewElements;
+}
+
+/** Elements of collections that the round creates; see new-elements.ts. */
+export interface NewElements {
+  readonly slot: Slot;
+  readonly packed: Uint8Array;
 }
 
 export interface LockStep {

@@ -2,14 +2,22 @@
 import { toMapKey } from '../../../runtime/bytes.js';
 import type { Slot } from '../../../slots/slot.js';
 import { decodeValue, getCollectionId } from '../../apply/codecs/value-codec.js';
-import { isElementMutation, type Mutation } from '../../apply/commands/optimistic-commit.js';
+import {
+  isElementMutation,
+  type ElementPut,
+  type Mutation,
+} from '../../apply/commands/optimistic-commit.js';
 import { isTransient, listCollectionIds } from '../../apply/state/stored-values.js';
+import { packNewElements } from '../../apply/transactions/new-elements.js';
 import type { Part, PartChange } from '../../apply/transactions/part.js';
 import type { Piece } from '../../apply/transactions/stage.js';
 import { measureMutation } from '../../executor/write-set.js';
 import type { RoundReader } from '../job.js';
 
 type KeyFinder = Pick<RoundReader, 'find'>;
+
+/** A bulk piece holds this many times the records of another piece, because each costs that much less. */
+const bulkFactor = 4;
 
 export interface Size {
   readonly records: number;
@@ -46,16 +54,26 @@ export interface CutOptions {
   readonly keys: KeyFinder;
   /** See `RoundExecutor.needsWholeChanges`. */
   readonly needsWholeChanges: boolean;
+  /** True if the cluster level allows `Piece.newElements`. */
+  readonly hasBulkPieces?: boolean;
+}
+
+interface CutPiece {
+  readonly piece: Piece;
+  readonly isLast: boolean;
 }
 
 /** Yields at least one piece, which is empty if the shard's slots were only read. */
 export function* cutIntoPieces(
   parts: readonly Part[],
-  { size, keys, needsWholeChanges }: CutOptions,
-): Generator<{ readonly piece: Piece; readonly isLast: boolean }> {
+  { size, keys, needsWholeChanges, hasBulkPieces = false }: CutOptions,
+): Generator<CutPiece> {
   let builder = new PieceBuilder();
   for (const part of parts)
-    for (const change of part.changes) {
+    for (const [n, whole] of part.changes.entries()) {
+      // Bulk pieces overtake what the builder holds, which must not be an earlier change of this slot.
+      const mayPack = hasBulkPieces && !needsWholeChanges && n === 0;
+      const change = mayPack ? yield* cutBulkPieces(part.slot, whole, size) : whole;
       const live = listCollectionIds(change.writeSet);
       for (const unit of needsWholeChanges ? [change] : listUnits(change)) {
         const bytes = measureWriteSet(unit.writeSet, keys);
@@ -71,6 +89,39 @@ export function* cutIntoPieces(
       }
     }
   yield { piece: builder.build(), isLast: true };
+}
+
+/**
+ * Yields the elements of new collections in bulk pieces, and returns the rest of the change. That
+ * includes the last of those elements if they are too few for a piece of their own.
+ */
+function* cutBulkPieces(
+  slot: Slot,
+  change: PartChange,
+  size: Size,
+): Generator<CutPiece, PartChange> {
+  if (change.writeSet.length <= size.records) return change;
+  const rest: Mutation[] = [];
+  const puts: ElementPut[] = [];
+  let bytes = 0;
+  const takePiece = (): CutPiece => {
+    const newElements = packNewElements(slot, puts.splice(0));
+    bytes = 0;
+    return { piece: { parts: [], keptCollections: [], newElements }, isLast: false };
+  };
+  for (const mutation of change.writeSet) {
+    if (mutation.kind !== 'put' || mutation.isNew !== true) {
+      rest.push(mutation);
+      continue;
+    }
+    const addedBytes = measureMutation(mutation, 0);
+    const isFull = puts.length >= bulkFactor * size.records || bytes + addedBytes > size.bytes;
+    if (isFull && puts.length > 0) yield takePiece();
+    puts.push(mutation);
+    bytes += addedBytes;
+  }
+  if (puts.length >= size.records) yield takePiece();
+  return { ...change, writeSet: rest.concat(puts) };
 }
 
 /**
