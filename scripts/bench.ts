@@ -171,11 +171,12 @@ async function compareBuilds(
     return measureHistoryCost(options, { name, program: build.server });
   if (options.only === 'large-writes')
     return measureLargeWrites(options, { name, program: build.server });
-  if (options.only === 'large') {
+  if (options.only === 'large' || options.only === 'overload') {
+    const measure = options.only === 'large' ? measureLargeData : measureOverload;
     console.log(`Commit ${name}:`);
-    await measureLargeData({ ...options, program: build.server });
+    await measure({ ...options, program: build.server });
     console.log('\nThis build:');
-    return measureLargeData({ ...options, program: undefined });
+    return measure({ ...options, program: undefined });
   }
   const terms = options.only?.split(',').map((term) => term.trim());
   for (const compare of [compareWithCommit, compareRedisWithCommit, compareScripts]) {

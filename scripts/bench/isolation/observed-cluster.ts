@@ -14,7 +14,7 @@ import type { BystanderOptions, BystanderReport } from './bystanders.js';
 import type { TurnReport } from './turn-probe.js';
 
 /** The number of shards that `--bootstrap` creates. */
-const shards = 8;
+export const defaultShards = 8;
 const timeoutMs = 120_000;
 
 const locateProgram = (name: string): URL =>
@@ -30,6 +30,13 @@ export interface Observation<Result> {
   readonly elections: number;
 }
 
+interface ObservedClusterOptions {
+  readonly profile: boolean | undefined;
+  readonly shards?: number;
+  /** The server of another build. */
+  readonly program?: string | undefined;
+}
+
 export class ObservedCluster {
   readonly cluster: LocalCluster;
   private readonly directory: string;
@@ -41,13 +48,14 @@ export class ObservedCluster {
   }
 
   static async use(
-    { profile }: { readonly profile: boolean | undefined },
+    { profile, shards = defaultShards, program }: ObservedClusterOptions,
     measure: (observed: ObservedCluster) => Promise<void>,
   ): Promise<void> {
     const directory = mkdtempSync(join(tmpdir(), 'quorate-bench-'));
     const cluster = await LocalCluster.start({
       nodes: 3,
       shards,
+      ...(program !== undefined && { program }),
       directory,
       isTemporary: true,
       basePort: 0,
@@ -74,6 +82,11 @@ export class ObservedCluster {
 
   get pids(): readonly number[] {
     return this.cluster.ids.flatMap((id) => this.cluster.pid(id) ?? []);
+  }
+
+  /** The process ids of the load generator and of the bystanders. */
+  get clientPids(): readonly number[] {
+    return [process.pid, this.bystanders.pid].filter((pid) => pid !== undefined);
   }
 
   /** Runs `load` beside the bystanders. */

@@ -1,4 +1,4 @@
-/** `--only overload` offers one, two and three times the load that a cluster can serve. */
+/** `--only overload` offers three times the load that a cluster can serve. */
 import { defaultLimits } from '../../../src/config/limits.js';
 import type { LocalNode } from '../../../src/testing/local-cluster.js';
 import { rpc } from '../../../src/wire/rpc.js';
@@ -11,20 +11,27 @@ import {
 } from '../load/open-loop.js';
 import { encodeCommands, RespConnection } from '../load/resp-connection.js';
 import { openUnaryConnection } from '../load/unary-load.js';
+import { median } from '../median.js';
+import { readThreadCpuSeconds, sumCpuSeconds } from '../process-figures.js';
 import { warmUpSeconds } from '../warm-up.js';
+import { runOnSeparateCores } from './cpu-affinity.js';
 import { generate } from './fixtures.js';
 import { listReservedTags, listScatteredKeys } from './keys.js';
-import { ObservedCluster } from './observed-cluster.js';
+import { defaultShards, ObservedCluster, type Observation } from './observed-cluster.js';
 import { impactTitles, listImpactCells, printDetails, startTable } from './report.js';
 
 interface OverloadOptions {
   /** The duration of each rate. */
   readonly seconds: number;
+  /** How often the capacity and the overload are measured in turn. */
+  readonly turns: number;
   /** The factor by which the duration of the warm-up is multiplied. */
   readonly scale: number;
   /** Selects the loads whose names contain one of these texts. */
   readonly steps: readonly string[] | undefined;
   readonly profile: boolean | undefined;
+  /** The server of another build. */
+  readonly program?: string | undefined;
 }
 
 interface Load {
@@ -36,6 +43,7 @@ interface Load {
   connect(node: LocalNode, recorder: CallRecorder): OpenLoopConnection;
 }
 
+const overloadFactor = 3;
 const connectionsPerNode = 16;
 const keyCount = 100_000;
 const grpcDeadlineMs = 2000;
@@ -115,16 +123,33 @@ interface RunResult {
   readonly recoveryMs: number;
 }
 
-const runTitles = ['useful p99', 'rejected', 'their p50', 'their p99', 'too late', 'unsent'];
+const runTitles = [
+  'CPU us/op',
+  'loop us/op',
+  'useful p99',
+  'rejected',
+  'their p50',
+  'their p99',
+  'too late',
+  'unsent',
+];
 
-/**
- * Runs a load, and waits until the cluster has recovered. The load is an open loop at `perSecond`, or a
- * closed loop if that is undefined.
- */
+/** Returns the CPU seconds of the nodes, and those of their event loops alone. */
+function readCpuTimes(pids: readonly number[]): readonly number[] {
+  return [sumCpuSeconds(pids), readThreadCpuSeconds(pids, ({ isMain }) => isMain)];
+}
+
+interface LoadRate {
+  readonly seconds: number;
+  /** The rate of an open loop, or undefined for a closed loop. */
+  readonly perSecond?: number | undefined;
+}
+
+/** Runs a load, and waits until the cluster has recovered. */
 async function runLoad(
-  { cluster }: ObservedCluster,
+  { cluster, pids }: ObservedCluster,
   load: Load,
-  { seconds, perSecond }: { readonly seconds: number; readonly perSecond?: number },
+  { seconds, perSecond }: LoadRate,
 ): Promise<RunResult> {
   const probes = listReservedTags().map((tag) => Buffer.from(`${tag}probe`));
   const recorder = new OutcomeRecorder(load.deadlineMs);
@@ -132,11 +157,15 @@ async function runLoad(
     cluster.nodes.map((node) => load.connect(node, recorder)),
   ).flat();
   try {
+    const cpuBefore = readCpuTimes(pids);
     let unsent = 0;
     if (perSecond === undefined) await saturate(connections, { depth: load.depth, seconds });
     else unsent = await offerLoad(connections, { perSecond, seconds });
     const endMs = performance.now();
     const during = recorder.useful.summarize();
+    const cpuUs = readCpuTimes(pids).map(
+      (cpu, n) => (1e6 * (cpu - (cpuBefore[n] ?? 0))) / during.operations,
+    );
     await cluster.waitFor('the cluster has recovered', recoveryTimeoutMs, async () => {
       if (connections.some(({ pendingCount }) => pendingCount > 0)) return false;
       const puts = probes.map((key) =>
@@ -148,7 +177,15 @@ async function runLoad(
     const usefulP99Ms = recorder.useful.summarize().p99Us / 1000;
     return {
       usefulPerSecond: during.operations / during.seconds,
-      cells: [usefulP99Ms, operations, p50Us / 1000, p99Us / 1000, recorder.lateCount, unsent],
+      cells: [
+        ...cpuUs,
+        usefulP99Ms,
+        operations,
+        p50Us / 1000,
+        p99Us / 1000,
+        recorder.lateCount,
+        unsent,
+      ],
       recoveryMs: performance.now() - endMs,
     };
   } finally {
@@ -157,53 +194,65 @@ async function runLoad(
 }
 
 export async function measureOverload(options: OverloadOptions): Promise<void> {
-  const { seconds, scale, steps } = options;
-  const loads = [putLoad, defineRedisLoad('SET', 1, 32), defineRedisLoad('MSET', 10, 4)].filter(
-    ({ name }) => steps?.some((step) => name.includes(step)) ?? true,
-  );
-  if (loads.length === 0) throw new Error('--steps selects no load: name Put, SET or MSET');
+  const loads = [putLoad, defineRedisLoad('SET', 1, 32), defineRedisLoad('MSET', 10, 4)];
+  const layouts = [defaultShards, 1]
+    .map((shards) => ({
+      shards,
+      selected: loads
+        .map((load) => ({ ...load, name: `${load.name} on ${shards}` }))
+        .filter(({ name }) => options.steps?.some((step) => name.includes(step)) ?? true),
+    }))
+    .filter(({ selected }) => selected.length > 0);
+  if (layouts.length === 0) throw new Error('--steps selects no load: name Put, SET or MSET');
+  console.log('Times are in ms. The name of a load ends with the number of shards.');
+  for (const { shards, selected } of layouts) await measureLoads(selected, shards, options);
+}
+
+async function measureLoads(
+  loads: readonly Load[],
+  shards: number,
+  options: OverloadOptions,
+): Promise<void> {
+  const { seconds, scale, turns } = options;
   const bystanderOptions = { groups: [listReservedTags()], keepsKeys: true };
-  await ObservedCluster.use(options, async (observed) => {
-    console.log('Times are in ms.');
+  await ObservedCluster.use({ ...options, shards }, async (observed) => {
     const printRow = startTable(
-      [
-        'load',
-        'offered/s',
-        'useful/s',
-        'of peak',
-        ...runTitles,
-        'bystander p99',
-        ...impactTitles,
-        'recovery',
-      ],
-      'redis MSET, capacity'.length,
+      ['load', 'offered/s', 'useful/s', ...runTitles, 'bystander p99', ...impactTitles, 'recovery'],
+      'redis MSET on 8, capacity'.length,
     );
     for (const load of loads) {
-      await runLoad(observed, load, { seconds: warmUpSeconds * scale });
-      let peak = 0;
-      const measure = async (label: string, rate: { perSecond?: number }): Promise<void> => {
+      const run = async (rate: LoadRate): Promise<Observation<RunResult>> => {
         await observed.waitForPreferredLeaders();
-        const observation = await observed.observe(bystanderOptions, () =>
-          runLoad(observed, load, { seconds, ...rate }),
-        );
+        return observed.observe(bystanderOptions, () => runLoad(observed, load, rate));
+      };
+      const measure = async (label: string, perSecond?: number): Promise<number> => {
+        const observation = await run({ seconds, perSecond });
         const { usefulPerSecond, cells, recoveryMs } = observation.result;
-        peak = Math.max(peak, usefulPerSecond);
         printRow([
           `${load.name}, ${label}`,
-          rate.perSecond ?? NaN,
+          perSecond ?? NaN,
           usefulPerSecond,
-          (usefulPerSecond / peak).toFixed(2),
           ...cells,
           ...observation.bystanders.map(({ p99Ms }) => p99Ms),
           ...listImpactCells(observation),
           recoveryMs,
         ]);
         printDetails(observation);
+        return usefulPerSecond;
       };
-      await measure('capacity', {});
-      // Each rate is a multiple of the best throughput so far, in case the first run has underestimated
-      // the capacity.
-      for (const factor of [1, 2, 3]) await measure(`${factor}x`, { perSecond: factor * peak });
+      // V8 compiles again after the first connections have closed, so the warm-up has two parts.
+      for (let n = 0; n < 2; n++) await run({ seconds: warmUpSeconds * scale });
+      const ratios: number[] = [];
+      await runOnSeparateCores({ clients: observed.clientPids, nodes: observed.pids }, async () => {
+        for (let turn = 0; turn < turns; turn++) {
+          const capacity = await measure('capacity');
+          ratios.push((await measure(`${overloadFactor}x`, overloadFactor * capacity)) / capacity);
+        }
+      });
+      const [kept, least, most] = [median(ratios), Math.min(...ratios), Math.max(...ratios)].map(
+        (ratio) => ratio.toFixed(2),
+      );
+      console.log(`    ${load.name} keeps ${kept} (${least} to ${most}) of its capacity`);
     }
   });
 }
