@@ -192,7 +192,7 @@ export class ClientServices {
     const { clock, infrastructure, accessControl, transactionLink } = components;
     transactionLink.onMapVersion = (version) => feed.onMapVersion(version);
     const { transport, peerForwarder, meters } = infrastructure;
-    const { limits, deadlines, replyMemory } = this;
+    const { limits, deadlines, replyMemory, admission } = this;
     const endpoint = new PeerEndpoint({
       environment: { limits, clock, deadlines, replyMemory },
       unaryMethods: new Map([
@@ -200,10 +200,12 @@ export class ClientServices {
         ...createTransactionMethods(transactionLink.options),
       ]),
       accessControl,
+      isBusy: () => admission.limit.checkBusy(),
       onCall: (path) => meters.startRpc(toMethodLabel(path), true),
     });
     transport.callHandlers = {
-      onOutgoing: (node, channel) => peerForwarder.attach(node, channel),
+      onOutgoing: (node, channel) =>
+        peerForwarder.attach(node, channel, () => admission.limit.onPeerBusy()),
       onIncoming: (channel) => endpoint.attach(channel),
     };
     return endpoint;

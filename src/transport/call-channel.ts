@@ -25,11 +25,14 @@ export const RecordKind = {
 } as const;
 export type RecordKind = (typeof RecordKind)[keyof typeof RecordKind];
 
+/** Marks the reply of a node whose event loop is busy. Versions before 0.5.0 ignore the flag. */
+export const busyFlag = 1;
+
 export interface CallRecord {
   readonly kind: RecordKind;
   /** Matches a reply to its request. An id is used again once its reply has arrived. */
   readonly id: number;
-  /** The code of a request's RPC method, or 0 in other records. */
+  /** The code of a request's RPC method. A reply or error has `busyFlag` or 0 here. */
   readonly method: number;
   /** The time until a request's deadline, or 0 in other records. */
   readonly timeoutMs: number;

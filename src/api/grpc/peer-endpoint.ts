@@ -14,6 +14,7 @@ import { Lifetime } from '../../runtime/lifetime.js';
 import { Call } from '../../shard/base/call.js';
 import { withTimeout } from '../../runtime/waits.js';
 import {
+  busyFlag,
   createControlRecord,
   RecordKind,
   type CallChannel,
@@ -29,6 +30,8 @@ export interface PeerEndpointOptions {
   readonly environment: RpcEnvironment;
   readonly unaryMethods: UnaryMethods;
   readonly accessControl?: { readonly isEnabled: boolean };
+  /** Returns true if the replies should tell the other nodes to forward less. */
+  readonly isBusy: () => boolean;
   /** Starts timing an RPC for the metrics. The returned function takes the name of its status. */
   readonly onCall: (path: string) => (status: string) => void;
 }
@@ -203,7 +206,8 @@ class PeerCall extends Call implements DeadlineWaiter, ThrottledCall {
     if (this.isSuspended) replyFlow.addUnreadBytes(isClosed ? undefined : body.length);
     else replyFlow.end(this, isClosed ? undefined : body.length);
     this.recordStatus(isClosed ? 'CANCELLED' : status);
-    channel.queue({ kind, id: this.request.id, method: 0, timeoutMs: 0, body });
+    const flags = options.isBusy() ? busyFlag : 0;
+    channel.queue({ kind, id: this.request.id, method: flags, timeoutMs: 0, body });
     channel.scheduleFlush();
   }
 }

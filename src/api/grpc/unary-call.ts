@@ -272,7 +272,7 @@ export class UnaryCall
       const operations = hasMany ? Math.ceil(request.length / bytesPerOperation) : 1;
       this.cost = callCost + estimateCost(Math.min(operations, tickCostMax), request.length);
       this.request = request;
-      if (queue.request(this, this.cost)) this.onAdmitted();
+      if (queue.request(this, this.cost, this)) this.onAdmitted();
     }
   }
 

@@ -179,7 +179,7 @@ export class BatchPipeline {
         call.answer(failAllOperations(request, error));
       };
       deadlines.add(call);
-      if (queue?.request(waiter, cost) !== false) waiter.onAdmitted();
+      if (queue?.request(waiter, cost, call) !== false) waiter.onAdmitted();
     });
   }
 

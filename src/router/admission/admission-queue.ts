@@ -6,8 +6,9 @@
  * separate *light* lane. For example, a lone GET starts in the next tick although another client has
  * 1,000 calls waiting.
  *
- * Invariant (D303): calls are refused only if the queue has not emptied for a second (a *standing
- * queue*), and only for the connections that fill it.
+ * Invariant (D303): refusals begin only when the queue has not emptied for a second (a *standing
+ * queue*), and affect only the connections that fill it. A call is refused when it arrives at a long
+ * queue, or when it reaches the front too late to finish in time.
  *
  * A request's cost is roughly its CPU time, in units of one small operation. Lease renewals, admin
  * calls and the requests of other nodes never enter this queue.
@@ -15,7 +16,7 @@
 import { KiB } from '../../runtime/bytes.js';
 import type { Clock } from '../../runtime/clock.js';
 import { admissionCounts } from '../../observe/keyspace-counts.js';
-import { overloadedError } from '../../runtime/errors.js';
+import { overloadedError, type KvError } from '../../runtime/errors.js';
 import { oncePerTick } from '../../runtime/tasks.js';
 import { TransientMap, TransientSet } from '../../runtime/transient-map.js';
 import { ConcurrencyLimit, intervalMs, type Cohort } from './concurrency-limit.js';
@@ -31,7 +32,15 @@ export const callCost = 3;
 const bytesPerCost = 4 * KiB;
 /** The node is overloaded once its queue has not been empty for this long. */
 const standingMsMin = 1000;
+/**
+ * An overload lasts for this long after a refusal, even if the queue empties. Refusals empty it by
+ * themselves, and it would otherwise grow unchecked for `standingMsMin` again and again.
+ */
+const overloadHoldMs = 1000;
+/** A connection whose oldest call has waited at most this long gets no refusals. */
 const delayMsMax = 100;
+/** A call with this much time until its deadline is started, however long it has waited. */
+const sufficientTimeMs = 1000;
 /**
  * Fair shares are enforced only from this queue length. On a slow machine, even clients with fixed
  * concurrency keep a shorter queue standing.
@@ -59,6 +68,20 @@ export interface AdmissionWaiter {
   onAdmitted(): void;
 }
 
+/** A gRPC call or batch, which the queue may refuse while it waits. */
+export interface RefusableCall {
+  readonly deadlineMs: number;
+  /** Answers the call with an error, and removes its waiter from the queue. */
+  fail(error: KvError): void;
+}
+
+interface QueueEntry {
+  readonly cost: number;
+  readonly sinceMs: number;
+  /** Undefined for a Redis connection, which is never refused. */
+  readonly call: RefusableCall | undefined;
+}
+
 export class AdmissionQueue {
   /** The waiting gRPC calls and batches, plus the waiting Redis connections. */
   length = 0;
@@ -68,6 +91,7 @@ export class AdmissionQueue {
   private readonly heavy = new TransientSet<ConnectionQueue>();
   private tickCost = 0;
   private standingSinceMs = 0;
+  private lastRefusalMs = -Infinity;
   private readonly scheduleTick: () => void;
   private isTimerSet = false;
 
@@ -83,10 +107,17 @@ export class AdmissionQueue {
   }
 
   get isOverloaded(): boolean {
-    return this.length > 0 && this.clock.monotonicMs() - this.standingSinceMs >= standingMsMin;
+    const nowMs = this.clock.monotonicMs();
+    if (nowMs - this.lastRefusalMs < overloadHoldMs) return true;
+    return this.length > 0 && nowMs - this.standingSinceMs >= standingMsMin;
   }
 
   // ---- Called by `ConnectionQueue`
+
+  countRefusal(): void {
+    admissionCounts.refused++;
+    this.lastRefusalMs = this.clock.monotonicMs();
+  }
 
   exceedsShare(length: number): boolean {
     return this.length >= toleratedLength && length * this.heavy.size >= sharedLength;
@@ -175,7 +206,7 @@ export class ConnectionQueue {
   credit = 0;
   /** The cost of the waiting and the running requests. */
   private cost = 0;
-  private readonly waiters = new TransientMap<AdmissionWaiter, { cost: number; sinceMs: number }>();
+  private readonly waiters = new TransientMap<AdmissionWaiter, QueueEntry>();
   private readonly node: AdmissionQueue;
 
   constructor(node: AdmissionQueue) {
@@ -203,16 +234,16 @@ export class ConnectionQueue {
     // Even a short queue refuses a call that would probably time out after it has started.
     const wouldTimeOut = delayMs > (deadlineMs - node.clock.monotonicMs()) / 2;
     if (delayMs <= delayMsMax || !(wouldTimeOut || node.exceedsShare(length))) return false;
-    admissionCounts.refused++;
+    node.countRefusal();
     return true;
   }
 
   /** Returns true if the waiter may start now. Otherwise it is queued, unless it already waits. */
-  request(waiter: AdmissionWaiter, cost: number): boolean {
+  request(waiter: AdmissionWaiter, cost: number, call?: RefusableCall): boolean {
     const { node, waiters } = this;
     if (waiters.size === 0 && node.hasRoom(this.cost + cost <= lightCostMax)) return true;
     if (waiters.has(waiter)) return false;
-    waiters.set(waiter, { cost, sinceMs: node.clock.monotonicMs() });
+    waiters.set(waiter, { cost, sinceMs: node.clock.monotonicMs(), call });
     this.cost += cost;
     node.onAdded(this);
     return false;
@@ -228,9 +259,23 @@ export class ConnectionQueue {
     return true;
   }
 
+  /** Starts the oldest waiter, or refuses it if its work would probably be wasted. */
   admitNext(): void {
-    const [waiter] = this.waiters.keys();
-    if (waiter !== undefined && this.remove(waiter)) waiter.onAdmitted();
+    const [oldest] = this.waiters;
+    if (oldest === undefined) return;
+    const [waiter, { call, sinceMs }] = oldest;
+    if (call !== undefined && this.isTooLate(call.deadlineMs, sinceMs)) {
+      this.node.countRefusal();
+      call.fail(overloadError);
+    } else if (this.remove(waiter)) waiter.onAdmitted();
+  }
+
+  /** Under overload, a call is too late if it has spent most of its time waiting, and little is left. */
+  private isTooLate(deadlineMs: number, sinceMs: number): boolean {
+    if (this.isLight || !this.node.isOverloaded) return false;
+    const nowMs = this.node.clock.monotonicMs();
+    const waitedMs = nowMs - sinceMs;
+    return waitedMs > delayMsMax && deadlineMs - nowMs < Math.min(waitedMs, sufficientTimeMs);
   }
 
   /** Counts a request as running. The caller must pass the result to `end`. */

@@ -3,8 +3,11 @@
  *
  * By Little's law, requests take about 200 ms if the node runs as much work as it finishes in 200 ms.
  * Additional work would only wait in internal queues, which have no fair scheduling. The limit applies
- * only while the event loop is busy, because requests that wait for a disk, a lock or a distant node do
+ * only while an event loop is busy, because requests that wait for a disk, a lock or a distant node do
  * no harm.
+ *
+ * That loop can also be a leader's. As in explicit congestion notification, a busy node marks its replies
+ * to forwarded requests. This backpressure keeps the excess in the admission queues of the other nodes.
  */
 import type { Clock } from '../../runtime/clock.js';
 
@@ -17,6 +20,8 @@ const runningCostMin = 1024;
  */
 const requestCostMax = runningCostMin / 4;
 const busyShareMin = 0.7;
+/** Another node counts as busy for this long after a marked reply, because its replies come in bursts. */
+const peerBusyMs = 2 * intervalMs;
 /**
  * A request stops counting toward the limit after this time, so that requests for a locked slot or a
  * dead shard do not block admission.
@@ -35,6 +40,9 @@ export class ConcurrencyLimit {
   private costMax = Infinity;
   private finishedCost = 0;
   private finishedPerInterval = 0;
+  private wasBusy = false;
+  /** When the latest reply from a busy node arrived. */
+  private peerBusyAtMs = -Infinity;
   private current: Cohort;
   private earlier: Cohort[] = [];
   private idleMs: number;
@@ -51,6 +59,18 @@ export class ConcurrencyLimit {
 
   get hasRoom(): boolean {
     return this.runningCost < this.costMax;
+  }
+
+  /** Returns true if this node's own event loop was busy in the last interval. */
+  checkBusy(): boolean {
+    this.adjust();
+    return this.wasBusy;
+  }
+
+  /** Called for each reply that another node has marked because it is busy. */
+  onPeerBusy(): void {
+    this.adjust();
+    this.peerBusyAtMs = this.clock.monotonicMs();
   }
 
   begin(requestCost: number): Cohort {
@@ -73,7 +93,8 @@ export class ConcurrencyLimit {
     const elapsedMs = nowMs - this.current.startMs;
     if (elapsedMs < intervalMs) return;
     const idleMs = this.measureIdleMs();
-    const isBusy = 1 - (idleMs - this.idleMs) / elapsedMs >= busyShareMin;
+    this.wasBusy = 1 - (idleMs - this.idleMs) / elapsedMs >= busyShareMin;
+    const isBusy = this.wasBusy || nowMs - this.peerBusyAtMs < peerBusyMs;
     const finished = (this.finishedCost * intervalMs) / elapsedMs;
     this.finishedPerInterval = Math.max(finished, (this.finishedPerInterval + finished) / 2);
     this.costMax = isBusy

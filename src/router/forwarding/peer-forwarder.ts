@@ -11,6 +11,7 @@ import { KiB, MiB } from '../../runtime/bytes.js';
 import type { KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
 import {
+  busyFlag,
   createControlRecord,
   RecordKind,
   type CallChannel,
@@ -103,9 +104,12 @@ export class PeerForwarder {
     this.options = options;
   }
 
-  /** Starts to use a new channel to `node`, and returns its handler. */
-  attach(node: number, channel: CallChannel): ChannelHandler {
-    const caller: ChannelCaller = new ChannelCaller(channel, this.options, () => {
+  /**
+   * Starts to use a new channel to `node`, and returns its handler. The handler calls `onBusy` for each
+   * reply that says that the node is busy.
+   */
+  attach(node: number, channel: CallChannel, onBusy: () => void): ChannelHandler {
+    const caller: ChannelCaller = new ChannelCaller(channel, this.options, onBusy, () => {
       if (this.callers.get(node) === caller) this.callers.delete(node);
     });
     this.callers.set(node, caller);
@@ -161,11 +165,18 @@ class ChannelCaller implements ChannelHandler {
   private readonly freeIds: number[] = [];
   private readonly channel: CallChannel;
   private readonly options: PeerForwarderOptions;
+  private readonly onBusy: () => void;
   private readonly detach: () => void;
 
-  constructor(channel: CallChannel, options: PeerForwarderOptions, detach: () => void) {
+  constructor(
+    channel: CallChannel,
+    options: PeerForwarderOptions,
+    onBusy: () => void,
+    detach: () => void,
+  ) {
     this.channel = channel;
     this.options = options;
+    this.onBusy = onBusy;
     this.detach = detach;
   }
 
@@ -189,7 +200,8 @@ class ChannelCaller implements ChannelHandler {
     this.queue({ kind: RecordKind.request, id, method, timeoutMs, body });
   }
 
-  onRecord({ kind, id, body }: CallRecord): void {
+  onRecord({ kind, id, method: flags, body }: CallRecord): void {
+    if ((flags & busyFlag) !== 0) this.onBusy();
     if (kind === RecordKind.goAway) this.isPeerStopping = true;
     else if (kind === RecordKind.reply) this.finish(id, undefined, body);
     else if (kind === RecordKind.error) this.finish(id, decodeError(body), undefined);

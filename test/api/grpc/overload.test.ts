@@ -85,6 +85,19 @@ for (const kind of endpointKinds)
       for (const each of waiting) expect(await awaitStatus(each)).to.equal(0);
     });
 
+    it('refuses the calls and batches that reach the front just before their deadline', async () => {
+      const waiting = await fillQueue();
+      const operations = Array.from({ length: 40 }, () => ({ get: { key: answered } }));
+      const stream = call(rpc.pipeline.path, rpc.pipeline.request.encode({ id: 1, operations }));
+      await waitUntil('the batch waits', () => admission.length === 21);
+      clock.jump(limits.timeoutMsDefault - 100);
+      clock.release();
+      const statuses = await Promise.all([...waiting, stream].map(awaitStatus));
+      // With eight calls left, the connection is light, and gets no more refusals.
+      expect(statuses.filter((status) => status === 8)).to.have.length(12);
+      expect([started, admission.length]).to.deep.equal([8, 0]);
+    });
+
     it('never starts the calls of a client that has gone', async () => {
       await fillQueue();
       session.destroy();

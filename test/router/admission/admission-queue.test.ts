@@ -41,7 +41,13 @@ class Client {
       if (queue.refuses(sentMs + timeoutMs)) this.refused++;
       else {
         this.pending++;
-        if (queue.request({ onAdmitted }, cost)) onAdmitted();
+        const waiter = { onAdmitted };
+        const fail = (): void => {
+          queue.remove(waiter);
+          this.pending--;
+          this.refused++;
+        };
+        if (queue.request(waiter, cost, { deadlineMs: sentMs + timeoutMs, fail })) onAdmitted();
       }
     }
   }
@@ -54,6 +60,8 @@ class ModelNode extends ManualClock {
   private readonly callbacks: (() => void)[] = [];
   readonly admission = new AdmissionQueue(this, () => this.idleMs);
   perTick = 20;
+  /** True if a leader does the work, so that this node's own event loop stays idle. */
+  isForwarding = false;
 
   override atEndOfTick(run: () => void): void {
     this.callbacks.push(run);
@@ -64,7 +72,9 @@ class ModelNode extends ManualClock {
       onTick();
       for (const callback of this.callbacks.splice(0)) callback();
       const finished = this.running.splice(0, this.perTick);
-      this.idleMs += tickMs * (1 - finished.length / this.perTick);
+      const busyShare = finished.length / this.perTick;
+      this.idleMs += this.isForwarding ? tickMs : tickMs * (1 - busyShare);
+      if (this.isForwarding && busyShare === 1) this.admission.limit.onPeerBusy();
       this.jump(tickMs);
       for (const finish of finished) finish();
     }
@@ -111,6 +121,49 @@ describe('the admission queue', () => {
       node.run(1000);
       expect([node.admission.length, node.running.length]).to.deep.equal([0, 0]);
     });
+
+  for (const isForwarding of [false, true])
+    for (const factor of [3, 6])
+      it(`wastes no work at ${factor} times the capacity of ${isForwarding ? 'its leader' : 'its own loop'}`, () => {
+        node.isForwarding = isForwarding;
+        const clients = connect(20);
+        node.run(10_000, () => clients.forEach((client) => client.send(factor, 2000)));
+        const latencies = clients.flatMap((client) => client.latencies);
+        expect(latencies.length).to.be.above(19_900);
+        expect(Math.max(...latencies)).to.be.below(2000);
+      });
+
+  it('keeps its queue short when refusals have emptied it, and takes a burst again later', () => {
+    const client = new Client(node);
+    node.run(3000, () => client.send(60, 2000));
+    node.run(500);
+    expect(node.admission.length).to.equal(0);
+    node.run(900, () => client.send(60));
+    expect(node.admission.length).to.be.below(1000);
+    node.run(2000);
+    client.refused = 0;
+    node.run(900, () => client.send(60));
+    expect(client.refused).to.equal(0);
+  });
+
+  it('starts a call after a long wait if it still has time', () => {
+    node.perTick = 1;
+    const client = new Client(node);
+    node.run(400, () => client.send(1));
+    client.send(1000);
+    node.run(10_100);
+    expect([client.refused, client.pending]).to.deep.equal([0, 0]);
+  });
+
+  it('lifts the limit when the leader is no longer busy, and never passes on its mark', () => {
+    node.isForwarding = true;
+    const [client, stuck] = [new Client(node), Object.assign(new Client(node), { isStuck: true })];
+    node.run(2000, () => client.send(60, 2000));
+    expect(node.admission.limit.checkBusy()).to.equal(false);
+    node.run(4000);
+    node.run(2000, () => stuck.send(60));
+    expect(stuck.started).to.equal(12_000);
+  });
 
   it('D303: refuses nothing of a burst', () => {
     const client = new Client(node);

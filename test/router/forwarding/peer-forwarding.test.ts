@@ -77,10 +77,12 @@ describe('requests that a node forwards on its peer connection to the leader', (
     };
     const accessControl = { isEnabled: false };
     const replyMemory = new ReplyMemory(MiB, clock);
+    const load = { isBusy: false, reports: 0 };
     const endpoint = new PeerEndpoint({
       accessControl,
       environment: { limits: defaultLimits, clock, deadlines, replyMemory },
       unaryMethods: new Map([rpc.put, rpc.get].map(({ path }) => [path, method])),
+      isBusy: () => load.isBusy,
       onCall: () => (status) => statuses.push(status),
     });
     const forwarder = new PeerForwarder({
@@ -89,7 +91,7 @@ describe('requests that a node forwards on its peer connection to the leader', (
       atEndOfTick: (run) => setImmediate(run),
     });
     const callHandlers: CallHandlers = {
-      onOutgoing: (node, channel) => forwarder.attach(node, channel),
+      onOutgoing: (node, channel) => forwarder.attach(node, channel, () => load.reports++),
       onIncoming: (channel) => endpoint.attach(channel),
     };
     const leader = await stage.node(2, { peers: { 1: 1 }, callHandlers, ...leaderOptions });
@@ -108,7 +110,7 @@ describe('requests that a node forwards on its peer connection to the leader', (
     };
     const arrived = (count: number): Promise<void> =>
       until(`${count} requests have arrived`, () => served.length >= count);
-    const parts = { endpoint, accessControl, replyMemory, follower, leader, wire };
+    const parts = { endpoint, accessControl, replyMemory, follower, leader, wire, load };
     return { send, served, arrived, fallenBack, statuses, ...parts };
   }
 
@@ -132,6 +134,18 @@ describe('requests that a node forwards on its peer connection to the leader', (
     expect(sent.flatMap(describeAnswers)).to.deep.equal(['1', 'KV_NOT_LEADER notApplied', '3']);
     expect(sent.map(({ call }) => call.mayHaveApplied)).to.deep.equal([true, false, true]);
     expect(statuses).to.deep.equal(['OK', 'UNAVAILABLE', 'OK']);
+  });
+
+  it('report to the sender whether the leader is busy', async () => {
+    const { send, served, arrived, load } = await connectNodes();
+    for (const [n, isBusy] of [false, true, false].entries()) {
+      load.isBusy = isBusy;
+      const sent = send('put');
+      await arrived(n + 1);
+      served[n]?.done(undefined, Buffer.from('ok'));
+      await allAnswered(sent);
+      expect([describeAnswers(sent), load.reports]).to.deep.equal([['ok'], Math.min(n, 1)]);
+    }
   });
 
   it('D41: keep their own deadlines, and a late result does not answer the next user of the id', async () => {
@@ -341,7 +355,7 @@ describe('requests that a node forwards on its peer connection to the leader', (
     for (const minutes of [2, 60]) {
       const expiresAtMs = clock.wallMs() + minutes * 60_000;
       const socket = { write: () => undefined, scheduleFlush: () => undefined, expiresAtMs };
-      const channel = new CallChannel(socket, (own) => forwarder.attach(2, own));
+      const channel = new CallChannel(socket, (own) => forwarder.attach(2, own, () => undefined));
       const call = new Call(minutes);
       const request = { node: 2, address: host, path: rpc.put.path, request: Buffer.of(1), call };
       forwarder.forward(request, () => undefined);

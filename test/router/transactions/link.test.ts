@@ -71,6 +71,7 @@ class LinkedNode {
     this.endpoint = new PeerEndpoint({
       environment: { limits: defaultLimits, clock, deadlines: new Deadlines(clock) },
       unaryMethods: createTransactionMethods({ view, findReplica }),
+      isBusy: () => false,
       onCall: () => () => undefined,
     });
   }
@@ -87,7 +88,9 @@ class LinkedNode {
       },
     });
     channels.push(
-      new CallChannel(createSocket(0), (channel) => this.forwarder.attach(id, channel)),
+      new CallChannel(createSocket(0), (channel) =>
+        this.forwarder.attach(id, channel, () => undefined),
+      ),
       new CallChannel(createSocket(1), (channel) => peer.endpoint.attach(channel)),
     );
   }
