@@ -16,6 +16,7 @@ import { endpointMutants } from './endpoint-mutants.js';
 import { largeValueMutants } from './large-value-mutants.js';
 import { leaseMutants } from './lease-mutants.js';
 import { lockRpcMutants } from './lock-rpc-mutants.js';
+import { localReadMutants } from './local-read-mutants.js';
 import { lockGateMutants } from './lock-gate-mutants.js';
 import { autopilotMutants } from './autopilot-mutants.js';
 import { membershipMutants } from './membership-mutants.js';
@@ -53,6 +54,7 @@ export const allMutants: readonly Mutant[] = [
   ...membershipMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...clientMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...chunkMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...localReadMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...coordinatorMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...stagedRoundMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...collectionMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

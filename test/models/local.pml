@@ -57,7 +57,7 @@ end: d_step { EXPIRY -> due = 1 };
 endSweep: d_step { mayWrite && leader.value == 1 -> append(); store(0); truth = 0 }
 }
 
-/* The key moves to a pin or another shard, and may come back. Neither step takes a change number. */
+/* The key moves to a pin or another shard, and may come back. In the worst case, neither step takes a change number. */
 active proctype move() {
   byte before;
 end: d_step { MOVE && mayWrite -> append(); leader.moved = 1; before = leader.value };

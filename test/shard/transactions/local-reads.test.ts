@@ -119,7 +119,7 @@ describe('a round that reads from local replicas', function () {
     expect([count('unconfirmed_rounds'), count('conflicts')]).to.eql([1, 0]);
   });
 
-  it('T19: notices that a key has moved to a pin, although its old slot is unchanged', async () => {
+  it('T19: notices that a key has moved to a pin, although no reply names its old slot', async () => {
     const [pin, key, none] = [toSlotOrPin(slotCount), bytes(x), bytes('')];
     const carried = { hashSlot: slotOf(key), after: none, next: none, end: true, records: [] };
     const job = await runAround(async () => {

@@ -3,7 +3,7 @@ import type { ReplicaView } from '../../../src/shard/transactions/calls.js';
 import { slotCount, slotOf, toSlotOrPin } from '../../../src/slots/slot.js';
 import { KeyKind } from '../../../storage/index.js';
 import { bytes, put, write } from '../support/command-texts.js';
-import { pinAt, sayOfPin } from '../support/pinning.js';
+import { carryOf, pinAt, sayOfPin } from '../support/pinning.js';
 import { ServedShard } from '../support/served-shard.js';
 
 const key = bytes('key');
@@ -43,8 +43,13 @@ describe('a view of a follower', () => {
   });
 
   it('T18: answers nothing while the engine holds a batch that is not published', async () => {
-    served.replica.machine.onWritten = () => undefined;
-    await sayOfPin(served.replica, { kind: 'pin', pin: pin.slot, id: 1, key, isPrefix: false });
+    const { replica, shard } = served;
+    await sayOfPin(replica, { kind: 'pin', pin: pin.slot, id: 1, key, isPrefix: false });
+    view = (await shard.transactions.openView()) ?? expect.fail('there is no view');
+    // This step takes records out of the slot without a new change number.
+    const step = await carryOf(pin, replica, replica.machine.slotState(pin.slot), 10);
+    replica.machine.onWritten = () => undefined;
+    await sayOfPin(replica, step);
     expect(await findAnswered()).to.eql([false, false]);
   });
 

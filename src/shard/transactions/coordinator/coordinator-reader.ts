@@ -339,7 +339,7 @@ export class CoordinatorReader implements RoundReader {
 
   /**
    * Confirms local reads (T19). As for any reply, `acceptReply` detects a slot that has changed, and notes
-   * the expiries. A key may also have moved to a pin, which leaves its old slot unchanged.
+   * the expiries. A key may also have moved to a pin, in which case the reply omits its old slot.
    */
   private async reserveLocalKeys(keys: readonly Uint8Array[]): Promise<void> {
     const heads = await this.reserve(keys, 'confirmation');
