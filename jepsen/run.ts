@@ -11,6 +11,7 @@ import { evaluateCoverage, type Coverage, type RequiredEffects } from './coverag
 import { runFinalChecks } from './final-checks.js';
 import type { FaultSpan, Operation, Verdict } from '../src/testing/history/history.js';
 import { LoopbackNetwork } from '../src/testing/network/loopback.js';
+import { describeLocalReads } from './local-reads.js';
 import { NamespaceNetwork } from './namespaces.js';
 import { checkNoResets, keepsWatchHistory } from './checkers/watch.js';
 import { nemeses as allNemeses } from './nemesis/all.js';
@@ -283,6 +284,8 @@ async function runWorkloadWithFaults(options: {
     );
     const { program } = plan;
     const healed = await runFinalChecks({ ...field, workload, actors: clients.actors, program });
+    if (plan.workload.startsWith('txn'))
+      say(`since the nodes last started: ${await describeLocalReads(cluster).catch(String)}`);
     const { spans } = schedule;
     const operations = recorder.history;
     const verdicts = [...checkHistory(plan.workload, operations), ...healed];

@@ -78,14 +78,16 @@ function toIoredisCommands(commands: readonly RedisCommand[]): string[][] {
 async function sendInRandomForm(
   redis: Redis,
   commands: readonly RedisCommand[],
-  { random }: Actor,
+  { client, random }: Actor,
 ): Promise<readonly unknown[]> {
   const keys = commands.map(([, key]) => key);
   const [[name, ...words] = ['PING']] = commands;
   if (commands.length === 1) return [await redis.call(name, words)];
   if (commands.every(([each]) => each === 'GET')) return redis.mget(keys);
   if (random.chance(0.4)) {
-    const declared = keys.slice(0, random.pick([0, 1, keys.length]));
+    // A round reads locally only on shards that it has already called. Unused keys make it call several.
+    const unused = Array.from({ length: 4 }, (_, n) => `unused-${client}-${n}`);
+    const declared = random.pick([[], keys.slice(0, 1), keys, unused, unused]);
     const isReadOnly = commands.every(([each]) => each === 'GET' || each === 'LRANGE');
     const call = [script, declared.length, ...declared, JSON.stringify(commands)];
     return (await redis.call(isReadOnly ? 'EVAL_RO' : 'EVAL', call)) as unknown[];

@@ -20,6 +20,8 @@ import {
 
 const stepsMax = 5;
 const conflictsMax = 8;
+/** With this padding, a Redis list has a record for each element once it has about eight. */
+const elementBytes = 256;
 
 export class TxnWorkload implements Workload {
   private readonly lists: KeyPool;
@@ -82,7 +84,9 @@ function isString(key: string): boolean {
 
 export function toRedisCommand([kind, key, element]: TxnStep): RedisCommand {
   if (kind === 'read') return isString(key) ? ['GET', key] : ['LRANGE', key, '0', '-1'];
-  return isString(key) ? ['APPEND', key, `${element},`] : ['RPUSH', key, String(element)];
+  return isString(key)
+    ? ['APPEND', key, `${element},`]
+    : ['RPUSH', key, String(element).padEnd(elementBytes)];
 }
 
 /** Parses the reply to GET or LRANGE. In a string, a comma ends each element. */
