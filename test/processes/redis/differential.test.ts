@@ -45,6 +45,8 @@ describe('three nodes on RocksDB that take turns, compared with the redis-server
         const repeat = `npm run differential -- --nodes 3 --seed ${testSeed} --case ${number}`;
         if (failures.length > 0) throw new Error([repeat, ...failures].join('\n'));
       }
+      for (const kind of ['keys', 'queries'] as const)
+        expect(await servers.countLocalReads(kind), `local reads of ${kind}`).to.be.above(0);
     } finally {
       await servers.stop();
     }

@@ -36,6 +36,15 @@ function listKeys(commands: readonly Argv[]): string[] {
   return [...new Set([mainKey, ...keys])];
 }
 
+/**
+ * Returns the keys of a script that does not declare those of its commands. A round reads locally only on
+ * shards that it has already called, so about half of the scripts across slots name a key on each of the four.
+ */
+function listOtherKeys(path: Path, commands: readonly Argv[]): string[] {
+  const namesAllShards = path === 'script across slots' && commands.flat().length % 2 === 0;
+  return namesAllShards ? ['b', 'c', 'd', 'e'].map((tag) => `{${tag}}unused`) : [mainKey];
+}
+
 export async function sendAlongPath(
   ring: ConnectionRing,
   { path, declaresKeys }: Omit<Step, 'operations'>,
@@ -61,7 +70,7 @@ export async function sendAlongPath(
     case 'script in one slot':
     case 'script across slots': {
       const script = createScript(path);
-      const keys = declaresKeys ? listKeys(commands) : [mainKey];
+      const keys = declaresKeys ? listKeys(commands) : listOtherKeys(path, commands);
       // In Redis, PFCOUNT stores its result, so a read-only script cannot call it.
       const suffix = commands.some((argv) => isWrite(argv) || argv[0] === 'PFCOUNT') ? '' : '_RO';
       const [hash] = declaresKeys ? await ring.send([['SCRIPT', 'LOAD', script]]) : [];

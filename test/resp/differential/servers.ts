@@ -19,6 +19,8 @@ export interface Servers {
   readonly comparison: Comparison;
   /** Returns the number of transactions that Quorate has run in rounds. */
   countTransactions(): Promise<number>;
+  /** Returns the number of keys, or of queries for elements, that rounds have read from local replicas. */
+  countLocalReads(kind: 'keys' | 'queries'): Promise<number>;
   stop(): Promise<void>;
 }
 
@@ -36,7 +38,9 @@ export async function startServers({ redisProgram, ...options }: ServerOptions):
     };
     const countTransactions = (): Promise<number> =>
       sumMetric(fixture.cluster, 'quorate_transaction_jobs_total');
-    return { comparison: new Comparison(ours, theirs), countTransactions, stop };
+    const countLocalReads: Servers['countLocalReads'] = (kind) =>
+      sumMetric(fixture.cluster, `quorate_transaction_local_${kind}_total`);
+    return { comparison: new Comparison(ours, theirs), countTransactions, countLocalReads, stop };
   } catch (error) {
     await fixture.stop();
     throw error;
