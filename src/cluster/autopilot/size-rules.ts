@@ -92,7 +92,7 @@ export function* splitLargeShards(input: RuleInput): Generator<Action> {
 /**
  * Splits shards until every node holds a replica. A node that only follows is no reason to split,
  * because the same load costs more on more shards. However, an operator adds instances to use more
- * cores, so a cluster that has them gets one shard per node, as from `--bootstrap-shards auto`. A hold
+ * cores, so a cluster that has them gets one shard per node. A hold
  * on any shard stops this rule, because more shards would revert a manual merge.
  */
 export function* splitForIdleNodes(input: RuleInput): Generator<Action> {

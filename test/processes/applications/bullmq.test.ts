@@ -8,6 +8,7 @@ describeJobQueues('a job queue with 50 workers', [
     file: 'bullmq.cjs',
     key: 'bull:jobs:wait',
     databases: [0, 1],
+    hasUndeclaredKeys: true,
     onDisconnect: 'retries lost jobs',
   },
 ]);

@@ -5,6 +5,7 @@
 import { mkdtempSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect } from 'chai';
+import { sumMetric } from '../../../scripts/bench/node-metrics.js';
 import { getDatabaseSlot } from '../../../src/slots/databases.js';
 import { slotCount, slotOf } from '../../../src/slots/slot.js';
 import { bytes, leaderOf, shareCluster, type Fixture } from '../support/fixture.js';
@@ -32,6 +33,8 @@ interface Queue {
   readonly key: string;
   /** The databases in which the queue is tested. Default: only 0. */
   readonly databases?: readonly number[];
+  /** True if the queue's scripts use undeclared keys, which rounds must then read locally in database 0. */
+  readonly hasUndeclaredKeys?: boolean;
   /**
    * What the queue does, also on Redis, when its workers lose their connections. Most queues remove a
    * job before they run it, and so lose a job whose reply is lost with the connection.
@@ -163,6 +166,14 @@ export function describeJobQueues(title: string, queues: readonly Queue[]): void
       const { failures, duplicates } = await runWithFaults(fixture, queue, scenario);
       expect({ failures, duplicates }).to.deep.equal({ failures: [], duplicates: 0 });
     };
+
+    for (const queue of queues.filter(({ hasUndeclaredKeys }) => hasUndeclaredKeys))
+      it(`${queue.name} runs each job once in database 0 through all nodes, with reads from local replicas`, () =>
+        withSharedCluster(async (fixture) => {
+          await expectEachJobOnce(fixture, queue, { database: 0, nodes: allNodes, faults: [] });
+          const metric = 'quorate_transaction_local_keys_total';
+          expect(await sumMetric(fixture.cluster, metric), metric).to.be.above(0);
+        }));
 
     const round = [
       killUnconnectedLeader,

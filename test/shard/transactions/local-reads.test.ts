@@ -104,6 +104,31 @@ describe('a round that reads from local replicas', function () {
     expect([await evaluate(read), count('local_keys'), count('rounds')]).to.eql(['new', 1, 3]);
   });
 
+  it('does not wait for a lagging replica if it only reads elements on another shard', async () => {
+    await redis.run([
+      'ZADD',
+      keyOn(1),
+      ...Array.from({ length: 300 }, (_, n) => [n, `m${n}`]).flat(),
+    ]);
+    world.replica(2, 1).machine.pause();
+    await setX('new');
+    const startMs = world.clock.monotonicMs();
+    expect(await evaluate(`return redis.call('zpopmin', KEYS[1])`)).to.eql(['m0', '0']);
+    expect(world.clock.monotonicMs() - startMs).to.be.below(catchUpMsMax);
+  });
+
+  for (const [fault, read] of Object.entries({
+    hangs: () => new Promise(() => undefined),
+    throws: () => Promise.reject(new Error('a bad block')),
+  }))
+    it(`T20: asks the leader if its first local read ${fault}`, async () => {
+      await setX('new');
+      const openView = (): Promise<unknown> => Promise.resolve({ readKeys: read, answer: read });
+      Object.assign(world.replica(2, 1).shard.transactions, { openView });
+      expect(await evaluate(`return redis.call('get', '${x}')`)).to.equal('new');
+      expect(count('unconfirmed_rounds')).to.equal(1);
+    });
+
   it('waits at the leader for a slot that another round has locked', async () => {
     const trap = world.link.hold('finish', 2);
     await world.run(TextJob.setAll([y, x], 'new'));

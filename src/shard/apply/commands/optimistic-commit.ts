@@ -54,7 +54,7 @@ export interface ElementPut {
   readonly key: Uint8Array;
   readonly type: ElementType;
   readonly content: Uint8Array;
-  /** True if this write set creates the element's collection. Only the proposer knows this. */
+  /** True if this write set creates the element's collection. The flag is not encoded in the log. */
   readonly isNew?: boolean;
 }
 

@@ -516,7 +516,7 @@ export class CoordinatorReader implements RoundReader {
       await this.pause();
       const answers = await this.localReads.answer(shard, queries);
       if (answers !== undefined) return answers;
-      // A leader relies on the reservation to keep a collection in its slot between two queries.
+      // A leader relies on the reservation to keep a collection in its slot between two queries, so confirm first.
       await this.localReads.confirm();
     }
     const reply = await calls.ask({ shard, send: () => reach(shard).read({ claim, queries }) });

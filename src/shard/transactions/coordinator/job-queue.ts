@@ -33,7 +33,7 @@ export interface QueuedJob {
   /** The number of conflicts in rounds that contained only this job. */
   ownConflicts: number;
   hasWaitedForSkew: boolean;
-  /** False after a conflict or an unconfirmed round, because late reservations could starve the job (T20). */
+  /** False after a conflict or an unconfirmed round. The job then reserves each key before reading it, so it cannot starve (T20). */
   mayReadLocally: boolean;
   /** True while no round may take the job; see `holdUntil`. */
   isHeld: boolean;

@@ -34,11 +34,12 @@ export class LocalReads {
   waitedMs = 0;
   private readonly options: LocalReadsOptions;
   /** The shards that have granted a reservation, and whose views have not been requested yet. */
-  private readonly newShards: GroupId[] = [];
+  private readonly newShards = new Set<GroupId>();
   private readonly views = new Map<GroupId, ReplicaView>();
   private opening: Promise<void> | undefined;
   /** The keys for which no reservation has been requested yet. */
   private readonly unreservedKeys: Uint8Array[] = [];
+  /** The keys that are not confirmed yet, plus the reads that are running or have failed. */
   private unconfirmedCount = 0;
   private confirming: Promise<void> = Promise.resolve();
 
@@ -55,7 +56,7 @@ export class LocalReads {
    * time, which a follower does not know (D176).
    */
   addShard(shard: GroupId): void {
-    this.newShards.push(shard);
+    this.newShards.add(shard);
   }
 
   hasView(shard: GroupId): boolean {
@@ -68,6 +69,8 @@ export class LocalReads {
     keys: readonly Uint8Array[],
     accept: (key: Uint8Array, found: LocalKey) => boolean,
   ): Promise<void> {
+    // A script's further keys may lie on any shard, so the round waits for all read indexes together.
+    if (this.newShards.has(shard)) this.opening = this.openViews([...this.newShards]);
     const results = await this.read(shard, (view) => view.readKeys(keys));
     for (const [n, key] of keys.entries()) {
       const found = results?.[n];
@@ -85,6 +88,7 @@ export class LocalReads {
   ): Promise<readonly SlotAnswer[] | undefined> {
     if (queries.some(({ query }) => query.kind === 'history' || needsWholeSlot(query)))
       return undefined;
+    if (this.newShards.has(shard)) this.opening = this.openViews([shard]);
     const answers = await this.read(shard, (view) => view.answer(queries));
     transactionCounts.local_queries += answers?.length ?? 0;
     return answers;
@@ -103,22 +107,26 @@ export class LocalReads {
     shard: GroupId,
     use: (view: ReplicaView) => Promise<T>,
   ): Promise<T | undefined> {
-    if (this.newShards.includes(shard)) this.opening = this.openViews();
     if (!this.views.has(shard)) await this.opening;
     const view = this.views.get(shard);
+    if (view === undefined) return undefined;
+    // If the read fails, the round stays unconfirmed, so its jobs run again and ask the leader.
+    this.unconfirmedCount++;
     // The read counts as a call, so that a slow disk makes no job heavy, and a stuck one ends the round.
-    return view && this.options.calls.ask({ shard, send: () => use(view) });
+    const result = await this.options.calls.ask({ shard, send: () => use(view) });
+    this.unconfirmedCount--;
+    return result;
   }
 
-  /** Opens the views of all new shards together, so that the round waits for their read indexes only once. */
-  private async openViews(): Promise<void> {
+  private async openViews(shards: readonly GroupId[]): Promise<void> {
     const { clock, calls, openView } = this.options;
     const startMs = clock.monotonicMs();
     const open = async (shard: GroupId): Promise<void> => {
+      this.newShards.delete(shard);
       const view = await calls.ask({ shard, send: () => openView(shard) });
       if (view !== undefined) this.views.set(shard, view);
     };
-    await Promise.all(this.newShards.splice(0).map(open));
+    await Promise.all(shards.map(open));
     this.waitedMs += clock.monotonicMs() - startMs;
   }
 }

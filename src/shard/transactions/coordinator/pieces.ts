@@ -71,7 +71,7 @@ export function* cutIntoPieces(
   let builder = new PieceBuilder();
   for (const part of parts)
     for (const [n, whole] of part.changes.entries()) {
-      // Bulk pieces overtake what the builder holds, which must not be an earlier change of this slot.
+      // Bulk pieces are sent before the unfinished piece in `builder`, so only a slot's first change may use them.
       const mayPack = hasBulkPieces && !needsWholeChanges && n === 0;
       const change = mayPack ? yield* cutBulkPieces(part.slot, whole, size) : whole;
       const live = listCollectionIds(change.writeSet);

@@ -128,7 +128,7 @@ export class Round {
     this.startMs = clock.monotonicMs();
     const isLight = !this.isHeavy && features.has('largeCommits');
     this.meter = isLight ? new JobMeter(clock, this.calls, limits) : undefined;
-    // A read-only job mostly needs a round because its reads without reservations have already failed.
+    // Read-only jobs make no local reads. Most reach a round only after their unreserved reads have failed.
     const readsLocally =
       batch.mayReadLocally &&
       features.has('largeCommits') &&
@@ -196,7 +196,8 @@ export class Round {
 
   /**
    * With outdated values, a script may exceed a limit, loop, or ask for a blocked key that it does not
-   * need. Such a setback must not count against any job (T20). A mere wound counts against none anyway.
+   * need. Such a setback must not count against any job (T20). Losing a reservation to an older round
+   * counts against no job, unless one was slow, which would move it to the heavy lane.
    */
   private mayStemFromStaleReads({ kind }: Setback): boolean {
     if (this.reader.localReads?.isConfirmed !== false) return false;
