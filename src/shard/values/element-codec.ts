@@ -97,7 +97,7 @@ export function deriveScoreKey(key: Uint8Array, stored: Uint8Array): Uint8Array 
   const idBytes = Math.min(key.length, collectionIdBytes);
   const nameBytes = Math.max(0, key.length - collectionIdBytes - hashBytes);
   const scoreKey = Buffer.allocUnsafe(idBytes + scoreBytes + nameBytes);
-  // The first copy places the name, and the second the id. The score then overwrites what lies between.
+  // Copying the key to the end of the buffer puts the name in place. The id and the score go before it.
   scoreKey.set(key, scoreKey.length - key.length);
   for (let at = 0; at < idBytes; at++) scoreKey[at] = key[at] ?? 0;
   writeSortableScore(scoreKey, idBytes, record.readDoubleBE(headerBytes));

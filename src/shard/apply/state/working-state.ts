@@ -386,7 +386,8 @@ export class WorkingState {
    * this batch may use them.
    */
   addNewElements(slot: Slot, records: readonly Pair[]): void {
-    // The entries of the score index stay together, because RocksDB inserts ascending keys faster.
+    // `addToTotals` also writes the score index. A loop of its own keeps those writes together,
+    // because RocksDB inserts ascending keys faster.
     for (const { key, value } of records) this.addToTotals(slot, KeyKind.element, key, value);
     const instance = this.getSlotInstance(slot);
     for (const { key, value } of records) {

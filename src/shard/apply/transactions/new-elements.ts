@@ -35,7 +35,7 @@ export function checkNewElements({ packed }: NewElements): void {
   } while (reader.remaining > 0);
 }
 
-/** Returns the records of the elements, as the slot's change with this number writes them. */
+/** Returns the element records, each with the change number `change`. */
 export function unpackNewElements({ packed }: NewElements, change: number): readonly Pair[] {
   const records: Pair[] = [];
   for (const reader = new ByteReader(packed); reader.remaining > 0;) {

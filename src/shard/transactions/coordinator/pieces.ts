@@ -16,7 +16,7 @@ import type { RoundReader } from '../job.js';
 
 type KeyFinder = Pick<RoundReader, 'find'>;
 
-/** A bulk piece holds this many times the records of another piece, because each costs that much less. */
+/** A bulk piece may hold this many times as many records as an ordinary piece, because they need no lookups. */
 const bulkFactor = 4;
 
 export interface Size {
