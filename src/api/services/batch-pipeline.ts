@@ -56,6 +56,7 @@ export class BatchPipeline {
   private readonly replyBudget: ReplyBudget;
   private readonly queue: ConnectionQueue | undefined;
   private readonly batchesInFlight = new TransientSet<Promise<void>>();
+  private operationsSinceYield = 0;
   private onCapacity: () => void = () => undefined;
   private onStreamError: (error: unknown) => void = () => undefined;
 
@@ -79,33 +80,65 @@ export class BatchPipeline {
   }
 
   private async serveBatches(requests: AsyncIterable<BatchRequest & ExactId>): Promise<void> {
-    const { batchesInFlight } = this;
-    let operationCount = 0;
-    for await (const request of requests) {
+    // A `for await` loop would keep the previous batch alive while it waits for the next one.
+    const iterator = requests[Symbol.asyncIterator]();
+    const accept = (next: IteratorResult<BatchRequest & ExactId>): boolean | Promise<boolean> =>
+      next.done !== true && this.acceptBatch(next.value);
+    while (await iterator.next().then(accept)) {
       // One read from the socket can bring many batches, and awaiting those does not yield.
-      if (operationCount >= batchWaves.length) {
-        await nextTick(this.environment.clock);
-        operationCount = 0;
-      }
-      operationCount += request.operations?.length ?? 0;
-      const mayBeLarge = request.operations?.some(returnsValue) === true;
-      const reservation = this.environment.memory?.reserve(estimateBatchBytes(request));
-      if (!this.hasCapacity(mayBeLarge)) await this.waitForCapacity(mayBeLarge);
-      // Start no more work if the client has disconnected or stopped reading.
-      if (this.sink.ended) {
-        reservation?.release();
-        break;
-      }
-      const work = this.serveBatch(request, mayBeLarge, reservation)
-        .catch(this.onStreamError)
-        .finally(() => {
-          reservation?.release();
-          batchesInFlight.delete(work);
-          this.onCapacity();
-        });
-      batchesInFlight.add(work);
+      if (this.operationsSinceYield < batchWaves.length) continue;
+      await nextTick(this.environment.clock);
+      this.operationsSinceYield = 0;
     }
-    await Promise.all(batchesInFlight);
+    await iterator.return?.();
+    await Promise.all(this.batchesInFlight);
+  }
+
+  /** Starts or refuses a batch. The result is true when the next may be read, or false if the stream has ended. */
+  private acceptBatch(request: BatchRequest & ExactId): boolean | Promise<boolean> {
+    this.operationsSinceYield += request.operations?.length ?? 0;
+    const mayBeLarge = request.operations?.some(returnsValue) === true;
+    const reservation = this.environment.memory?.reserve(estimateBatchBytes(request));
+    // A batch without memory must not wait for its turn, or every stream would hold several (D261).
+    if (reservation?.isRefused === true) {
+      const reply = failAllOperations(request, reservation.createError());
+      reservation.release();
+      const { id = 0, exactId } = request;
+      const sent = this.sink.send({ ...reply, id, ...(exactId && { exactId }) });
+      return this.waitAfterRefusal(sent, mayBeLarge);
+    }
+    if (this.hasCapacity(mayBeLarge)) return this.launchBatch(request, mayBeLarge, reservation);
+    return this.waitForCapacity(mayBeLarge).then(() =>
+      this.launchBatch(request, mayBeLarge, reservation),
+    );
+  }
+
+  /** Keeps the backpressure on the stream, so that a brief shortage does not fail its whole backlog. */
+  private async waitAfterRefusal(sent: Promise<void>, mayBeLarge: boolean): Promise<boolean> {
+    await sent;
+    if (!this.hasCapacity(mayBeLarge)) await this.waitForCapacity(mayBeLarge);
+    return !this.sink.ended;
+  }
+
+  /** Adds a batch to those in flight, or returns false if the client has disconnected or stopped reading. */
+  private launchBatch(
+    request: BatchRequest & ExactId,
+    mayBeLarge: boolean,
+    reservation: CallReservation | undefined,
+  ): boolean {
+    if (this.sink.ended) {
+      reservation?.release();
+      return false;
+    }
+    const work = this.serveBatch(request, mayBeLarge, reservation)
+      .catch(this.onStreamError)
+      .finally(() => {
+        reservation?.release();
+        this.batchesInFlight.delete(work);
+        this.onCapacity();
+      });
+    this.batchesInFlight.add(work);
+    return true;
   }
 
   private async waitForCapacity(mayBeLarge: boolean): Promise<void> {

@@ -1,5 +1,7 @@
+import { Readable } from 'node:stream';
 import type { ClientHttp2Session } from 'node:http2';
 import { expect } from 'chai';
+import type { BatchReply } from '../../../proto/messages.js';
 import { BatchPipeline, type BatchExecutor } from '../../../src/api/services/batch-pipeline.js';
 import { KiB, MiB } from '../../../src/runtime/bytes.js';
 import { defaultLimits } from '../../../src/config/limits.js';
@@ -133,6 +135,38 @@ for (const kind of endpointKinds)
       others.release();
     });
   });
+
+describe('the memory of many Pipeline streams', () => {
+  it('D261: refuses large batches beyond the limit as they arrive, and still runs small ones', async () => {
+    const clock = new ManualClock();
+    const memory = new CallMemory(MiB, clock, () => undefined);
+    const terms = { clock, memory, limits: defaultLimits, deadlines: new Deadlines(clock) };
+    const replies: BatchReply[] = [];
+    const running: ((reply: BatchReply) => void)[] = [];
+    const sink = {
+      ended: false,
+      access: () => undefined,
+      send: (reply: BatchReply) => Promise.resolve(void replies.push(reply)),
+    };
+    const serve = (value: Buffer): Promise<void> =>
+      new BatchPipeline(terms, (_request, _call, done) => void running.push(done), sink).serve(
+        Readable.from([1, 2].map((id) => ({ id, operations: [{ put: { key: small, value } }] }))),
+      );
+    const streams = Array.from({ length: 20 }, () => serve(large));
+    await waitUntil('all have arrived', () => running.length + replies.length === 40);
+    expect(running).to.have.length(6);
+    expect(memory.bytes).to.be.below(MiB + large.length);
+    for (const { id, results } of replies) {
+      expect(id).to.be.oneOf([1, 2]);
+      expect(results?.map(({ error }) => error?.code)).to.deep.equal(['KV_OVERLOADED']);
+    }
+    streams.push(serve(small));
+    await waitUntil('the small batches run', () => running.length === 8);
+    for (const done of running) done({ results: [] });
+    await Promise.all(streams);
+    expect(memory.bytes).to.equal(0);
+  });
+});
 
 describe('the choice of the gRPC readers to disconnect', () => {
   it('takes the largest that make no progress, and only as many as needed', () => {

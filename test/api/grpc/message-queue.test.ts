@@ -1,6 +1,8 @@
+import { randomBytes } from 'node:crypto';
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { MessageQueue } from '../../../src/api/grpc/lean/message-queue.js';
+import { KiB } from '../../../src/runtime/bytes.js';
 import { frameMessage } from '../../../src/wire/grpc-frame.js';
 
 describe('the queue that splits the body of a streaming gRPC request into messages', () => {
@@ -25,4 +27,21 @@ describe('the queue that splits the body of a streaming gRPC request into messag
       { numRuns: 1000 },
     );
   });
+
+  for (const isBacklog of [false, true])
+    it(`keeps little spare memory alive with large messages that are taken ${isBacklog ? 'late' : 'at once'}`, () => {
+      const messages = [500_000, 20_000, 300_000, 500_000].map((bytes) => randomBytes(bytes));
+      const body = Buffer.concat([...messages.map(frameMessage), Buffer.of(0)]);
+      const queue = new MessageQueue();
+      const results: (Buffer | undefined)[] = [];
+      for (let at = 0; at < body.length; at += 16 * KiB) {
+        queue.push(body.subarray(at, at + 16 * KiB));
+        if (!isBacklog) results.push(queue.takeMessage());
+      }
+      results.push(...messages.map(() => queue.takeMessage()));
+      const taken = results.filter((message) => message !== undefined);
+      expect(taken).to.deep.equal(messages);
+      for (const bytes of [...taken, queue.takeAll()])
+        expect(bytes.buffer.byteLength - bytes.length).to.be.at.most(16 * KiB);
+    });
 });

@@ -48,6 +48,7 @@ export class MessageStream implements StreamConsumer, StreamResponder, Evictable
   private heldBytes = 0;
   private isRequestComplete = false;
   private isStatusRecorded = false;
+  private readCount = 0;
   private writtenBytes = 0;
   private wakeRequestLoop: (() => void) | undefined;
 
@@ -140,21 +141,28 @@ export class MessageStream implements StreamConsumer, StreamResponder, Evictable
     if (!this.call.ended) return method.handle(request, this.call);
   }
 
-  private async *readMessages(): AsyncGenerator<Uint8Array> {
+  /** A generator would keep the previous message alive while it waits for the next one. */
+  private readMessages(): AsyncIterable<Uint8Array> {
+    return { [Symbol.asyncIterator]: () => ({ next: () => this.readMessage() }) };
+  }
+
+  private async readMessage(): Promise<IteratorResult<Uint8Array, undefined>> {
     const { queue, call } = this;
+    if (++this.readCount % messagesPerTick === 0) await nextTick(call.terms.clock);
     // Check the queue and the call's state again after every wait, because either may have changed.
-    for (let count = 1; !call.ended && this.checkSize(queue.nextMessageBytes); count++) {
+    while (!call.ended && this.checkSize(queue.nextMessageBytes)) {
       const { isNextCompressed } = queue;
       const bytes = queue.takeMessage();
       if (bytes !== undefined) this.options.listener.requestBudget.setHeldBytes(this, queue.bytes);
       // While the next message is incomplete, reopen the whole window, because that message may be
       // larger than the window.
       this.releaseWindowDownTo(bytes === undefined ? 0 : queue.bytes);
-      if (bytes !== undefined) yield isNextCompressed ? await this.decompress(bytes) : bytes;
-      else if (this.isRequestComplete) return;
-      else await new Promise<void>((resolve) => (this.wakeRequestLoop = resolve));
-      if (count % messagesPerTick === 0) await nextTick(call.terms.clock);
+      if (bytes !== undefined)
+        return { done: false, value: isNextCompressed ? await this.decompress(bytes) : bytes };
+      if (this.isRequestComplete) break;
+      await new Promise<void>((resolve) => (this.wakeRequestLoop = resolve));
     }
+    return { done: true, value: undefined };
   }
 
   /** Decompresses a message. If that fails, ends the call and rejects. */
