@@ -41,7 +41,9 @@ ENV PATH=/opt/quorate/node_modules/.bin:${PATH} \
     QUORATE_DATA_DIRECTORY=/data \
     QUORATE_LISTEN_HOST=0.0.0.0 \
     QUORATE_ENGINE_MEMORY_MIB=auto
-# With this, glibc returns large buffers to the system when they are freed.
+# With this, glibc returns large buffers to the system when they are freed. With at least 4 GiB for
+# each node, these options of `docker run` make large values faster:
+#   -e MALLOC_MMAP_THRESHOLD_=8388608 -e MALLOC_TRIM_THRESHOLD_=67108864
 ENV MALLOC_MMAP_THRESHOLD_=262144
 
 # Kubernetes can verify `runAsNonRoot` only for a numeric user.

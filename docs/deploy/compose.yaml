@@ -27,6 +27,9 @@ x-environment: &environment
   QUORATE_EXPECT_CLUSTER: ${QUORATE_EXPECT_CLUSTER:-}
   QUORATE_REDIS_PLAIN_ADDRESS: 0.0.0.0:6379
   QUORATE_DASHBOARD: full
+  # With a mem_limit of at least 4g, these two variables make large values faster.
+  # MALLOC_MMAP_THRESHOLD_: '8388608'
+  # MALLOC_TRIM_THRESHOLD_: '67108864'
 
 x-node: &node
   image: quorate:0.5.0
@@ -37,7 +40,7 @@ x-node: &node
   read_only: true
   cap_drop: [ALL]
   security_opt: ['no-new-privileges:true']
-  # The storage engine takes a quarter of this.
+  # The storage engine takes a quarter of this. From 4g, also set the MALLOC variables above.
   mem_limit: 2g
   ulimits:
     nofile: 524288

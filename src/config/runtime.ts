@@ -19,11 +19,29 @@ const v8Flags = [
   '--no-parallel-scavenge',
 ];
 
+/** The environment variables that configure glibc's allocator. A running process cannot change them. */
+export const allocatorSettings = {
+  /** Large buffers return to the system when they are freed, so each new one causes page faults. */
+  compact: { MALLOC_MMAP_THRESHOLD_: '262144' },
+  /** Freed buffers of up to 8 MiB are reused, so the node keeps hundreds of MiB after a burst. */
+  fast: { MALLOC_MMAP_THRESHOLD_: '8388608', MALLOC_TRIM_THRESHOLD_: '67108864' },
+} as const;
+
+/** From this `--memory-mib`, a node has room for the memory that the fast setting keeps. */
+const fastAllocatorMibMin = 4096;
+
 /**
- * The environment in which a node should start. With it, glibc returns large buffers to the system
- * when they are freed. A running process cannot change this.
+ * Returns the environment for a new node, with the allocator setting that suits its memory limit.
+ * Variables that are already set win, and a given mmap threshold replaces the whole setting.
  */
-export const allocatorVariables = { MALLOC_MMAP_THRESHOLD_: '262144' } as const;
+export function addAllocatorVariables(
+  environment: NodeJS.ProcessEnv,
+  memoryMib: number,
+): NodeJS.ProcessEnv {
+  if (environment['MALLOC_MMAP_THRESHOLD_'] !== undefined) return environment;
+  const { fast, compact } = allocatorSettings;
+  return { ...(memoryMib >= fastAllocatorMibMin ? fast : compact), ...environment };
+}
 
 /**
  * Applies the V8 flags to the whole process, except flags that were set explicitly on the Node.js

@@ -4,7 +4,7 @@
  */
 import { fork, type ChildProcess } from 'node:child_process';
 import type { Config } from '../config/config.js';
-import { allocatorVariables } from '../config/runtime.js';
+import { addAllocatorVariables } from '../config/runtime.js';
 import type { Topology } from '../meta/topology/topology.js';
 import type { Cancel, Clock } from '../runtime/clock.js';
 import { Backoff } from '../runtime/retry.js';
@@ -109,9 +109,13 @@ export class InstanceProcess {
   private start(): void {
     const { instance, config, program, clock, log } = this.options;
     const startedMs = clock.monotonicMs();
+    const nodeConfig = config();
     // The arguments only label the process in `ps`; the options are passed in the environment.
     const child = fork(program, ['instance', String(instance)], {
-      env: { ...allocatorVariables, ...process.env, [optionsVariable]: JSON.stringify(config()) },
+      env: {
+        ...addAllocatorVariables(process.env, nodeConfig.memoryMib),
+        [optionsVariable]: JSON.stringify(nodeConfig),
+      },
       stdio: ['ignore', 'inherit', 'inherit', 'ipc'],
     });
     this.child = child;

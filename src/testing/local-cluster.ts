@@ -13,7 +13,7 @@ import { QuorateClient } from '../client/index.js';
 import { autopilotModes } from '../config/autopilot.js';
 import { checkPlatform } from '../config/host-platform.js';
 import { decodeClusterLevel, supportedClusterLevel } from '../config/level.js';
-import { allocatorVariables } from '../config/runtime.js';
+import { addAllocatorVariables } from '../config/runtime.js';
 import { slotCount } from '../slots/slot.js';
 import {
   buildRedisVariables,
@@ -164,22 +164,25 @@ export class LocalCluster {
     const { network, flags, environment, execArguments = process.execArgv } = this.options;
     const node = this.node(id);
     const variables = { ...this.options.nodeEnvironment?.(id), ...extraEnvironment };
-    const args = buildServerArgs(node, this.nodes, { ...flags, ...extraFlags });
+    const allFlags = { ...flags, ...extraFlags };
+    const args = buildServerArgs(node, this.nodes, allFlags);
     const server = [this.execPath, ...execArguments, this.program, ...args];
     const prefix = network?.commandPrefix(id) ?? [];
     // Variables such as LD_PRELOAD must affect only the server and not a wrapper such as `nsenter`,
     // so `env` sets them after the wrapper.
     const assignments = Object.entries(variables).map(([name, value]) => `${name}=${value}`);
+    const env: NodeJS.ProcessEnv = {
+      ...process.env,
+      ...clearedCliVariables,
+      ...environment,
+      ...buildRedisVariables(node),
+      ...(prefix.length === 0 && variables),
+    };
+    // The nodes share one machine, so a node without a given limit counts as small.
+    const memoryMib = allFlags['memory-mib'] ?? { ...env, ...variables }['QUORATE_MEMORY_MIB'] ?? 0;
     const child = this.processes.start(id, {
       argv: prefix.length === 0 ? server : [...prefix, 'env', ...assignments, ...server],
-      env: {
-        ...allocatorVariables,
-        ...process.env,
-        ...clearedCliVariables,
-        ...environment,
-        ...buildRedisVariables(node),
-        ...(prefix.length === 0 && variables),
-      },
+      env: addAllocatorVariables(env, Number(memoryMib)),
       logFile: node.logFile,
       detached: this.options.detached ?? false,
     });

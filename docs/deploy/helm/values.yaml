@@ -89,7 +89,10 @@ persistence:
   storageClassName: ''
 
 # A node uses about one core. A CPU limit would stall it and cause elections. A node sizes all
-# its caches and buffers from the memory limit.
+# its caches and buffers from the memory limit. With at least 4Gi for each node, these entries of
+# extraEnv make large values faster:
+#   - { name: MALLOC_MMAP_THRESHOLD_, value: '8388608' }
+#   - { name: MALLOC_TRIM_THRESHOLD_, value: '67108864' }
 resources:
   requests:
     cpu: 1
