@@ -16,6 +16,7 @@ import { measureIdleGroups } from './bench/scenarios/idle-groups.js';
 import { largeDataStepNames, measureLargeData } from './bench/large/bulk-steps.js';
 import { measureNeighbours } from './bench/isolation/neighbours.js';
 import { measureOverload } from './bench/isolation/overload.js';
+import { compareAllocatorSettings } from './bench/memory/allocator.js';
 import { measureMemory } from './bench/memory/peak-memory.js';
 import { measureMigrations } from './bench/scenarios/migrations.js';
 import { measureJobQueue } from './bench/compare/job-queue.js';
@@ -72,6 +73,8 @@ interface BenchOptions {
   readonly mib: number;
   /** The engine memory of the nodes of `large`, or undefined for the server's default. */
   readonly engineMemoryMib: number | undefined;
+  /** The memory limit of the nodes of `memory`. */
+  readonly memoryMib: number;
   /** True if `large` fills its shard by an import. */
   readonly import: boolean | undefined;
   /** The steps of `large` or the cases of `layouts`, `memory`, `neighbours` and `overload`, or undefined for all. */
@@ -108,6 +111,7 @@ const scenarios: Readonly<Record<string, (options: BenchOptions) => Promise<void
   'lock-queues': measureLockQueues,
   transactions: measureTransactions,
   memory: measureMemory,
+  allocator: compareAllocatorSettings,
   import: measureImport,
   neighbours: measureNeighbours,
   overload: measureOverload,
@@ -152,6 +156,7 @@ function defineProgram(): Command {
     )
     .option('--mib <n>', 'data size of --only large', parseCount, 1024)
     .option('--engine-memory-mib <n>', 'engine memory of the nodes of --only large', parseCount)
+    .option('--memory-mib <n>', 'memory limit of the nodes of --only memory', parseCount, 2048)
     .option('--profile', 'name the functions of long turns in --only neighbours or overload')
     .option('--import', 'fill the shard of --only large in slot order, which is faster than SET')
     .option(

@@ -1,5 +1,5 @@
 /**
- * `--only memory` prints the peak resident memory of nodes with `--memory-mib 2048`: with many
+ * `--only memory` prints the peak resident memory of nodes with a given `--memory-mib`: with many
  * written shards, with a follower that falls behind, with clients that burst or never read, and with
  * many replies of the largest size.
  */
@@ -23,12 +23,13 @@ import {
   greedyClientsProgram,
 } from './greedy-clients.js';
 
-const memoryMib = 2048;
-/** A case ends early once a node is this large, so that it does not exhaust the machine. */
-const abortMib = 1.5 * memoryMib;
+/** A case ends early once a node has this multiple of its limit, so that it does not exhaust the machine. */
+const abortFactor = 1.5;
 const timeoutMs = 120_000;
 
 interface MemoryOptions {
+  /** The memory limit of each node. */
+  readonly memoryMib: number;
   /** The duration of each case with greedy clients. */
   readonly seconds: number;
   /** The factor for the amount of data written. */
@@ -41,6 +42,7 @@ interface MemoryOptions {
 type Recorder = (name: string, cluster: LocalCluster, bystander?: string) => void;
 
 export async function measureMemory(options: MemoryOptions): Promise<void> {
+  const { memoryMib } = options;
   const isChosen = (name: string): boolean =>
     options.steps?.some((step) => name.includes(step)) ?? true;
   const rows: string[][] = [];
@@ -65,8 +67,12 @@ export async function measureMemory(options: MemoryOptions): Promise<void> {
   printTable(['case', 'peak MiB', `of ${memoryMib}`, 'bystander succeeded'], rows);
 }
 
-function measureShards(shards: number, { scale }: MemoryOptions, record: Recorder): Promise<void> {
-  return withCluster({ nodes: 1, shards }, async (cluster) => {
+function measureShards(
+  shards: number,
+  { scale, memoryMib }: MemoryOptions,
+  record: Recorder,
+): Promise<void> {
+  return withCluster({ nodes: 1, shards, memoryMib }, async (cluster) => {
     await overwriteValues(cluster, 1600 * scale);
     record(`shards-${shards}`, cluster);
     await cluster.kill(1);
@@ -75,8 +81,8 @@ function measureShards(shards: number, { scale }: MemoryOptions, record: Recorde
   });
 }
 
-function measureFollower({ scale }: MemoryOptions, record: Recorder): Promise<void> {
-  return withCluster({ nodes: 3, shards: 64 }, async (cluster) => {
+function measureFollower({ scale, memoryMib }: MemoryOptions, record: Recorder): Promise<void> {
+  return withCluster({ nodes: 3, shards: 64, memoryMib }, async (cluster) => {
     await cluster.terminate(3);
     await overwriteValues(cluster, 800 * scale);
     record('follower down', cluster);
@@ -87,10 +93,10 @@ function measureFollower({ scale }: MemoryOptions, record: Recorder): Promise<vo
 
 function measureClients(
   clients: readonly string[],
-  { scale, seconds }: MemoryOptions,
+  { scale, seconds, memoryMib }: MemoryOptions,
   record: Recorder,
 ): Promise<void> {
-  return withCluster({ nodes: 1, shards: 8 }, async (cluster) => {
+  return withCluster({ nodes: 1, shards: 8, memoryMib }, async (cluster) => {
     await fillCaches(cluster, Math.ceil(120_000 * scale));
     for (const key of largeKeys) await cluster.admin.put({ key, value: largeValue });
     record('full caches', cluster);
@@ -116,10 +122,10 @@ interface HugeReplyCase {
 
 function measureHugeReplies(
   cases: readonly HugeReplyCase[],
-  { scale, seconds }: MemoryOptions,
+  { scale, seconds, memoryMib }: MemoryOptions,
   record: Recorder,
 ): Promise<void> {
-  return withCluster({ nodes: 3, shards: 1 }, async (cluster) => {
+  return withCluster({ nodes: 3, shards: 1, memoryMib }, async (cluster) => {
     await fillCaches(cluster, Math.ceil(120_000 * scale));
     await withRedis(cluster, 1, storeHugeKeys);
     record('huge keys stored', cluster);
@@ -129,7 +135,8 @@ function measureHugeReplies(
       const entry = role === 'leader' ? leader : (leader % 3) + 1;
       const child = fork(greedyClientsProgram, [client, JSON.stringify(cluster.node(entry))]);
       await once(child, 'message', { signal: AbortSignal.timeout(timeoutMs) });
-      const isTooLarge = (): boolean => listPids(cluster).some((pid) => readRssMiB(pid) > abortMib);
+      const isTooLarge = (): boolean =>
+        listPids(cluster).some((pid) => readRssMiB(pid) > abortFactor * memoryMib);
       const endMs = performance.now() + seconds * 1000;
       const isOver = (): boolean => performance.now() >= endMs || isTooLarge();
       const bystander = await withRedis(cluster, entry, (redis) =>
@@ -263,7 +270,7 @@ function listPids(cluster: LocalCluster): readonly number[] {
 }
 
 async function withCluster(
-  size: { readonly nodes: number; readonly shards: number },
+  { memoryMib, ...size }: Readonly<Record<'nodes' | 'shards' | 'memoryMib', number>>,
   measure: (cluster: LocalCluster) => Promise<void>,
 ): Promise<void> {
   const cluster = await LocalCluster.start({

@@ -24,7 +24,7 @@ export interface QuorateRespServer extends RespServer {
 export async function startQuorateRedis(
   directory: string,
   shards: number,
-  options: Pick<LocalClusterOptions, 'program' | 'flags'> = {},
+  options: Pick<LocalClusterOptions, 'program' | 'flags' | 'environment'> = {},
 ): Promise<QuorateRespServer> {
   return describeRespServer(
     await startProbedCluster(directory, { shards, redis: true, ...options }),
