@@ -104,11 +104,15 @@ function createSink<T>(call: StreamingCall, send: ReplySink<T>['send']): ReplySi
   };
 }
 
-async function* decodeBatches(
+/** A generator would keep the previous batch alive while it waits for the next one. */
+function decodeBatches(
   requests: AsyncIterable<Uint8Array>,
   limits: ApiLimits,
-): AsyncGenerator<BatchRequest> {
-  for await (const bytes of requests) yield parseBatch(bytes, limits);
+): AsyncIterable<BatchRequest> {
+  const messages = requests[Symbol.asyncIterator]();
+  const decode = (next: IteratorResult<Uint8Array>): IteratorResult<BatchRequest> =>
+    next.done === true ? next : { done: false, value: parseBatch(next.value, limits) };
+  return { [Symbol.asyncIterator]: () => ({ next: () => messages.next().then(decode) }) };
 }
 
 function parseBatch(message: Uint8Array, limits: ApiLimits): BatchRequest {

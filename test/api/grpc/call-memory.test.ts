@@ -13,6 +13,7 @@ import {
 import { Deadlines } from '../../../src/router/calls/deadlines.js';
 import type { UnaryDone, UnaryMethod } from '../../../src/router/calls/unary.js';
 import { rpc } from '../../../src/wire/rpc.js';
+import { collectGarbage } from '../../support/garbage-collection.js';
 import { ManualClock } from '../../support/manual-clock.js';
 import {
   connectTo,
@@ -36,6 +37,7 @@ for (const kind of endpointKinds)
     let sessions: ClientHttp2Session[];
     /** The unary calls that wait for the test to answer them. */
     let running: UnaryDone[];
+    let lastPutBuffer: WeakRef<ArrayBufferLike> | undefined;
 
     beforeEach(async () => {
       [clock, sessions, running] = [new ManualClock(), [], []];
@@ -44,7 +46,9 @@ for (const kind of endpointKinds)
         running.push(done);
       };
       const terms = { clock, memory, limits: defaultLimits, deadlines: new Deadlines(clock) };
-      const readLarge: BatchExecutor = (_request, call, done) => {
+      const readLarge: BatchExecutor = (request, call, done) => {
+        const value = request.operations?.[0]?.put?.value;
+        lastPutBuffer = value && new WeakRef(value.buffer);
         call.reservation?.grow(large.length);
         done({ results: [{ get: { found: true, kv } }] });
       };
@@ -126,6 +130,20 @@ for (const kind of endpointKinds)
       await closed;
       others.release();
     });
+
+    if (kind === 'lean')
+      it('frees the last batch of an idle Pipeline stream', async () => {
+        const session = connectTo(port.port);
+        sessions.push(session);
+        const pipeline = new RawCall(session, rpc.pipeline.path, undefined);
+        const operations = [{ put: { key: small, value: large } }];
+        pipeline.stream.write(framed(rpc.batch.request.encode({ operations })));
+        await waitUntil('the batch is answered', () => pipeline.bytes > large.length);
+        await waitUntil('its buffer is freed', () => {
+          collectGarbage();
+          return lastPutBuffer !== undefined && lastPutBuffer.deref() === undefined;
+        });
+      });
 
     it('resets a Range stream whose client never reads', async () => {
       const { closed } = call(rpc.range.path, [rpc.range.request.encode({})], 0);

@@ -19,7 +19,10 @@ async function main() {
   const name = `rate-${process.pid}`;
   const queue = new Queue(name, { connection }).on('error', fail);
   const workers = Array.from({ length: workerCount }, (_, n) =>
-    new Worker(name, async (job) => job.data.n, { connection: { url: urls[n % urls.length] } }).on('error', fail),
+    new Worker(name, async (job) => job.data.n, { connection: { url: urls[n % urls.length] } }).on(
+      'error',
+      fail,
+    ),
   );
   await Promise.all([queue, ...workers].map((each) => each.waitUntilReady()));
   const startedMs = performance.now();
