@@ -76,7 +76,7 @@ const malformedCommands: Readonly<Record<string, Uint8Array>> = {
   'a receipt in a write set': join(toChange, u32(1), 0, 0, receipt),
   'a mutation among the receipts': join(toChange, u32(0), u32(1), removal),
   'session result kind 3': join(toChange, u32(0), u32(0), 3),
-  'stage step 4': join(head('stage'), roundId, u32(0), 4),
+  'stage step 99': join(head('stage'), roundId, u32(0), 99),
   'pin step 99': join(head('pin'), 99, zeros(2)),
   'migration step 99': join(head('step'), 99, zeros(12)),
   'chunk part of kind 3': join(toChunkProgress, 3),
