@@ -1,6 +1,6 @@
 /**
- * Starts three Quorate nodes with the default options and settings, so unlike the other clusters of
- * the benchmarks, this one has its autopilot on. Its clients use a node that leads no shard.
+ * Starts three Quorate nodes with the default options. Their clients use a node that leads no shard.
+ * With one shard, the settings are the defaults too, so the autopilot is on.
  */
 import { slotOf } from '../../../src/client/index.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
@@ -30,7 +30,9 @@ async function createCluster(cluster: LocalCluster, shards: number | 'auto'): Pr
   const count = shards === 'auto' ? { shards: 0, autoShardsMin: 1 } : { shards };
   const topology = await admin.initCluster({ ...count, replicas: ids.length }, { timeoutMs });
   await cluster.waitUntilReady(timeoutMs);
-  // The balancer keeps a manual choice of leaders for a day.
+  // After ten minutes, the balancer would give the follower some of several shards to lead.
+  if (topology.shards.length > 1)
+    await admin.changeCluster({ kind: 'setSetting', name: 'spreadMax', value: 0 });
   const leaders = topology.shards.map(({ shardId }, n) => ({ shard: shardId, node: 1 + (n % 2) }));
   await admin.changeCluster({ kind: 'setLeaders', leaders });
   await cluster.waitFor('every shard has its preferred leader', timeoutMs, async () => {
