@@ -67,7 +67,7 @@ export class ConcurrencyLimit {
     return this.wasBusy;
   }
 
-  /** Called for each reply that another node has marked because it is busy. */
+  /** The peer forwarder calls this for each reply in which another node reports that its event loop is busy. */
   onPeerBusy(): void {
     this.adjust();
     this.peerBusyAtMs = this.clock.monotonicMs();

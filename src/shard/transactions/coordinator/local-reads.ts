@@ -39,7 +39,7 @@ export class LocalReads {
   private opening: Promise<void> | undefined;
   /** The keys for which no reservation has been requested yet. */
   private readonly unreservedKeys: Uint8Array[] = [];
-  /** The keys that are not confirmed yet, plus the reads that are running or have failed. */
+  /** Counts the locally read keys that no leader has validated yet, and the local reads that are running or have failed. */
   private unconfirmedCount = 0;
   private confirming: Promise<void> = Promise.resolve();
 
@@ -94,7 +94,7 @@ export class LocalReads {
     return answers;
   }
 
-  /** Confirms all reads so far. Rejects with `RoundInterrupted` if that fails. */
+  /** Reserves the locally read keys at their leaders. Rejects with `RoundInterrupted` if one has changed, or cannot be reserved. */
   confirm(): Promise<void> {
     return (this.confirming = this.confirming.then(async () => {
       const keys = this.unreservedKeys.splice(0);

@@ -16,7 +16,7 @@ import type { RoundReader } from '../job.js';
 
 type KeyFinder = Pick<RoundReader, 'find'>;
 
-/** A bulk piece may hold this many times as many records as an ordinary piece, because they need no lookups. */
+/** The record limit of a log entry is multiplied by this for the elements of new collections, which are cheaper to apply. */
 const bulkFactor = 4;
 
 export interface Size {
