@@ -104,7 +104,7 @@ function createSink<T>(call: StreamingCall, send: ReplySink<T>['send']): ReplySi
   };
 }
 
-/** A generator would keep the previous batch alive while it waits for the next one. */
+/** Decodes each request as a batch. Unlike a generator, it does not retain the previous one while it waits. */
 function decodeBatches(
   requests: AsyncIterable<Uint8Array>,
   limits: ApiLimits,

@@ -99,7 +99,7 @@ export class BatchPipeline {
     this.operationsSinceYield += request.operations?.length ?? 0;
     const mayBeLarge = request.operations?.some(returnsValue) === true;
     const reservation = this.environment.memory?.reserve(estimateBatchBytes(request));
-    // A batch without memory must not wait for its turn, or every stream would hold several (D261).
+    // A batch over the memory limit fails at once. If it waited, every stream could hold several (D261).
     if (reservation?.isRefused === true) {
       const reply = failAllOperations(request, reservation.createError());
       reservation.release();

@@ -141,7 +141,7 @@ export class MessageStream implements StreamConsumer, StreamResponder, Evictable
     if (!this.call.ended) return method.handle(request, this.call);
   }
 
-  /** A generator would keep the previous message alive while it waits for the next one. */
+  /** Iterates over the request messages. Unlike a generator, it does not retain the previous one while it waits. */
   private readMessages(): AsyncIterable<Uint8Array> {
     return { [Symbol.asyncIterator]: () => ({ next: () => this.readMessage() }) };
   }

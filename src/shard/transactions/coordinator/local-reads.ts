@@ -112,7 +112,7 @@ export class LocalReads {
     if (view === undefined) return undefined;
     // If the read fails, the round stays unconfirmed, so its jobs run again and ask the leader.
     this.unconfirmedCount++;
-    // The read counts as a call, so that a slow disk makes no job heavy, and a stuck one ends the round.
+    // The read is treated like an RPC: it can time out, and its duration is not charged to the job.
     const result = await this.options.calls.ask({ shard, send: () => use(view) });
     this.unconfirmedCount--;
     return result;
