@@ -179,6 +179,10 @@ export const featureTable = {
     level: 7,
     summary: 'PUBLISH, PUBSUB and CLIENT on the plain Redis port cover the clients of all nodes',
   },
+  verification: { level: 7, summary: 'The cluster verifies its replicas, and repairs them' },
+  leaderPriority: { level: 7, summary: 'Nodes can have a leader priority' },
+  keyStatistics: { level: 7, summary: '`quorate kv hot` and `quorate kv big`' },
+  readReplicas: { level: 7, summary: 'Nodes can join as read replicas' },
 } as const;
 
 export type Feature = keyof typeof featureTable;

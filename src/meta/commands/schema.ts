@@ -23,9 +23,10 @@ import { messageOf } from '../../runtime/errors.js';
  * pins, and skips pin ids after a recovery of the metadata group. From version 4 on, a version
  * requires the cluster level with the same number. Version 5 added `replaceNode`, and `admin` in `init`.
  * Version 6 added `recordBackup`, `manualChange`, `automaticChange`, more settings, and the fields
- * with which the proposer chooses the nodes and slots of new shards.
+ * with which the proposer chooses the nodes and slots of new shards. Version 7 added the verification
+ * of replicas, leader priorities and read replicas.
  */
-export const commandVersion = 6;
+export const commandVersion = 7;
 
 const numberSchema = z.number();
 const stringSchema = z.string();
@@ -450,7 +451,7 @@ const commandsAddedInVersion4: ReadonlySet<string> = new Set<MetaCommand['kind']
 
 const envelopeSchema = z
   .strictObject({
-    version: z.literal([1, 2, 3, 4, 5, commandVersion]),
+    version: z.literal([1, 2, 3, 4, 5, 6, commandVersion]),
     /** If set, the command is applied only while the topology has exactly this map version. */
     ifVersion: numberSchema.int().nonnegative().exactOptional(),
     command: commandSchema,
@@ -573,6 +574,7 @@ export function encodeMetaCommand(command: MetaCommand, ifVersion?: number): Uin
 
 /** Returns the lowest format version that can express the command. */
 export function requiredCommandVersion(command: MetaCommand): number {
+  if (requiresVersion7(command)) return 7;
   if (requiresVersion6(command)) return 6;
   if (requiresVersion5(command)) return 5;
   if (requiresVersion4(command)) return 4;
@@ -580,6 +582,10 @@ export function requiredCommandVersion(command: MetaCommand): number {
   if (command.kind === 'recoverGroup' && command.group === 0) return 3;
   if (commandsAddedInVersion2.has(command.kind)) return 2;
   return command.kind === 'setSetting' ? getSettingVersion(command.name) : 1;
+}
+
+function requiresVersion7(command: MetaCommand): boolean {
+  return command.kind === 'setSetting' && getSettingVersion(command.name) >= 7;
 }
 
 function requiresVersion6(command: MetaCommand): boolean {
@@ -626,7 +632,8 @@ export function decodeMetaCommand(bytes: Uint8Array): DecodedCommand {
       (received.version < 3 && commandsAddedInVersion3.has(kind)) ||
       (received.version < 4 && requiresVersion4(received.command)) ||
       (received.version < 5 && requiresVersion5(received.command)) ||
-      (received.version < 6 && requiresVersion6(received.command));
+      (received.version < 6 && requiresVersion6(received.command)) ||
+      (received.version < 7 && requiresVersion7(received.command));
     if (isKindTooNew) throw new Error(`version ${received.version} has no command ${kind}`);
     return received;
   } catch (error) {

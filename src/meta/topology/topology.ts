@@ -43,9 +43,13 @@ export interface NodeRecord {
   readonly labels: Readonly<Record<string, string>>;
   /** The node's relative share of replicas and leaders, from 1 to 1000. The usual weight is 100. */
   readonly weight: number;
+  /** The node's leader priority, from 0 to 100. The field is absent for the default priority. */
+  readonly priority?: number;
   readonly state: NodeState;
   /** The time of the last `state` change in Unix milliseconds, taken from the command. */
   readonly stateSinceMs: number;
+  /** A `reader` is a read replica, which never votes or leads. The field is absent for other nodes. */
+  readonly role?: 'reader';
 }
 
 export interface ReplicaRecord {
@@ -61,6 +65,8 @@ export interface ShardRecord {
    * match this list.
    */
   readonly replicas: readonly ReplicaRecord[];
+  /** The permanent learners on the read replicas. The field is absent if there are none. */
+  readonly readers?: readonly ReplicaRecord[];
   /** The replication factor. `replicas` may be shorter while too few nodes are available. */
   readonly replication: number;
   /**
