@@ -41,7 +41,9 @@ describe('the queue that splits the body of a streaming gRPC request into messag
       results.push(...messages.map(() => queue.takeMessage()));
       const taken = results.filter((message) => message !== undefined);
       expect(taken).to.deep.equal(messages);
+      // Small buffers share the pool of Node.js, whose size depends on the version.
+      const spareBytesMax = Math.max(16 * KiB, Buffer.poolSize);
       for (const bytes of [...taken, queue.takeAll()])
-        expect(bytes.buffer.byteLength - bytes.length).to.be.at.most(16 * KiB);
+        expect(bytes.buffer.byteLength - bytes.length).to.be.at.most(spareBytesMax);
     });
 });
