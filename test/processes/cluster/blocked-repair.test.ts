@@ -1,5 +1,5 @@
 /** Replaces the disk of a real node with one that is too small, and then with one that has room. */
-import { KiB, MiB } from '../../../src/runtime/bytes.js';
+import { KiB } from '../../../src/runtime/bytes.js';
 import { fetchClusterOverview } from '../../../src/cli/cluster/cluster-overview.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { listProblems } from '../../../src/overview/problems.js';
@@ -37,11 +37,18 @@ describe('a repair that lacks disk space', function () {
     for (const [name, value] of Object.entries({ suspectAfterMs: 1000, downAfterMs: 2000 }))
       await client.changeCluster({ kind: 'setSetting', name, value });
     const value = Buffer.alloc(256 * KiB, '{"status":"delivered"}');
-    for (let n = 0; n < 200; n++) await client.put({ key: bytes(`order-${n}`), value });
+    // RocksDB compresses data only when it rewrites it into a lower level, which depends on the timing
+    // of its flushes. So the shard grows until enough of it has been compressed.
+    let count = 0;
     await nodes.until(0, /^compressed$/, async () => {
+      for (const end = Math.min(count + 50, 1000); count < end; count++)
+        await client.put({ key: bytes(`order-${count}`), value });
       const { diskBytes = 0 } =
         (await fetchClusterOverview(client)).groups[1]?.leader?.status ?? {};
-      return diskBytes > 0 && diskBytes < 35 * MiB ? 'compressed' : `${diskBytes} bytes`;
+      const share = diskBytes / (count * value.length);
+      return count >= 200 && share > 0 && share < 0.7
+        ? 'compressed'
+        : `${share} of ${count} values`;
     });
 
     await nodes.wipe(2);
