@@ -97,6 +97,8 @@ export interface HardState {
 export interface Member {
   readonly id: ReplicaId;
   readonly node: NodeId;
+  /** A reader is a learner that is never promoted (D665). The field is absent for other members. */
+  readonly isReader?: true;
 }
 
 /**
