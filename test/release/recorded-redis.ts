@@ -21,7 +21,7 @@ export interface RedisEntry {
 const sizes = { small: 3, large: 400 } as const;
 
 /** The end of the names of hashes with expiring fields. Only their digests cover the fields' expiry times. */
-const expiringSuffix = '-expiring-fields';
+export const expiringSuffix = '-expiring-fields';
 const year2100Ms = Date.UTC(2100, 0, 1);
 
 export const recordedDatabases: readonly number[] = [1, 15];
