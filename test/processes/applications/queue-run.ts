@@ -13,6 +13,8 @@ import { RunningProgram } from './running-program.js';
 const workerCount = 50;
 /** The producer stays at most this many jobs ahead of the workers. */
 const backlogMax = 300;
+/** The producer waits for at most this many replies, so that no command times out on a slow machine. */
+const unacknowledgedMax = 50;
 const pollIntervalMs = 20;
 /** BullMQ takes up to a minute to retry a job whose worker has lost its connection. */
 const stallTimeoutMs = 90_000;
@@ -37,7 +39,10 @@ export class QueueRun {
     this.workers = start('work');
     this.producer = start('produce');
     this.feeder = setInterval(() => {
-      const limit = this.readPerformed().length + backlogMax;
+      const limit = Math.min(
+        this.readPerformed().length + backlogMax,
+        this.producer.lines.length + unacknowledgedMax,
+      );
       while (this.requested < limit) this.producer.writeLine(String(this.requested++));
     }, pollIntervalMs);
   }
