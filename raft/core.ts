@@ -14,7 +14,7 @@ import { Candidate } from './roles/candidate.js';
 import { Follower } from './roles/follower.js';
 import { Leader } from './roles/leader.js';
 import { isMember, isVoter } from './membership.js';
-import type { Message, VoteReply, VoteRequest } from './message.js';
+import type { Message, QuarantineMode, VoteReply, VoteRequest } from './message.js';
 import { isWellFormed } from './message-check.js';
 import type { ReadIndexResult } from './options.js';
 import type { VoteResult } from './quorum.js';
@@ -64,7 +64,28 @@ export class RaftCore {
     if (role.kind === 'follower') role.expireReads();
     if (role.kind === 'follower' && role.quiet) return;
     role.electionElapsed++;
+    if (replica.quarantine !== undefined) {
+      const { heartbeatTicks, electionTicks } = replica.options;
+      // A quiet leader sends no heartbeat whose reply could tell it about the quarantine.
+      if (role.kind === 'follower' && role.electionElapsed > heartbeatTicks)
+        role.reportQuarantine();
+      // A quarantined member campaigns late, so that an intact one wins if it can.
+      if (role.electionElapsed < role.electionTimeout + electionTicks) return;
+    }
     if (role.electionElapsed >= role.electionTimeout) this.onElectionTimeout();
+  }
+
+  /** Begins, changes or ends the quarantine. See `RawNode.setQuarantine`. */
+  setQuarantine(mode: QuarantineMode | undefined): void {
+    const { role, replica } = this;
+    if (mode === replica.quarantine) return;
+    replica.quarantine = mode;
+    this.wake();
+    if (role.kind === 'follower') role.reportQuarantine();
+    if (role.kind !== 'leader') return;
+    // A released leader needs a new term, because its state machine must not lead twice in the same one.
+    if (mode === undefined) this.becomeFollower(noReplica);
+    else role.passOnLeadership();
   }
 
   /** Starts a campaign because no leader was heard or the last campaign failed (paper §5.2). */
@@ -345,6 +366,8 @@ export class RaftCore {
         if (this.role.kind === 'leader') this.role.onHeartbeatReply(message);
         break;
       case 'timeoutNow':
+        // The leader may not have heard of our quarantine yet.
+        if (this.replica.quarantine !== undefined) break;
         // Ignore the leadership transfer if our storage is stalled, because we would step down
         // again. Also ignore TimeoutNow from a non-leader: it is stale or forged, and would make
         // voters ignore the leader's read lease.
@@ -476,6 +499,7 @@ export class RaftCore {
   /** Starts a linearizable read. See `RawNode.readIndex`. */
   readIndex(context: string, allowLease: boolean): ReadIndexResult {
     const { replica, role } = this;
+    if (replica.quarantine !== undefined) return { kind: 'refused', reason: 'noQuorumYet' };
     if (role.kind === 'leader') return role.readIndex(context, allowLease);
     if (role.kind === 'follower') role.wake();
     if (role.kind !== 'follower' || replica.leader === noReplica)

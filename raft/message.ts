@@ -76,6 +76,18 @@ export interface Heartbeat extends MessageHeader<'heartbeat'> {
 }
 
 /**
+ * The state of a member whose state machine is damaged while its log is intact (D641).
+ *
+ * - `held`: the member keeps its state.
+ * - `rebuild`: the member asks for a snapshot that replaces its state, and accepts appends until then.
+ * - `installing`: the member has given up its state, and accepts no appends until it has a snapshot.
+ */
+export type QuarantineState = 'held' | 'rebuild' | 'installing';
+
+/** The driver chooses one of these states. The core reports `installing` by itself. */
+export type QuarantineMode = Exclude<QuarantineState, 'installing'>;
+
+/**
  * Reply to a heartbeat. `round` echoes the heartbeat's round, which proves that the sender still followed
  * this leader after that round began. Round 0 with a higher term tells a stale leader to step down; no
  * heartbeat has round 0.
@@ -83,6 +95,8 @@ export interface Heartbeat extends MessageHeader<'heartbeat'> {
 export interface HeartbeatReply extends MessageHeader<'heartbeatReply'> {
   /** The sequence number of the heartbeat round that is being answered. */
   readonly round: number;
+  /** Only a quarantined member sets this field. With round 0, it reports its state without being asked. */
+  readonly quarantine?: QuarantineState;
 }
 
 /**

@@ -1,4 +1,5 @@
 /** Types of the `RawNode` interface: options, the state restored after a restart, results and status. */
+import type { QuarantineState } from './message.js';
 import type {
   Entry,
   Generation,
@@ -150,6 +151,8 @@ export interface ProgressStatus {
   readonly learner: boolean;
   /** True if the member has replied since the leader's last quorum check. */
   readonly recentlyActive: boolean;
+  /** This field is set if the member has reported a quarantine. It cannot take over the leadership then. */
+  readonly quarantine?: QuarantineState;
 }
 
 /** A copy of the state of a replica, for status output, metrics and invariant checks. */

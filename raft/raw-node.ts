@@ -10,7 +10,7 @@
  */
 import { assert } from './assert.js';
 import { RaftCore } from './core.js';
-import type { Message } from './message.js';
+import type { Message, QuarantineMode } from './message.js';
 import type {
   MembershipChange,
   ProposeResult,
@@ -140,6 +140,15 @@ export class RawNode {
   /** Reports that the group was force-recovered. A higher generation makes this replica inactive (D07). */
   learnGeneration(generation: Generation): void {
     this.core.learnGeneration(generation);
+  }
+
+  /**
+   * Reports that the state machine is damaged, or with undefined that it no longer is (D641). A quarantined
+   * member still votes, appends and applies. It confirms no read, sends no snapshot, and leads only to pass on
+   * its log and its leadership. The driver must store the mode, and set it again after a restart.
+   */
+  setQuarantine(mode: QuarantineMode | undefined): void {
+    this.core.setQuarantine(mode);
   }
 
   /**

@@ -13,7 +13,7 @@
 import { assert } from './assert.js';
 import { CoreLog } from './log.js';
 import { decodeMembership, isVoter } from './membership.js';
-import type { Message } from './message.js';
+import type { Message, QuarantineMode } from './message.js';
 import type { RaftOptions, RestoredState } from './options.js';
 import { Random } from './random.js';
 import type { Fetch, ReadState } from './ready.js';
@@ -75,6 +75,8 @@ export class Replica {
   restoring: PendingRestore | undefined;
   /** True if the state machine is unusable until a snapshot is installed (rules D13, D15). */
   needsSnapshot: boolean;
+  /** This field is set while the state machine is damaged. See `RawNode.setQuarantine`. */
+  quarantine: QuarantineMode | undefined;
 
   /**
    * The highest index that this replica acknowledged to its leader but no longer has, or 0. If set, the disk

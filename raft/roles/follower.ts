@@ -9,7 +9,7 @@
 import { assert } from '../assert.js';
 import type { AppendRequest, Heartbeat, ReadIndexReply, SnapshotRequest } from '../message.js';
 import type { Replica } from '../replica.js';
-import type { Entry, LogIndex, ReplicaId } from '../types.js';
+import { noReplica, type Entry, type LogIndex, type ReplicaId } from '../types.js';
 
 /**
  * The most entries and bytes whose applying a follower may defer. A larger backlog is applied at
@@ -176,8 +176,21 @@ export class Follower {
       // Stop the election timer for an idle group only if the whole local log is committed.
       this.quiet = message.quiet && message.commit === log.lastIndex;
     }
+    if (replica.quarantine !== undefined) {
+      this.quiet = false;
+      this.reportQuarantine(message.round);
+      return;
+    }
     const { id: from, term } = replica;
     replica.send({ type: 'heartbeatReply', from, to: message.from, term, round: message.round });
+  }
+
+  /** Sends the leader a heartbeat reply with the state of our quarantine, if there is one. */
+  reportQuarantine(round = 0): void {
+    const { id: from, leader: to, term, quarantine: mode, restoring, needsSnapshot } = this.replica;
+    if (mode === undefined || to === noReplica) return;
+    const quarantine = restoring !== undefined || needsSnapshot ? 'installing' : mode;
+    this.replica.send({ type: 'heartbeatReply', from, to, term, round, quarantine });
   }
 
   /**
@@ -190,6 +203,11 @@ export class Follower {
     // Restore one snapshot at a time. The leader will send another later if needed (R10).
     if (replica.restoring !== undefined) {
       replica.countDropped('snapshotWhileRestoring');
+      return;
+    }
+    // A damaged state must be replaced even if the log has all entries of the snapshot.
+    if (replica.quarantine === 'rebuild' && snapshot.index >= replica.log.commitIndex) {
+      replica.restore = replica.restoring = { ...snapshot, from };
       return;
     }
     if (snapshot.index <= replica.log.commitIndex && !replica.needsSnapshot) {

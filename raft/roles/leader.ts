@@ -23,6 +23,7 @@ import type { Progress } from './progress.js';
 import { committedIndex, voteResult } from '../quorum.js';
 import { Lease, ReadIndexQueue, pendingReadsMax, type PendingRead } from './read-index.js';
 import type { Replica } from '../replica.js';
+import { advanceRebuild } from './rebuilds.js';
 import { Replication } from './replication.js';
 import {
   EntryKind,
@@ -96,7 +97,11 @@ export class Leader {
     this.ticksSinceHeartbeat++;
     this.ticksSinceQuorumCheck++;
     this.idleTicks++;
+    for (const peer of this.replication.peers) advanceRebuild(this.replica, this.replication, peer);
+    if (this.replica.quarantine !== undefined) this.passOnLeadership();
     if (this.transferTo !== noReplica && ++this.transferElapsedTicks >= options.electionTicks) {
+      // A quarantined leader serves nothing, so it makes way once an intact voter has its whole log.
+      if (this.replica.quarantine !== undefined && this.hasSentTimeoutNow) return 'stepDown';
       // Abort the transfer after an election timeout and accept proposals again (thesis §3.10). It is safe if
       // the target still wins an election later.
       this.transferTo = noReplica;
@@ -126,6 +131,7 @@ export class Leader {
     const { options, log, membership } = this.replica;
     return (
       options.quietTicks > 0 &&
+      this.replica.quarantine === undefined &&
       this.idleTicks >= options.quietTicks &&
       this.transferTo === noReplica &&
       this.reads.isEmpty &&
@@ -196,6 +202,7 @@ export class Leader {
     const { options, term } = this.replica;
     const bytes = payload.length + 24;
     if (payload.length > options.entryBytesMax) return rejectProposal('tooLarge');
+    if (this.replica.quarantine !== undefined) return rejectProposal('transferring');
     if (this.transferTo !== noReplica) return rejectProposal('transferring');
     // Always accept one entry, so that an entry larger than the limit can still be committed.
     if (this.uncommittedBytes > 0 && this.uncommittedBytes + bytes > options.uncommittedBytesMax) {
@@ -340,6 +347,11 @@ export class Leader {
     const peer = this.replication.onHeartbeatReply(message);
     if (peer === undefined) return;
     this.confirmHeartbeatRounds();
+    if (peer.quarantine !== undefined) {
+      // The group stays awake during a quarantine, because heartbeats and ticks drive the rebuild.
+      this.wake();
+      if (this.transferTo === peer.id) this.transferTo = noReplica;
+    }
     // Retry the promotion: the learner may have caught up while another membership change was pending.
     this.maybePromoteLearner(peer);
     this.replication.retransmitIfNeeded(peer, message.round);
@@ -379,9 +391,10 @@ export class Leader {
 
   /**
    * True once the no-op of this term is committed. Before that, the commit index may lag behind writes that
-   * the previous leader acknowledged (thesis §6.4, step 1; R04).
+   * the previous leader acknowledged (thesis §6.4, step 1; R04). A quarantined leader serves none.
    */
   get canServeReads(): boolean {
+    if (this.replica.quarantine !== undefined) return false;
     return this.replica.log.commitIndex >= this.readIndexMin;
   }
 
@@ -486,6 +499,7 @@ export class Leader {
     const target = to === noReplica ? this.chooseTransferTarget() : this.replication.peer(to);
     if (target === undefined || !membership.incoming.includes(target.id) || target.id === id)
       return false;
+    if (target.quarantine !== undefined) return false;
     this.wake();
     if (this.transferTo === target.id) return true;
     this.transferTo = target.id;
@@ -495,11 +509,21 @@ export class Leader {
     return true;
   }
 
+  /** Makes a quarantined leader transfer its leadership to the best intact voter, if there is one. */
+  passOnLeadership(): void {
+    if (!this.hasSentTimeoutNow) this.transferLeadership(noReplica);
+  }
+
+  private get hasSentTimeoutNow(): boolean {
+    return this.transferTo !== noReplica && this.timeoutNowSentTo === this.transferTo;
+  }
+
   private chooseTransferTarget(): Progress | undefined {
     const { incoming } = this.replica.membership;
     let best: Progress | undefined;
     for (const peer of this.replication.peers) {
       if (!incoming.includes(peer.id) || peer.state === 'snapshot') continue;
+      if (peer.quarantine !== undefined) continue;
       // Among equal logs, prefer the most recent reply: in an idle group, a dead member has all entries too.
       const isBetter =
         best === undefined ||

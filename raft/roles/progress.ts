@@ -15,7 +15,19 @@
  * Invariant: match < next, and match <= lastIndex. `match` is confirmed and decides commits. `next` is an
  * estimate and only decides which entries are sent (paper, figure 2; pipelining, thesis §10.2.1).
  */
+import type { QuarantineState } from '../message.js';
 import type { LogIndex, ReplicaId } from '../types.js';
+
+/** The progress of the rebuild of a quarantined follower, which rebuilds.ts explains. */
+export interface Rebuild {
+  readonly phase: 'checking' | 'draining' | 'sending';
+  /** The phase waits for this index, which was the leader's last one when the phase began. */
+  readonly index: LogIndex;
+  /** A member counts as running once it has answered a later heartbeat round than this one. */
+  readonly round: number;
+  /** The rebuild starts over at this tick, unless the snapshot is being sent. */
+  readonly untilTick: number;
+}
 
 /** The replication state of one follower. It lasts until the leader steps down or the follower is removed. */
 export class Progress {
@@ -40,6 +52,9 @@ export class Progress {
   round = 0;
   /** The leader's last index when this learner's current catch-up round began (thesis §4.2.1). */
   catchUpIndex: LogIndex = 0;
+  /** The follower has reported this quarantine in its latest heartbeat reply. */
+  quarantine: QuarantineState | undefined;
+  rebuild: Rebuild | undefined;
   /** The unacknowledged appends in the `replicate` state, ordered by their last index. */
   private readonly inflights: { readonly last: LogIndex; readonly bytes: number }[] = [];
   inflightBytes = 0;
@@ -59,6 +74,11 @@ export class Progress {
     if (this.fetching || this.state === 'snapshot') return true;
     if (this.state === 'probe') return this.probeInFlight;
     return this.inflights.length >= messagesMax || this.inflightBytes >= bytesMax;
+  }
+
+  /** True if the follower must get no append, although the log could continue from its position. */
+  get isPausedForRebuild(): boolean {
+    return this.rebuild !== undefined && this.rebuild.phase !== 'checking';
   }
 
   /** Records a sent append and advances `next` optimistically. A probe does not advance `next`. */

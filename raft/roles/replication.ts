@@ -251,6 +251,7 @@ export class Replication {
       return false;
     }
     const matchAdvanced = peer.recordAcknowledged(index);
+    if (peer.isPausedForRebuild) return matchAdvanced;
     // Ignore a late reply to an older append while probing: it says nothing about the probed index.
     if (peer.state === 'probe' && (matchAdvanced || index === peer.next - 1))
       peer.becomeReplicate();
@@ -300,6 +301,9 @@ export class Replication {
       this.replica.countDropped('roundFromTheFuture');
       return undefined;
     }
+    // A delayed reply must not hide a quarantine. The next round corrects one that has ended.
+    if (message.quarantine !== undefined || message.round > peer.round)
+      peer.quarantine = message.quarantine;
     peer.round = Math.max(peer.round, message.round);
     return peer;
   }
@@ -340,6 +344,12 @@ export class Replication {
   /** Asks the driver once for a snapshot. Appends pause until `onSnapshotSent` or an acknowledgement. */
   private requestSnapshot(peer: Progress): void {
     if (peer.state === 'snapshot') return;
+    if (this.replica.quarantine !== undefined) {
+      // A snapshot would spread the damage (D641), so the leader only probes again after the next heartbeat.
+      peer.becomeProbe(this.replica.log.lastIndex + 1);
+      peer.probeInFlight = true;
+      return;
+    }
     peer.becomeSnapshot();
     this.replica.snapshotsWanted.push(peer.id);
   }
@@ -353,17 +363,21 @@ export class Replication {
     if (peer?.state !== 'snapshot') return;
     peer.becomeProbe(ok ? index + 1 : peer.match + 1);
     peer.probeInFlight = true;
+    // A rebuilt follower may have acknowledged the snapshot already, and then no probe is needed.
+    if (peer.isPausedForRebuild && peer.next === peer.match + 1) peer.becomeReplicate();
+    peer.rebuild = undefined;
   }
 
   /** Returns a copy of the progress of all peers, for `RawNode.status()`. */
   copyProgress(): readonly ProgressStatus[] {
-    return this.peers.map(({ id, match, next, state, learner, active }) => ({
+    return this.peers.map(({ id, match, next, state, learner, active, quarantine }) => ({
       id,
       match,
       next,
       state,
       learner,
       recentlyActive: active,
+      ...(quarantine && { quarantine }),
     }));
   }
 }

@@ -9,6 +9,7 @@
  *   entry                    index u64, term u64, kind u8, length u32, data
  *   appendReply              index u64, rejected u8, hintIndex u64, hintTerm u64
  *   heartbeat                commit u64, round u64, quiet u8                heartbeatReply  round u64
+ *   heartbeatReply of a quarantined replica (type 13, from cluster level 7)  round u64, state u8
  *   snapshot                 index u64, term u64, membership index u64, length u32, membership
  *   timeoutNow               (nothing)
  *   readIndex                length u16, context          readIndexReply  index u64, refused u8, length u16, context
@@ -25,6 +26,7 @@ import {
   type Entry,
   type Message,
   type MessageType,
+  type QuarantineState,
   type SnapshotMeta,
 } from '../../raft/index.js';
 import { copyIfShared, type ByteReader, type ByteWriter } from '../runtime/bytes.js';
@@ -50,6 +52,10 @@ const typeCodes: Readonly<Record<MessageType, number>> = {
 const typeByCode = new Map(
   Object.entries(typeCodes).map(([type, code]) => [code, type as MessageType]),
 );
+/** A heartbeat reply has this type code if it reports a quarantine. */
+const quarantineReplyCode = 13;
+/** A quarantine is encoded as its position in this list. */
+const quarantineStates: readonly QuarantineState[] = ['held', 'rebuild', 'installing'];
 const entryKinds = new Set<number>(Object.values(EntryKind));
 /** The minimum size of an encoded entry: index, term, kind and length. */
 const entryHeaderBytes = 21;
@@ -75,13 +81,15 @@ export function encodeMessage(
   { group, generation, message }: GroupMessage,
 ): void {
   writer.u8(messageFormatVersion);
-  writer.u8(typeCodes[message.type]);
+  const quarantine = message.type === 'heartbeatReply' ? message.quarantine : undefined;
+  writer.u8(quarantine === undefined ? typeCodes[message.type] : quarantineReplyCode);
   writer.u32(group);
   writer.u64(generation);
   writer.u32(message.from);
   writer.u32(message.to);
   writer.u64(message.term);
   encodeBody(writer, message);
+  if (quarantine !== undefined) writer.u8(quarantineStates.indexOf(quarantine));
 }
 
 function encodeBody(writer: ByteWriter, message: Message): void {
@@ -173,14 +181,23 @@ function decodeHeaderAndBody(reader: ByteReader): GroupMessage {
       `message version ${found}, this binary supports ${messageFormatVersion}`,
     );
   const code = reader.u8();
-  const type = typeByCode.get(code);
+  const type = code === quarantineReplyCode ? 'heartbeatReply' : typeByCode.get(code);
   if (type === undefined) throw new MalformedMessage(`message type ${code}`);
   const [group, generation] = [groupId(reader.u32()), reader.u64()];
   const header = { from: replicaId(reader.u32()), to: replicaId(reader.u32()), term: reader.u64() };
+  if (code === quarantineReplyCode)
+    return { group, generation, message: decodeQuarantineReply(reader, header) };
   return { group, generation, message: decodeBody(reader, type, header) };
 }
 
 type MessageHeader = Pick<Message, 'from' | 'to' | 'term'>;
+
+function decodeQuarantineReply(reader: ByteReader, header: MessageHeader): Message {
+  const [round, code] = [reader.u64(), reader.u8()];
+  const quarantine = quarantineStates[code];
+  if (quarantine === undefined) throw new MalformedMessage(`quarantine state ${code}`);
+  return { type: 'heartbeatReply', ...header, round, quarantine };
+}
 
 function decodeBody(
   reader: ByteReader,
