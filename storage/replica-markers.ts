@@ -1,6 +1,6 @@
 /**
- * The markers that each replica keeps in the state engine: its applied index, and the progress of a snapshot
- * installation. They are not part of the state machine, so Raft snapshots exclude them.
+ * The markers that each replica keeps in the state engine: its applied index, its quarantine, and the progress
+ * of a snapshot installation. They are not part of the state machine, so Raft snapshots exclude them.
  */
 import {
   decodeMembership,
@@ -17,6 +17,8 @@ const markerFormatVersion = 1;
 const appliedMarkerName = 'applied';
 const restoringMarkerName = 'restoring';
 const installedMarkerName = 'installed';
+const quarantineMarkerName = 'quarantine';
+const quarantineHeaderBytes = 1 + 1 + 1 + 8;
 const appliedMarkerBytes = 1 + 8 + 8;
 
 /** The last applied entry. It is written in the same batch as the effects of that entry (R40). */
@@ -135,4 +137,52 @@ export function readInstalledMarker(
   prefix: Uint8Array,
 ): Promise<SnapshotMeta | undefined> {
   return readSnapshotMarker(engine, prefix, installedMarkerName);
+}
+
+/** A replica has this marker while it is out of service because its state is damaged (D640). */
+export interface QuarantineMarker {
+  readonly reason: string;
+  /** The quarantine began at this wall-clock time. */
+  readonly sinceMs: number;
+  /** True if the replica led its group at that time. */
+  readonly wasLeader: boolean;
+  /** True if a snapshot is to replace the state. */
+  readonly rebuildRequested: boolean;
+}
+
+/**
+ * Adds the quarantine marker to a batch, or its deletion. Its layout is version u8, wasLeader u8,
+ * rebuildRequested u8, sinceMs u64, and the reason in UTF-8.
+ */
+export function putQuarantineMarker(
+  batch: EngineBatch,
+  prefix: Uint8Array,
+  marker: QuarantineMarker | undefined,
+): void {
+  const key = replicaMarkerKey(prefix, quarantineMarkerName);
+  if (marker === undefined) {
+    batch.delete(key);
+    return;
+  }
+  const header = Buffer.alloc(quarantineHeaderBytes);
+  header.set([markerFormatVersion, Number(marker.wasLeader), Number(marker.rebuildRequested)]);
+  writeUint64(header, marker.sinceMs, 3);
+  batch.put(key, Buffer.concat([header, Buffer.from(marker.reason)]));
+}
+
+/** Returns the quarantine marker, or undefined if the replica is in service. */
+export async function readQuarantineMarker(
+  engine: Engine,
+  prefix: Uint8Array,
+): Promise<QuarantineMarker | undefined> {
+  const [value] = await engine.getMany([replicaMarkerKey(prefix, quarantineMarkerName)]);
+  if (value === undefined) return undefined;
+  const bytes = Buffer.from(value);
+  checkVersion(bytes, quarantineMarkerName);
+  return {
+    reason: bytes.toString('utf8', quarantineHeaderBytes),
+    sinceMs: readUint64(bytes, 3),
+    wasLeader: bytes[1] === 1,
+    rebuildRequested: bytes[2] === 1,
+  };
 }

@@ -13,6 +13,7 @@ export function sampleGroupMetrics(group: HostedGroup): ShardSample {
     appliedIndex,
     lastIndex,
     logLag: role === 'leader' ? lastIndex - Math.min(lastIndex, ...matches) : undefined,
+    isQuarantined: group.isQuarantined,
     stats: group.getStats(),
   };
 }

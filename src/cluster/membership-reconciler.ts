@@ -163,6 +163,7 @@ function planLeadershipTransfer(
   for (const { replica, node } of replicas) {
     const peer = progress.find(({ id }) => id === replica);
     if (peer === undefined || peer.match < commitIndex || !isConnected(node)) continue;
+    if (peer.quarantine !== undefined) continue;
     if (best === undefined || peer.match > best.match) best = { to: replica, match: peer.match };
   }
   return best === undefined ? undefined : { kind: 'handOver', to: best.to };

@@ -90,15 +90,24 @@ export class MetadataService implements MetadataReplica {
       firstMembers: founders.map((founder) => ({ id: founder.replica, node: founder.node })),
       generation,
       isUrgent: true,
-      createMachine: (prefix) => {
+      createMachine: (prefix, _generation, isQuarantined) => {
         const machine = new MetaMachine(engine, prefix);
-        machine.onTopology = onTopology;
+        machine.onTopology = (topology, rights) => {
+          if (!isQuarantined()) onTopology(topology, rights);
+        };
         this.machine = machine;
         return machine;
       },
     });
     this.group = group;
     return group;
+  }
+
+  /** Delivers the local replica's topology again, because none was delivered during its quarantine. */
+  publishTopology(): void {
+    const { machine } = this;
+    if (machine !== undefined && machine.topology.version > 0)
+      machine.onTopology(machine.topology, machine.rights);
   }
 
   detach(): void {
@@ -108,10 +117,10 @@ export class MetadataService implements MetadataReplica {
 
   /**
    * True if this node has a metadata replica that knows its leader, and therefore receives topology
-   * changes directly.
+   * changes directly. A node whose replica is quarantined gets them from other nodes.
    */
   get hasKnownLeader(): boolean {
-    return this.group?.leaderNode !== undefined;
+    return this.group?.leaderNode !== undefined && !this.group.isQuarantined;
   }
 
   get isLeader(): boolean {

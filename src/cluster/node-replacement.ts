@@ -30,7 +30,10 @@ export interface NodeReport extends Pick<StatusReply, 'nodeId' | 'clusterId'> {
   readonly groups: readonly ReplicaReport[];
 }
 
-type ReplicaReport = Pick<GroupStatusMessage, 'groupId' | 'role' | 'term' | 'voters'>;
+type ReplicaReport = Pick<
+  GroupStatusMessage,
+  'groupId' | 'role' | 'term' | 'voters' | 'quarantine'
+>;
 
 export interface AdmissionOptions {
   readonly topology: Topology;
@@ -126,7 +129,13 @@ function findObstacle(
   const newest = findNewestReplicas(reports);
   for (const { id, nodes } of groups) {
     // The topology also lists replicas that do not vote yet, so the group's own view comes first.
-    const { voters: reported = [], role } = newest.get(id) ?? {};
+    const { voters: reported = [], role, quarantine } = newest.get(id) ?? {};
+    // A quarantined replica stays leader only while no intact voter can take over (D643).
+    if (role === 'leader' && quarantine)
+      return (
+        `its disk may hold the only intact copy of ${id === metadataGroup ? 'the metadata group' : `shard ${id}`}: ` +
+        'start it with its data, or release a quarantined replica with `quorate shard repair`'
+      );
     const voters = reported.length > 0 ? reported : nodes;
     const missing = voters.filter((node) => !reports.has(node));
     const hasMajority = 2 * missing.length < voters.length;

@@ -27,6 +27,7 @@ import {
   type SnapshotMeta,
   type Term,
 } from '../../raft/index.js';
+import type { QuarantineMarker } from '../../storage/index.js';
 import { copyIfShared } from '../runtime/bytes.js';
 import { asError } from '../runtime/errors.js';
 import type { GroupMessage, IncomingSnapshot } from '../transport/transport.js';
@@ -39,6 +40,7 @@ import { GroupTicker } from './group-ticker.js';
 import { backloggedShare, ReplicaMemory } from './log-memory.js';
 import { ReplicaNodes } from './replica-nodes.js';
 import { Proposals, getRejectionReason } from './proposals.js';
+import { Quarantine } from './quarantine.js';
 import { Reads, type ReadCallback } from './reads.js';
 import { DiskOutdated } from './recover.js';
 import { Snapshots } from './snapshots.js';
@@ -55,6 +57,8 @@ export interface DriverOptions<R> {
   readonly raft: RaftOptions;
   /** The Raft state that was loaded from disk, or that of a new replica. */
   readonly state: RestoredState;
+  /** The replica has this marker if it was quarantined before the node started. */
+  readonly quarantineMarker: QuarantineMarker | undefined;
   /**
    * True for the one initial member that campaigns at once, so that a new group need not wait for
    * an election timeout.
@@ -82,6 +86,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   private readonly ticker: GroupTicker;
   private readonly snapshots: Snapshots<R>;
   private readonly hashes: StateHashes<R>;
+  private readonly quarantineState: Quarantine;
   readonly replicaNodes: ReplicaNodes;
   /** Tracks the followers that are being rebuilt from a snapshot. */
   readonly catchUps: CatchUpTracker = new CatchUpTracker(this);
@@ -115,6 +120,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
       this.node,
       () => (this.throttle.barrier?.deferredBytes ?? 0) + (this.writeBarrier?.deferredBytes ?? 0),
     );
+    this.quarantineState = new Quarantine(this, options.quarantineMarker);
     this.snapshots = new Snapshots(this);
     this.hashes = new StateHashes(this);
     this.applier = new Applier(this, options.state.appliedIndex, this.hashes);
@@ -136,7 +142,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   // ---- The `Group` interface, used by the upper layers
 
   get isLeader(): boolean {
-    return this.node.isLeader;
+    return this.node.isLeader && !this.isQuarantined;
   }
 
   get generation(): Generation {
@@ -149,6 +155,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
 
   get leaderNode(): NodeId | undefined {
     const { leader } = this.node;
+    if (leader === this.replica && this.isQuarantined) return undefined;
     return leader === noReplica ? undefined : this.replicaNodes.findNode(leader);
   }
 
@@ -161,7 +168,31 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   }
 
   get isRestoring(): boolean {
-    return this.node.restoring || this.node.outdatedBy > 0;
+    return this.node.restoring || this.node.outdatedBy > 0 || this.isQuarantined;
+  }
+
+  get isQuarantined(): boolean {
+    return this.quarantineState.marker !== undefined;
+  }
+
+  get quarantineMarker(): QuarantineMarker | undefined {
+    return this.quarantineState.marker;
+  }
+
+  get quarantineCount(): number {
+    return this.quarantineState.count;
+  }
+
+  quarantine(reason: string): Promise<void> {
+    return this.quarantineState.begin(reason);
+  }
+
+  requestRebuild(): Promise<void> {
+    return this.quarantineState.requestRebuild();
+  }
+
+  endQuarantine(): Promise<void> {
+    return this.quarantineState.end();
   }
 
   propose(
@@ -325,6 +356,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   // ---- Events from the host
 
   tick(isLeaderStalling: boolean): void {
+    if (this.isQuarantined) this.quarantineState.updateCore();
     this.ticker.tick(isLeaderStalling);
     this.proposals.tick(this.ticker.ticks);
     this.reads.tick(this.ticker.ticks);
@@ -432,6 +464,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   async idle(): Promise<void> {
     // Failures were already reported through `reportFatal`.
     await Promise.allSettled([this.applier.idle(), this.snapshots.idle()]);
+    await this.quarantineState.idle();
     await this.hashes.idle();
   }
 
@@ -499,9 +532,9 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
 
   // ---- Callbacks from `Snapshots`
 
-  onInstalling(): void {
+  stopReads(): void {
     this.reads.failAll('restoring');
-    // Block stale reads, which would see a partly installed state.
+    // Block stale reads, which would see a damaged or partly installed state.
     this.caughtUpAtMs = Number.NEGATIVE_INFINITY;
   }
 
@@ -568,7 +601,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   }
 
   private handleLeadershipChange(): void {
-    const leading = this.node.isLeader;
+    const leading = this.isLeader;
     if (leading === this.wasLeader) return;
     this.wasLeader = leading;
     // Release the deferred proposals, so that they can be retried at the next leader.

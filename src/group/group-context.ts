@@ -19,6 +19,7 @@ import type { Transport } from '../transport/transport.js';
 import type { BulkRateLimit } from './bulk-rate-limit.js';
 import type { CatchUpTracker } from './catch-ups.js';
 import type { ClockRange } from './clock-range.js';
+import type { Group } from './group.js';
 import type { LogMemory } from './log-memory.js';
 import type { ReplicaNodes } from './replica-nodes.js';
 import type { ResultBudget, StateMachine } from './state-machine.js';
@@ -74,7 +75,10 @@ export interface GroupLimits {
 }
 
 /** The part of a group's driver that `Applier`, `Snapshots` and `StateHashes` use. */
-export interface GroupContext<R> {
+export interface GroupContext<R> extends Pick<
+  Group<R>,
+  'isQuarantined' | 'quarantineCount' | 'endQuarantine'
+> {
   readonly id: GroupId;
   readonly replica: ReplicaId;
   /** The common prefix of this replica's engine keys. */
@@ -103,8 +107,8 @@ export interface GroupContext<R> {
    * Called after `entries` were written to the engine, with one result for each command among them.
    */
   onApplied(entries: readonly Entry[], results: readonly R[]): void;
-  /** Called when a snapshot install begins. The state is incomplete until `onInstalled`. */
-  onInstalling(): void;
+  /** Fails the reads in progress. It is called when a snapshot install or a quarantine begins. */
+  stopReads(): void;
   /** Called when the snapshot has completely replaced the state. */
   onInstalled(snapshot: SnapshotMeta): void;
   /** Watches a background task, and stops the node if the task fails. */

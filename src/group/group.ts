@@ -10,6 +10,7 @@ import type {
   ReplicaId,
   Term,
 } from '../../raft/index.js';
+import type { QuarantineMarker } from '../../storage/index.js';
 import type { WriteBarrier } from './write-barrier.js';
 import type { ResultBudget } from './state-machine.js';
 
@@ -67,6 +68,7 @@ export interface Group<R> {
    * changes for this replica (D07).
    */
   readonly generation: Generation;
+  /** A quarantined replica never counts as the leader, even while it has that role in Raft. */
   readonly isLeader: boolean;
   /**
    * True if pending proposals have nearly reached a limit. New writes of clients must then be refused,
@@ -83,10 +85,24 @@ export interface Group<R> {
    */
   readonly membership: MembershipAt;
   /**
-   * True if the replica cannot serve requests: it is being rebuilt from a snapshot, or its
-   * generation is outdated and it must be replaced (rule D07).
+   * True if the replica cannot serve requests: it is quarantined or being rebuilt from a snapshot,
+   * or its generation is outdated and it must be replaced (rule D07).
    */
   readonly isRestoring: boolean;
+  /** True while the replica is out of service because its state is damaged (D640). */
+  readonly isQuarantined: boolean;
+  readonly quarantineMarker: QuarantineMarker | undefined;
+  /** Counts the quarantines that have begun. A long read must fail if this number changes. */
+  readonly quarantineCount: number;
+  /**
+   * Takes the replica out of service at once, and resolves when that is durable. The caller must have
+   * checked the cluster level. Rejects with KvError if the replica is closed.
+   */
+  quarantine(reason: string): Promise<void>;
+  /** Makes a quarantined replica ask for a snapshot, whose install ends the quarantine (D642). */
+  requestRebuild(): Promise<void>;
+  /** Returns a quarantined replica to service with the state that it has. */
+  endQuarantine(): Promise<void>;
   /**
    * The monotonic time, in ms, at which this replica was last known to have reached the leader's
    * commit index. It bounds the age of a stale read.

@@ -19,7 +19,13 @@ import {
   type RestoredState,
   type SnapshotMeta,
 } from '../../raft/index.js';
-import { replicaPrefix, replicaRange, type Engine, type RaftLog } from '../../storage/index.js';
+import {
+  readQuarantineMarker,
+  replicaPrefix,
+  replicaRange,
+  type Engine,
+  type RaftLog,
+} from '../../storage/index.js';
 import type { Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
 import { pollUntil } from '../runtime/retry.js';
@@ -84,7 +90,11 @@ export interface GroupOptions<R> {
    */
   readonly isUrgent?: boolean;
   /** Creates the state machine, whose engine keys must all start with `prefix`. */
-  readonly createMachine: (prefix: Uint8Array, generation: Generation) => StateMachine<R>;
+  readonly createMachine: (
+    prefix: Uint8Array,
+    generation: Generation,
+    isQuarantined: () => boolean,
+  ) => StateMachine<R>;
 }
 
 /** The driver methods that the host uses, independent of the state machine's result type. */
@@ -94,6 +104,11 @@ export type HostedGroup = Pick<
   | 'replica'
   | 'generation'
   | 'isLeader'
+  | 'isQuarantined'
+  | 'quarantineMarker'
+  | 'quarantine'
+  | 'requestRebuild'
+  | 'endQuarantine'
   | 'tick'
   | 'isAsleep'
   | 'step'
@@ -162,7 +177,12 @@ export class Host {
     const { raft, seed } = this.options;
     const prefix = replicaPrefix(id, replica);
     const { state, isNew, needsSnapshot } = await this.restoreReplica(options, prefix);
-    const machine = options.createMachine(prefix, state.generation);
+    const quarantineMarker = isNew
+      ? undefined
+      : await readQuarantineMarker(this.options.engine, prefix);
+    const isQuarantined = (): boolean =>
+      this.groups.get(id)?.isQuarantined ?? quarantineMarker !== undefined;
+    const machine = options.createMachine(prefix, state.generation, isQuarantined);
     if (!needsSnapshot) await machine.load();
     // Two drivers of one replica would apply its log twice, and vote twice in a term.
     if (this.groups.has(id))
@@ -173,6 +193,7 @@ export class Host {
       prefix,
       machine,
       state,
+      quarantineMarker,
       raft: {
         ...raft,
         id: replica,

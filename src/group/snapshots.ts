@@ -115,10 +115,9 @@ export class Snapshots<R> {
 
   private isAwaitingSnapshot(replica: ReplicaId): boolean {
     const { closed, node } = this.driver;
-    return (
-      !closed &&
-      node.status().progress.some(({ id, state }) => id === replica && state === 'snapshot')
-    );
+    const peer = closed ? undefined : node.status().progress.find(({ id }) => id === replica);
+    // A quarantined replica that has withdrawn its request for a rebuild needs appends again.
+    return peer?.state === 'snapshot' && peer.quarantine !== 'held';
   }
 
   /** Installs the offered snapshot in the background, after the Raft core has accepted it. */
@@ -130,7 +129,7 @@ export class Snapshots<R> {
       this.driver.node.restored(snapshot, false);
       return;
     }
-    this.driver.onInstalling();
+    this.driver.stopReads();
     const { clock } = this.driver.dependencies;
     const startMs = clock.monotonicMs();
     this.installInFlight = installSnapshot(this.driver, snapshot, offeredSnapshot)
@@ -199,7 +198,7 @@ async function sendSnapshot<R>(
   driver: GroupContext<R>,
   { to, node }: { readonly to: ReplicaId; readonly node: NodeId },
 ): Promise<{ readonly index: LogIndex; readonly ok: boolean; readonly reason?: string }> {
-  const { dependencies } = driver;
+  const { dependencies, quarantineCount } = driver;
   const outgoing = await driver.runBetweenBatches(() => openSnapshot(driver, { to, node }));
   if (outgoing === undefined) return { index: 0, ok: false };
   const { header, chunks, progress } = outgoing;
@@ -208,7 +207,9 @@ async function sendSnapshot<R>(
     const sliced = streamChunksWithPauses(chunks, dependencies, (bytes) => {
       progress.onBytesSent(bytes);
     });
-    const { ok, reason } = await dependencies.transport.sendSnapshot(node, header, sliced);
+    // A quarantine cuts the stream off, and the receiver discards a snapshot that lacks its end (D640).
+    const intact = streamWhile(sliced, () => driver.quarantineCount === quarantineCount);
+    const { ok, reason } = await dependencies.transport.sendSnapshot(node, header, intact);
     progress.onTransferEnded({ ok, reason });
     dependencies.logLine(
       ok ? 'info' : 'warn',
@@ -218,6 +219,16 @@ async function sendSnapshot<R>(
     return { index, ok, reason };
   } finally {
     await chunks.discard();
+  }
+}
+
+async function* streamWhile(
+  chunks: AsyncIterable<Uint8Array>,
+  mayContinue: () => boolean,
+): AsyncGenerator<Uint8Array> {
+  for await (const chunk of chunks) {
+    if (!mayContinue()) return;
+    yield chunk;
   }
 }
 
@@ -253,9 +264,10 @@ async function installSnapshot<R>(
   // Wait for the apply batch in flight. It belongs to the old state, and must not be written over
   // the snapshot.
   await driver.runBetweenBatches(() => Promise.resolve());
+  const isDamaged = driver.isQuarantined;
   const begin = engine.batch();
   putRestoringMarker(begin, prefix, snapshot);
-  const derivedRanges = machine.dropDerivedData?.(begin) ?? [];
+  const derivedRanges = machine.dropDerivedData?.(begin, isDamaged) ?? [];
   await engine.write(begin, { sync: true });
   for (const range of derivedRanges) await engine.clear(range);
   const diskFull = new SnapshotInterrupted(diskFullReason);
@@ -280,6 +292,8 @@ async function installSnapshot<R>(
   const end = engine.batch();
   putInstalledMarker(end, prefix, snapshot);
   await engine.write(end, { sync: true });
+  // After a crash at this point the replica is intact but still quarantined, and is rebuilt once more.
+  if (isDamaged && !driver.closed) await driver.endQuarantine();
   await machine.load();
   logLine('info', { group: id, index: snapshot.index, term: snapshot.term }, 'snapshot installed');
   return 'installed';

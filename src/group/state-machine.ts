@@ -42,8 +42,9 @@ export interface StateMachine<R> {
   /**
    * Called when a snapshot install begins, because data outside `range` that was derived from the old
    * state becomes wrong. `batch` is synced before the state changes, and the returned ranges are then deleted.
+   * If the old state `isDamaged`, the records of its past changes must be dropped too.
    */
-  dropDerivedData?(batch: EngineBatch): readonly KeyRange[];
+  dropDerivedData?(batch: EngineBatch, isDamaged: boolean): readonly KeyRange[];
   /**
    * Applies committed commands in order and adds their writes to `batch`. The applier adds the
    * applied index and writes the batch before it calls this again. Reads see the engine plus the

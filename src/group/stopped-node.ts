@@ -13,6 +13,7 @@ import {
 } from '../../raft/index.js';
 import {
   RaftLog,
+  readQuarantineMarker,
   RocksEngine,
   replicaPrefix,
   type Engine,
@@ -148,11 +149,22 @@ export class StoppedNode {
     return recoverReplica(recovered, this.engine, replicaPrefix(group, replica));
   }
 
+  /** Returns why a quarantined replica must not be the survivor (D643), or '' for any other replica. */
+  private async describeQuarantine({ group, replica }: RecoveredGroup): Promise<string> {
+    const marker = await readQuarantineMarker(this.engine, replicaPrefix(group, replica));
+    if (marker === undefined) return '';
+    return (
+      `it is quarantined (${marker.reason}); to recover from its damaged data, start its node and ` +
+      'release it with `quorate shard repair`'
+    );
+  }
+
   private async describeReplica(recovered: RecoveredGroup): Promise<ReplicaListing> {
     const { group, replica, generation } = recovered;
     try {
-      const { state, reason = '' } = await this.restoreReplica(recovered);
-      const usable = !state.restoring;
+      const { state, reason = await this.describeQuarantine(recovered) } =
+        await this.restoreReplica(recovered);
+      const usable = reason === '';
       return {
         group,
         replica,

@@ -20,7 +20,10 @@ export function startHistoryBackfill(components: NodeComponents): HistoryBackfil
       if (!(error instanceof EngineClosed)) onFatal(asError(error));
     },
     listShards: () => shards.all().map(({ id }) => id),
-    findHistory: (shard) => shards.get(groupId(shard))?.shard.history.stored,
+    findHistory: (shard) => {
+      const local = shards.get(groupId(shard));
+      return local?.group.isQuarantined === false ? local.shard.history.stored : undefined;
+    },
     listPeers: (shard) => {
       const group = shards.get(groupId(shard))?.group;
       const record = findShard(view.topology, shard);

@@ -91,6 +91,7 @@ export class NodeStatus {
     if (view.version === 0) return this.bootstrapReason ?? noClusterMessage;
     for (const { id, group } of shards.all()) {
       if (skipsLeaderless && group.leaderNode === undefined) continue;
+      if (group.isQuarantined && !group.status().restoring) continue;
       if (group.isRestoring) return `its replica of shard ${id} is being rebuilt`;
       if (group.leaderNode === undefined) return `shard ${id} has no leader`;
     }
@@ -346,6 +347,7 @@ export class NodeStatus {
       bytes: local?.machine.bytes ?? 0,
       diskBytes: local ? this.replicaSizes.estimateDiskBytes(toStoredReplica(local)) : 0,
       restoring: status.restoring,
+      ...(group.quarantineMarker && { quarantine: group.quarantineMarker }),
       voterReplicas: [...new Set([...membership.incoming, ...membership.outgoing])],
       learnerReplicas: [...membership.learners],
       membershipCommitted: status.membership.index <= status.commitIndex,

@@ -427,6 +427,7 @@ export class QuorateNode {
         cpuLoad: this.cpuLoad.read() ?? null,
       }),
       stats: ({ afterMs }) => this.history.read(afterMs),
+      repairReplica: (request) => this.replicaAdmin.repairReplica(request),
       replicaHash: (request) => this.replicaAdmin.replicaHash(request),
       getTopology: (request) => buildTopologyUpdate(topologies, request),
       getRights: () => ({ document: JSON.stringify(permissions.current) }),

@@ -16,6 +16,7 @@ import { Forwarder, type RpcForwarder } from '../router/forwarding/forwarder.js'
 import { readPermissionsFile, writePermissionsFile } from '../cluster/permission-cache.js';
 import { readTopologyCache, writeTopologyCache } from '../cluster/topology-cache.js';
 import type { Config } from '../config/config.js';
+import { writeFileDurably } from '../config/durable-file.js';
 import { tryLoadBinding } from '../config/host-platform.js';
 import { Identity, makeDataDirectory } from '../config/identity.js';
 import type { Topology } from '../meta/topology/topology.js';
@@ -79,6 +80,8 @@ export interface Platform {
   /** Reads the permissions that an earlier run saved. */
   readPermissions(config: Config): Permissions | undefined;
   writePermissions(config: Config, rights: Permissions): void;
+  /** Replaces the diagnosis file of a group's damaged replica, and returns its path. */
+  writeDiagnosis(config: Config, group: number, text: string): string;
   /** Measures the file system of `directory`. */
   measureDisk(directory: string): Promise<DiskMeasurement>;
   /** Returns the time for which the event loop has been busy since the process started. */
@@ -147,6 +150,11 @@ export const realPlatform: Platform = {
   readPermissions: ({ dataDirectory }) => readPermissionsFile(dataDirectory),
   writePermissions: ({ dataDirectory }, rights) => {
     writePermissionsFile(dataDirectory, rights);
+  },
+  writeDiagnosis({ dataDirectory }, group, text) {
+    const file = join(dataDirectory, `diagnosis-${group}.json`);
+    writeFileDurably(file, text, 0o600);
+    return file;
   },
   async measureDisk(directory) {
     const { blocks, bfree, bavail, bsize } = await statfs(directory);

@@ -16,7 +16,7 @@ import type { Clock } from '../runtime/clock.js';
 import type { PeerState } from '../transport/transport.js';
 import type { NodeStatus } from './node-status.js';
 
-type Replica = Pick<HostedGroup, 'id' | 'leaderNode' | 'readIndex'>;
+type Replica = Pick<HostedGroup, 'id' | 'leaderNode' | 'readIndex' | 'isQuarantined'>;
 type Peer = Pick<PeerState, 'node' | 'connected' | 'rejection'>;
 
 export interface ReadinessSources {
@@ -121,6 +121,11 @@ export class Readiness {
 
   private waitForCatchUp(replica: Replica): void {
     if (this.isStopping) return;
+    // A quarantine may last until an operator acts, and the node forwards the requests meanwhile.
+    if (replica.isQuarantined) {
+      this.catchingUp.delete(replica);
+      return;
+    }
     replica.readIndex({ lease: false }, (outcome) => {
       if (outcome.kind === 'ready' || outcome.reason === 'closed') this.catchingUp.delete(replica);
       else

@@ -7,6 +7,7 @@ import { groupId } from '../../raft/index.js';
 import type { NodeComponents } from './components.js';
 import type { MigrationStatsSource, NodeStatus } from './node-status.js';
 import { transferAndAwaitNewLeader } from './leader-transfer.js';
+import { repairReplica } from './replica-repair.js';
 import type { LeaderHandlers } from '../router/admin/leader-calls.js';
 import { metadataGroup } from '../meta/topology/topology.js';
 import type {
@@ -18,6 +19,8 @@ import type {
   FlushShardRequest,
   PollCollectionCheckReply,
   PollCollectionCheckRequest,
+  RepairReplicaReply,
+  RepairReplicaRequest,
   ReplicaHashReply,
   ReplicaHashRequest,
   ShardFiguresReply,
@@ -105,6 +108,11 @@ export class ReplicaAdmin implements LeaderHandlers {
       `this replica of group ${id} has no hash of index ${atIndex}: it was restarted, skipped the index ` +
         'with a snapshot, has replaced the hash by newer ones, or was not asked for it in time: check again',
     );
+  }
+
+  /** Quarantines, rebuilds or releases the local replica. This request is never forwarded. */
+  async repairReplica(request: RepairReplicaRequest): Promise<RepairReplicaReply> {
+    return repairReplica(this.components, this.requireGroup(request.groupId), request);
   }
 
   /** Confirms the leadership first, because a deposed leader would report an old commit index (D121). */

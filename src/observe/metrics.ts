@@ -28,6 +28,7 @@ export interface ShardSample {
   readonly lastIndex: number;
   /** The number of entries by which the slowest replica lags. Only the leader knows it. */
   readonly logLag: number | undefined;
+  readonly isQuarantined: boolean;
   /** The counters and queue lengths of the Raft driver, by name. */
   readonly stats: Readonly<Record<string, number>>;
 }
@@ -411,6 +412,11 @@ export class Metrics {
       'log_lag_entries',
       'Entries by which the slowest replica lags behind the leader; only the leader reports it',
       (s) => s.logLag,
+    );
+    gauge(
+      'quarantined',
+      '1 while this replica is out of service because its state is damaged; otherwise absent',
+      (s) => (s.isQuarantined ? 1 : undefined),
     );
     this.addGaugeFamily({
       name: 'shard_role',

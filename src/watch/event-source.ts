@@ -58,7 +58,10 @@ export const totalGap: Gap = { kind: 'gap', floor: Number.MAX_SAFE_INTEGER };
 export type SourceResult = EventPage | Gap;
 
 export interface Replica {
-  readonly group: Pick<LocalShard['group'], 'generation' | 'caughtUpAtMs' | 'readIndex'>;
+  readonly group: Pick<
+    LocalShard['group'],
+    'generation' | 'caughtUpAtMs' | 'readIndex' | 'isQuarantined'
+  >;
   readonly shard: Pick<LocalShard['shard'], 'history' | 'slotState'>;
 }
 
@@ -169,6 +172,8 @@ export class EventSource {
       };
       const cancelTimer = this.options.clock.after(Math.min(query.waitMs, waitMsMax), finish);
       const stopListening = history.listen(() => {
+        // A poll that was waiting when its replica was quarantined ends without the new events (D640).
+        if (replica.group.isQuarantined) return finish();
         if (isIdle(result)) result = readAfter(result.through);
         if (!isIdle(result)) finish();
       });

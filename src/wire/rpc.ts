@@ -96,6 +96,7 @@ export const rpc = {
     audited: true,
     leaderOf: 'groupId',
   }),
+  repairReplica: defineRpc('Admin/RepairReplica', { permission: 'operate', audited: true }),
   takeHash: defineRpc('Admin/TakeHash', { permission: 'operate', leaderOf: 'groupId' }),
   replicaHash: defineRpc('Admin/ReplicaHash', { permission: 'operate' }),
   shardFigures: defineRpc('Admin/ShardFigures', { permission: 'user', leaderOf: 'shardId' }),

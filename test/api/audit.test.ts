@@ -23,7 +23,13 @@ async function listAuditedRpcs(forwarded: boolean): Promise<readonly string[]> {
 
 describe('the audit log', () => {
   it('records the RPCs that change the cluster, only on the node that the caller contacted', async () => {
-    const changes = ['InitCluster', 'ChangeCluster', 'TransferLeader', 'StartCollectionCheck'];
+    const changes = [
+      'InitCluster',
+      'ChangeCluster',
+      'TransferLeader',
+      'RepairReplica',
+      'StartCollectionCheck',
+    ];
     expect(await listAuditedRpcs(false)).to.have.members(changes);
     expect(await listAuditedRpcs(true)).to.deep.equal([]);
   });

@@ -121,7 +121,7 @@ export class ClusterNode {
     this.running = { host, log, transport, groups };
   }
 
-  private openLog(disk: SimulatedDisk, onFailure: (error: Error) => void): Promise<RaftLog> {
+  openLog(disk: SimulatedDisk, onFailure: (error: Error) => void): Promise<RaftLog> {
     return RaftLog.open(
       {
         directory: '/raft',

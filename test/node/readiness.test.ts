@@ -9,6 +9,7 @@ const caughtUp: ReadOutcome = { kind: 'ready', index: 9, isLeaseValid: () => tru
 
 class FakeReplica {
   readonly id: GroupId;
+  isQuarantined = false;
   leaderNode: NodeId | undefined = nodeId(2);
   private readonly reads: ((outcome: ReadOutcome) => void)[] = [];
 

@@ -14,6 +14,7 @@ const createShardSample = (shard: number): ShardSample => ({
   commitIndex: 90,
   appliedIndex: 80,
   lastIndex: 100,
+  isQuarantined: shard === 1,
   logLag: shard % 3 === 0 ? 25 : undefined,
   stats: { proposals: 5, proposalsApplied: 3, proposalsUnknown: 1, reads: 12, readRounds: 4 },
 });
@@ -90,6 +91,9 @@ describe('the Prometheus metrics of a node', () => {
       expect(valueOf(families, 'quorate_shard_expiry_lag_seconds', shard)).to.equal(0.25);
       expect(valueOf(families, 'quorate_shard_apply_lag_entries', shard)).to.equal(10);
       expect(valueOf(families, 'quorate_shard_role', { ...shard, role: 'follower' })).to.equal(1);
+      expect(families.get('quorate_shard_quarantined')?.samples).to.deep.equal([
+        { name: 'quorate_shard_quarantined', labels: { shard: '1' }, value: 1 },
+      ]);
       expect(families.get('quorate_shard_log_lag_entries')?.samples).to.deep.equal([
         { name: 'quorate_shard_log_lag_entries', labels: { shard: '0' }, value: 25 },
       ]);

@@ -48,6 +48,7 @@ export class FakeReplica implements Replica {
     this.prefix = replicaPrefix(groupId(id), replicaId(1));
     this.group = {
       generation: 0,
+      isQuarantined: false,
       caughtUpAtMs: -1,
       readIndex: (_options, done) => {
         if (this.state === 'cutOff') return;

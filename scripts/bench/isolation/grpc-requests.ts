@@ -414,6 +414,7 @@ export const requestsByRpc: Readonly<Record<RpcKey, readonly HeavyRequest[] | st
       onKeys,
     ),
   ],
+  repairReplica: 'It writes one marker, and saves at most 100 records.',
   advanceRevisions: 'It changes one counter for each slot of a shard.',
   startCollectionCheck: 'It only starts a check, which runs in the background at a limited pace.',
   pollCollectionCheck: 'It returns at most 50 findings.',

@@ -372,8 +372,10 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.reportRoundEvent({ kind: 'loaded' });
   }
 
-  dropDerivedData(batch: EngineBatch): readonly KeyRange[] {
+  dropDerivedData(batch: EngineBatch, isDamaged = false): readonly KeyRange[] {
     this.keyIndex.restart(batch, 'absent');
+    const { stored } = this.history;
+    if (isDamaged && stored !== undefined) return [this.keyIndex.range, stored.discard()];
     return [this.keyIndex.range];
   }
 

@@ -9,7 +9,7 @@
  */
 import type { Term } from '../../../raft/index.js';
 import type { EngineScan } from '../../../storage/index.js';
-import { unavailableError, type KvError } from '../../runtime/errors.js';
+import { invalid, unavailableError, type KvError } from '../../runtime/errors.js';
 import type { Group } from '../../group/group.js';
 import type { WriteBarrier } from '../../group/write-barrier.js';
 import type { Clock } from '../../runtime/clock.js';
@@ -92,6 +92,7 @@ export class BackupSnapshot {
    */
   heldMs = barrierMsMax;
   private readonly term: Term;
+  private readonly quarantineCount: number;
 
   /** Requires an active barrier on the leader, with the whole log applied to the engine. */
   private constructor({ group, machine, clock }: BackupSource, hold: Hold, scan: EngineScan) {
@@ -99,6 +100,7 @@ export class BackupSnapshot {
     this.hold = hold;
     this.clock = clock;
     this.term = group.term;
+    this.quarantineCount = group.quarantineCount;
     this.prefix = machine.prefix;
     this.logTimeMs = machine.logTimeMs;
     this.states = machine.knownSlots();
@@ -170,6 +172,10 @@ export class BackupSnapshot {
       since: since?.slice(0, slotsPerReadMax),
     };
     const packed = await this.scan.run(readBackupParts, request);
+    if (this.group.quarantineCount !== this.quarantineCount)
+      throw invalid(
+        `this replica of shard ${this.group.id} was found to be damaged: start the backup again`,
+      );
     return { parts: splitBackupParts(packed), readBytes: packed.readBytes };
   }
 

@@ -55,6 +55,7 @@ const expected: Readonly<Record<string, RpcPermission>> = {
   'Admin/GetRights': 'operate',
   'Admin/StepMigration': 'operate',
   'Admin/AdvanceRevisions': 'operate',
+  'Admin/RepairReplica': 'operate',
   'Admin/StartCollectionCheck': 'operate',
   'Admin/PollCollectionCheck': 'operate',
   'KV/ShareScripts': 'node',

@@ -28,6 +28,9 @@ export class FakeGroup implements Group<CommandResult> {
   isBacklogged = false;
   readonly id = groupId(1);
   isRestoring = false;
+  isQuarantined = false;
+  quarantineCount = 0;
+  readonly quarantineMarker = undefined;
   readonly replica = replicaId(1);
   readonly generation = 0;
   term = 1;
@@ -69,6 +72,21 @@ export class FakeGroup implements Group<CommandResult> {
 
   wakeUp(): void {
     // The fake group is never quiescent.
+  }
+
+  quarantine(): Promise<void> {
+    this.quarantineCount++;
+    this.isQuarantined = this.isRestoring = true;
+    return Promise.resolve();
+  }
+
+  requestRebuild(): Promise<void> {
+    return Promise.reject(new Error('the fake group has no other replica'));
+  }
+
+  endQuarantine(): Promise<void> {
+    this.isQuarantined = this.isRestoring = false;
+    return Promise.resolve();
   }
 
   learnGeneration(): void {

@@ -180,6 +180,16 @@ export class StoredHistory {
     if (!this.isClosed && this.chains.length > 0) await this.writeWithState(engine.batch());
   }
 
+  /**
+   * Forgets all chains, because their events came from a damaged state. The caller must delete the
+   * returned range before the next `load`, after which other replicas supply the events again.
+   */
+  discard(): KeyRange {
+    this.isLoaded = false;
+    this.chains = [];
+    return getHistoryRange(this.replica);
+  }
+
   /** Ends trimming and reading. A stopping replica may still apply a batch, so recording goes on. */
   close(): void {
     this.isClosed = true;

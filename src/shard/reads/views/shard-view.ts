@@ -194,16 +194,22 @@ class LocalView implements ShardView {
   inserts: Inserts | undefined;
   private readonly options: LocalViewOptions;
   private keysLeft: number;
+  private readonly quarantineCount: number;
   /** The record of the expanded string that the previous page has announced. */
   private announced: ViewRecord | undefined;
 
   constructor(options: LocalViewOptions) {
     this.options = options;
     this.position = options.position;
+    this.quarantineCount = options.group.quarantineCount;
     this.keysLeft = options.query.limit ?? Infinity;
   }
 
   async read(bytesMax: number): Promise<ViewPage> {
+    if (this.options.group.quarantineCount !== this.quarantineCount) {
+      this.close();
+      throw readError('restoring');
+    }
     try {
       const kvs = await this.readKeys(bytesMax);
       if (this.isDone) this.close();
