@@ -111,6 +111,7 @@ const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
 const releaseOnlyFiles: readonly string[] = [
   // Other languages, libraries, ways to install, and deployment files.
   'processes/applications/backlogs',
+  'processes/applications/failover',
   'processes/applications/job-queues',
   'processes/applications/libraries',
   'processes/compat/grpc-guide',
@@ -124,6 +125,7 @@ const releaseOnlyFiles: readonly string[] = [
   'release/downtime-upgrade',
   'processes/security/moving-to-tls',
   // Slow files about features that other files test in CI.
+  'processes/backup/field-expiry',
   'processes/backup/s3-servers',
   'processes/backup/streams',
   'processes/cli/bench-command',
@@ -132,11 +134,15 @@ const releaseOnlyFiles: readonly string[] = [
   'processes/cli/walkthrough',
   'processes/client/client-batches',
   'processes/client/every-value',
+  'processes/client/size-limits',
   'processes/cluster/autopilot',
+  'processes/cluster/lock-rpcs',
   'processes/cluster/metadata-group',
   'processes/cluster/nodes',
   'processes/cluster/seeds',
+  'processes/migration/commands',
   'processes/migration/control',
+  'processes/migration/kills',
   'processes/migration/large-changes',
   'processes/migration/large-slots',
   'processes/migration/quorum',
@@ -146,9 +152,11 @@ const releaseOnlyFiles: readonly string[] = [
   'processes/node/directory-parts',
   'processes/node/instances',
   'processes/redis/import/follow',
+  'processes/redis/import/rdb-files',
   'processes/redis/redis-flush-space',
   'processes/redis/redis-import',
   'processes/security/security-page',
+  'release/damaged-collections',
   'sim/watch/range-deletions',
 ];
 
