@@ -12,8 +12,10 @@ import { hasFeature } from '../config/level.js';
 import { balanceLeaders } from '../meta/topology/leader-balancing.js';
 import { listOpenMigrations } from '../meta/topology/migrations.js';
 import { Placement } from '../meta/topology/placement.js';
+import { getHighestPriority, getPriority, usesPriorities } from '../meta/topology/priorities.js';
 import { getAutopilotMode, getSetting } from '../meta/topology/settings.js';
 import {
+  findNode,
   type ManualChanges,
   type NodeRecord,
   type ShardRecord,
@@ -83,22 +85,41 @@ export function getHoldLeftMs({ settings }: Topology, changedMs: number, wallMs:
   return Math.max(0, changedMs + getSetting(settings, 'manualHoldMs') - wallMs);
 }
 
-/** Lists the changes of preferred leader that balance leadership. A held shard keeps its leader. */
+/**
+ * Lists the changes of preferred leader that balance leadership among each shard's nodes of the
+ * highest priority. A held shard keeps its leader, unless another node outranks that.
+ */
 export function planLeaderMoves(
-  { shards, nodes }: Topology,
+  topology: Topology,
   isHeld: (shard: ShardRecord) => boolean = () => false,
 ): readonly LeaderMove[] {
+  const { shards, nodes } = topology;
   const weights = new Map(
     nodes.filter(({ state }) => state === 'up').map(({ id, weight }) => [id, weight]),
   );
-  const lists = shards.map((shard) =>
-    shard.replicas.slice(0, isHeld(shard) ? 1 : undefined).map(({ node }) => node),
-  );
+  const hasPriorities = usesPriorities(topology);
+  const lists = shards.map((shard) => {
+    const all = shard.replicas.map(({ node }) => node);
+    const best = hasPriorities ? listBestNodes(topology, shard) : all;
+    return isHeld(shard) && best[0] === all[0] ? best.slice(0, 1) : best;
+  });
   return balanceLeaders(lists, weights).flatMap(([first], at) => {
     const shard = shards[at];
     const isMove = shard !== undefined && first !== undefined && first !== shard.replicas[0]?.node;
     return isMove ? [{ shard: shard.id, node: first }] : [];
   });
+}
+
+/**
+ * Lists a shard's nodes of the highest priority that are up. The preferred leader stays in the list
+ * while it is down, so that a restart does not change the topology.
+ */
+function listBestNodes(topology: Topology, shard: ShardRecord): readonly NodeId[] {
+  const highest = getHighestPriority(topology, shard);
+  return shard.replicas
+    .map(({ node }) => node)
+    .filter((node, at) => at === 0 || findNode(topology, node)?.state === 'up')
+    .filter((node) => getPriority(topology, node) >= highest);
 }
 
 /**

@@ -38,6 +38,7 @@ import {
   type ClusterFacts,
 } from './failure-detection.js';
 import { listInstanceMoves } from './instance-balancing.js';
+import { decidePreferredLeaders } from './leaders/preferred-leaders.js';
 import { isCostingTolerance, nextMetadataNodes, type MetadataFacts } from './metadata-members.js';
 import { decideMergesAndSplits } from './merge-split-decisions.js';
 import { getAutopilotMode } from '../meta/topology/settings.js';
@@ -76,6 +77,7 @@ export function decide(input: DecisionInput): readonly MetaCommand[] {
       decideDrain(plan, operation);
   decideMergesAndSplits(plan);
   decideInstanceBalancing(plan);
+  decidePreferredLeaders(plan);
   decideOptionalActions(plan);
   return plan.commands;
 }

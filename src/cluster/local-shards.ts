@@ -46,6 +46,7 @@ import type { HistoryRing } from '../shard/history/history-ring.js';
 import type { HistoryRetention } from '../shard/history/stored/history-retention.js';
 import type { SlotOwner } from './cluster-view.js';
 import { listShardsMovingWithinHost } from './instance-balancing.js';
+import { LeaderTransfers } from './leaders/leader-transfers.js';
 import { isMembershipReconciled, nextMembershipStep } from './membership-reconciler.js';
 import type { RankMemory } from '../shard/values/ranks/rank-cache.js';
 import type { ValueThresholds } from '../shard/values/thresholds.js';
@@ -152,6 +153,7 @@ const removalGraceRounds = 10;
 
 export class LocalShards {
   readonly historyRing: HistoryRing;
+  readonly leaderTransfers: LeaderTransfers;
   private readonly options: LocalShardsOptions;
   private readonly shards = new Map<GroupId, LocalShard>();
   /** All replicas on this node by group id, including the metadata replica. */
@@ -187,9 +189,13 @@ export class LocalShards {
       waitForBulkLimits: (bytes) =>
         host.bulkRate.wait(bytes).then(() => host.throttle.wait('bulk', bytes)),
     });
+    this.leaderTransfers = new LeaderTransfers(options, this.replicas);
     this.timerCancels = [
       clock.every(leaderTransferIntervalMs, () => {
-        this.transferToPreferredLeaders();
+        if (this.topology !== undefined)
+          this.leaderTransfers
+            .transferToBetterLeaders(this.topology)
+            .catch((error: unknown) => options.onFatal(asError(error)));
       }),
       clock.every(reconcileIntervalMs, () => {
         this.reconcile();
@@ -291,6 +297,7 @@ export class LocalShards {
     this.closed = true;
     for (const stop of this.timerCancels) stop();
     this.indexer.close();
+    this.leaderTransfers.close();
     this.stopFastReconcile?.();
     for (const { shard } of this.shards.values()) shard.close();
   }
@@ -456,6 +463,7 @@ export class LocalShards {
   private reconcile(): void {
     const { topology } = this;
     if (topology === undefined) return;
+    this.leaderTransfers.observe(topology);
     for (const group of this.replicas.values()) {
       const { id, replica, leaderNode } = group;
       const isUnwanted = isOrphaned(topology, id, replica);
@@ -531,31 +539,6 @@ export class LocalShards {
     if (this.shards.get(group.id)?.shard.history.stored?.isBackfilling !== true) return false;
     const { members } = group.membership.membership;
     return members.some(({ id, node }) => leaving.includes(id) && this.options.isConnected(node));
-  }
-
-  /**
-   * Transfers the leadership of each shard to its preferred leader, the first replica in the
-   * topology, once that replica has caught up. If this node's disk is nearly full, the node may
-   * have to stop, so it transfers leadership to any replica that can take it.
-   */
-  private transferToPreferredLeaders(): void {
-    const { node, isConnected, isDiskFull } = this.options;
-    for (const { id, group } of this.shards.values()) {
-      if (!group.isLeader) continue;
-      const replicas = (this.topology && findShard(this.topology, id)?.replicas) ?? [];
-      const wanted = isDiskFull(node) ? replicas : replicas.slice(0, 1);
-      const eligible = wanted.filter((each) => each.node !== node && !isDiskFull(each.node));
-      if (eligible.length === 0) continue;
-      const { progress, commitIndex } = group.status();
-      const next = eligible.find(
-        ({ replica, node: other }) =>
-          isConnected(other) &&
-          progress.some(
-            (peer) => peer.id === replica && peer.match >= commitIndex && peer.recentlyActive,
-          ),
-      );
-      if (next !== undefined) group.transferLeadership(next.replica);
-    }
   }
 }
 

@@ -23,6 +23,7 @@ import type { SpaceFigures } from '../meta/topology/placement.js';
 import type { Topology } from '../meta/topology/topology.js';
 import { findDatabase, getDatabasePrefix } from '../slots/databases.js';
 import { completeInit, placeNewShards } from './autopilot/new-shards.js';
+import { checkChosenLeader } from './leaders/preferred-leaders.js';
 
 export interface Proposal {
   readonly command: MetaCommand;
@@ -68,6 +69,7 @@ export function prepareProposal(
   const error = checkClusterLevel(`'${command.kind}'`, { has: topology.level, needs });
   if (error !== undefined) throw error;
   if (command.kind === 'enableRights') checkTlsForPermissions(command, leaderState);
+  if (command.kind === 'setLeader') checkChosenLeader(command, topology);
   if (command.kind === 'pinKeys') checkPinKeepsDatabase(command);
   if (command.kind === 'pinKeys' && hasFeature(topology.level, 'leases'))
     checkPinKeepsLockQueue(command);

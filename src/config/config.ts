@@ -31,7 +31,7 @@ import {
   patternOption,
   redisAddressOption,
 } from './option-parsers.js';
-import { addZoneLabel, isLabel } from './labels.js';
+import { addZoneLabel, defaultPriority, isLabel, priorityMax } from './labels.js';
 import { validateSeedOptions } from './seed-options.js';
 import { watchRetainOption } from './watch-retain.js';
 import { defaultRequestBytesMax, oldValueBytesMax, requestOverheadBytes } from './limits.js';
@@ -190,6 +190,11 @@ const configSchema = z
     weight: integerOption(1, 1000)
       .default(defaultWeight)
       .describe('share of replicas and leaders that this node gets, relative to the other nodes'),
+    priority: integerOption(0, priorityMax)
+      .optional()
+      .describe(
+        `leader priority, unless the cluster already has one for this node; the highest leads, and 0 only if no other node can (default: ${defaultPriority})`,
+      ),
     engine: enumOption(['rocksdb', 'memory'])
       .default('rocksdb')
       .describe(

@@ -1,6 +1,9 @@
-/** The labels and the weight of a node. */
+/** The labels, the weight and the leader priority of a node. */
 
 export const defaultWeight = 100;
+
+export const defaultPriority = 50;
+export const priorityMax = 100;
 
 /** Returns true for a label of the form name=value, such as "zone=b". */
 export function isLabel(text: string): boolean {

@@ -1,4 +1,5 @@
 /** Gathers the status of all nodes and shards, and builds the reply for the overview page. */
+import { defaultPriority } from '../config/labels.js';
 import type { OperationInfo, ShardFiguresReply, StatusReply } from '../../proto/messages.js';
 import { buildOperatorReply } from '../api/services/admin-service.js';
 import { decodeClusterLevel } from '../config/level.js';
@@ -139,6 +140,7 @@ export class ClusterStatus {
         labels,
         zone: findLabel(node, 'zone') ?? null,
         weight,
+        priority: node.priority ?? defaultPriority,
         replicas: replicas.get(id) ?? 0,
         leads: leads.get(id) ?? 0,
         error,

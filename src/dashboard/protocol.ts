@@ -147,6 +147,7 @@ export interface NodeSummary {
   /** The value of the label `zone`, if the node has it. */
   readonly zone: string | null;
   readonly weight: number;
+  readonly priority: number;
   /** The number of groups that have a replica on this node, and the number that it leads. */
   readonly replicas: number;
   readonly leads: number;

@@ -327,11 +327,17 @@ export class Host {
     await Promise.all([...this.groups.values()].map((group) => group.idle()));
   }
 
-  /** Transfers the leadership of every group that this node leads, waiting at most `graceMs`. */
-  async transferAllLeaderships(graceMs: number): Promise<void> {
+  /**
+   * Transfers the leadership of every group that this node leads, waiting at most `graceMs`. A group
+   * without an entry in `successors` goes to its most up-to-date follower.
+   */
+  async transferAllLeaderships(
+    graceMs: number,
+    successors?: ReadonlyMap<GroupId, ReplicaId>,
+  ): Promise<void> {
     const { clock, tickMs, raft } = this.options;
     const asked = [...this.groups.values()].filter(
-      (group) => group.isLeader && group.transferLeadership(noReplica),
+      (group) => group.isLeader && group.transferLeadership(successors?.get(group.id) ?? noReplica),
     );
     await pollUntil(clock, { intervalMs: tickMs, timeoutMs: graceMs }, () =>
       asked.every((group) => !group.isLeader),

@@ -2,6 +2,7 @@
  * Opens and closes a node's client-facing listeners: the gRPC port and the Redis ports. It also
  * connects the HTTP port, which is already open, to the node's readiness and metrics.
  */
+import { getPriority } from '../meta/topology/priorities.js';
 import { statfsSync } from 'node:fs';
 import { buildOperatorReply } from '../api/services/admin-service.js';
 import { Caller } from '../auth/access.js';
@@ -225,6 +226,7 @@ export class ClientPort {
         redis_tracking_keys: () => this.redis.tracker.table.keyCount,
         redis_tracking_bytes: () => this.redis.tracker.table.bytes,
         client_requests_waiting: () => services.deadlines.size,
+        leader_priority: () => getPriority(components.view.topology, infrastructure.node),
         migrations_driven: () => status.migrationsDriven,
         migration_failed_timestamp_seconds: () => status.lastMigrationFailureMs / 1000,
         backup_last_good_timestamp_seconds: () =>

@@ -29,6 +29,7 @@ import { needsShares, withShares } from '../cluster/autopilot/new-shards.js';
 import type { FigureSource } from '../cluster/autopilot/sampler.js';
 import { measureSlots } from '../cluster/autopilot/slot-sizes.js';
 import { LabelAnnouncer } from '../cluster/label-announcer.js';
+import { PriorityAnnouncer } from '../cluster/leaders/priority-announcer.js';
 import { instanceLabel, isSecondaryInstance } from '../config/instance-label.js';
 import { defaultWeight } from '../config/labels.js';
 import { listSplitWarnings, toSlotSizes } from '../overview/large-slots.js';
@@ -81,6 +82,7 @@ export class QuorateNode {
   private readonly recoveryReporter: RecoveryReporter;
   private readonly addressAnnouncer: AddressAnnouncer;
   private readonly labelAnnouncer: LabelAnnouncer;
+  private readonly priorityAnnouncer: PriorityAnnouncer;
   private readonly figureSource: FigureSource;
   private readonly leaderCalls: LeaderCalls;
   private readonly migrationDrivers: MigrationDrivers;
@@ -157,6 +159,7 @@ export class QuorateNode {
     this.clientPort = createPort({ components, status, services, adminMethods, http });
     this.controller = this.createController();
     this.addressAnnouncer = this.createAddressAnnouncer();
+    this.priorityAnnouncer = this.createPriorityAnnouncer();
     this.labelAnnouncer = this.createLabelAnnouncer();
     this.recoveryReporter = this.createRecoveryReporter();
   }
@@ -227,6 +230,7 @@ export class QuorateNode {
     this.recoveryReporter.close();
     this.addressAnnouncer.close();
     this.labelAnnouncer.close();
+    this.priorityAnnouncer.close();
     this.seedWatcher.close();
     this.migrationDrivers.close();
     this.pinDrivers.close();
@@ -236,7 +240,8 @@ export class QuorateNode {
     this.controller.close();
     // The client port stays open during the leadership transfer, and forwards requests to the new
     // leaders.
-    await host.transferAllLeaderships(leadershipTransferTimeoutMs);
+    const successors = await shards.leaderTransfers.chooseSuccessors(this.topology);
+    await host.transferAllLeaderships(leadershipTransferTimeoutMs, successors);
     await this.clientPort.close();
     shards.close();
     await host.close();
@@ -370,8 +375,24 @@ export class QuorateNode {
       propose: (command, ifVersion) =>
         this.metadataCalls.submitJsonCommand(JSON.stringify(command), false, ifVersion),
     });
-    this.status.listOptionWarnings = () => announcer.warnings;
+    this.status.listOptionWarnings = () => [
+      ...announcer.warnings,
+      ...this.priorityAnnouncer.warnings,
+    ];
     return announcer;
+  }
+
+  private createPriorityAnnouncer(): PriorityAnnouncer {
+    const { config, clock, log, view } = this.components;
+    return new PriorityAnnouncer({
+      clock,
+      log,
+      node: this.id,
+      priority: config.priority,
+      topology: () => view.topology,
+      propose: (command, ifVersion) =>
+        this.metadataCalls.submitJsonCommand(JSON.stringify(command), false, ifVersion),
+    });
   }
 
   private createAddressAnnouncer(): AddressAnnouncer {

@@ -103,6 +103,7 @@ export const nodeGaugeHelp = {
   redis_tracking_keys: 'Keys in the tracking table of client-side caching',
   redis_tracking_bytes: 'Estimated size of the tracking table (--redis-tracking-mib)',
   client_requests_waiting: 'Client requests in flight',
+  leader_priority: 'Leader priority of this node, from 0 to 100',
   migrations_driven: 'Running migrations whose source shard this node leads',
   migration_failed_timestamp_seconds:
     'Unix time at which a migration in the cluster last failed, or 0',

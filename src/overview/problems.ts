@@ -10,6 +10,7 @@ import {
   type NodeStatus,
 } from './overview.js';
 import { listPlacementProblems } from './placement-problems.js';
+import { listPriorityProblems } from './priority-problems.js';
 
 /**
  * `critical` means that requests or cluster changes fail, and `degraded` that redundancy is reduced.
@@ -38,6 +39,8 @@ const severityByKind = {
   disk_filling: 'warning',
   slot_too_large: 'warning',
   node_flapping: 'warning',
+  leader_misplaced: 'warning',
+  priorities_zero: 'warning',
   repair_blocked: 'warning',
   autopilot_blocked: 'warning',
   migration_blocked: 'warning',
@@ -72,6 +75,7 @@ export function listProblems(overview: ClusterOverview): readonly Problem[] {
   const clusterWide = [
     ...listCapacityProblems(overview),
     ...listPlacementProblems(overview),
+    ...listPriorityProblems(overview),
     ...listBackupProblems(overview),
   ];
   const silent = new Set(nodes.flatMap(({ node, reply }) => (reply ? [] : [node.nodeId])));

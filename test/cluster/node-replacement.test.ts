@@ -72,14 +72,19 @@ describe('the metadata command replaceNode', () => {
     expect(reasonOf(apply(twice, replaceOf(3)).result)).to.equal('nodeRemoved');
   });
 
-  it('keeps the weight and the labels, except those that the new node sets', () => {
+  it('keeps the weight, the priority and the labels, except those that the new node sets', () => {
     const labelled = after(
       wiped,
       { kind: 'setWeight', node: 3, weight: 7 },
+      { kind: 'setPriority', node: 3, priority: 0 },
       { kind: 'setLabels', node: 3, labels: { host: 'c', zone: 'z' } },
       replaceOf(3, { labels: { host: 'd' } }),
     );
-    expect(findNode(labelled, 4)).to.deep.include({ weight: 7, labels: { host: 'd', zone: 'z' } });
+    expect(findNode(labelled, 4)).to.deep.include({
+      weight: 7,
+      priority: 0,
+      labels: { host: 'd', zone: 'z' },
+    });
   });
 
   it('succeeds in a cluster that has the maximum number of nodes', () => {

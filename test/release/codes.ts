@@ -390,6 +390,7 @@ const metaCommands: { readonly [K in MetaCommand['kind']]: CommandOf<K> } = {
   },
   addNode: { kind: 'addNode', ...nodeFields, nowMs },
   setNodeState: { kind: 'setNodeState', node: 1, state: 'suspect', nowMs },
+  setPriority: { kind: 'setPriority', node: 1, priority: 100 },
   setWeight: { kind: 'setWeight', node: 1, weight: 5 },
   setLabels: { kind: 'setLabels', node: 1, labels: { host: 'a' } },
   drain: { kind: 'drain', node: 1, to: 2, nowMs },

@@ -187,15 +187,18 @@ export function buildRoutingReply(topology: Topology): TopologyReply {
     clusterId,
     version,
     level,
-    nodes: nodes.map(({ id, peerAddress, clientAddress, labels, weight, state, stateSinceMs }) => ({
-      nodeId: id,
-      peerAddress,
-      clientAddress,
-      labels: Object.entries(labels).map(([name, value]) => `${name}=${value}`),
-      weight,
-      state,
-      stateSinceMs,
-    })),
+    nodes: nodes.map(
+      ({ id, peerAddress, clientAddress, labels, weight, priority, state, stateSinceMs }) => ({
+        nodeId: id,
+        peerAddress,
+        clientAddress,
+        labels: Object.entries(labels).map(([name, value]) => `${name}=${value}`),
+        weight,
+        ...(priority !== undefined && { priority }),
+        state,
+        stateSinceMs,
+      }),
+    ),
     shards: shards.map(({ id, replicas, replication }) => ({
       shardId: id,
       replicas: replicas.map(({ replica }) => replica),

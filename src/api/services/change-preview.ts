@@ -94,6 +94,7 @@ function describeNodeChange(old: NodeRecord | undefined, node: NodeRecord): stri
       `Node ${id} changes from ${old.state} to ${state}${consequence}.`,
     ),
     ...keepIf(old.weight !== weight, `Node ${id} gets the weight ${weight}.`),
+    ...keepIf(old.priority !== node.priority, `Node ${id} gets the priority ${node.priority}.`),
     ...keepIf(old.labels !== labels, `Node ${id} gets the labels ${JSON.stringify(labels)}.`),
     ...keepIf(
       old.clientAddress !== clientAddress || old.peerAddress !== peerAddress,

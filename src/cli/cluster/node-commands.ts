@@ -2,6 +2,8 @@
 import { Command } from 'commander';
 import type { TopologyReply } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
+import { defaultPriority, priorityMax } from '../../config/labels.js';
+import { ClusterFeatures, decodeClusterLevel } from '../../config/level.js';
 import { requireNode, fetchClusterOverview, fetchTopology } from './cluster-overview.js';
 import type { NodeStatus, ClusterOverview } from '../../overview/overview.js';
 import { formatNodeState } from './cluster-status.js';
@@ -38,6 +40,7 @@ Examples:
   quorate node decommission 4 5           drain and remove nodes 4 and 5
   quorate node drain 2 --wait             move its replicas away; then: quorate node remove 2
   quorate node replace 2 5 --wait         move all replicas of node 2 to node 5
+  quorate node priority 1 100             keep the leaders on node 1
   quorate node label 4 host=d zone=2      set failure domains: replicas of a shard use different hosts`,
   );
   addListAndShowCommands(node);
@@ -46,6 +49,7 @@ Examples:
   addRemoveCommand(node);
   registerDecommissionCommand(node);
   addWeightAndLabelCommands(node);
+  addPriorityCommand(node);
   return node;
 }
 
@@ -172,6 +176,37 @@ function addWeightAndLabelCommands(node: Command): void {
   );
 }
 
+function addPriorityCommand(node: Command): void {
+  withClientFlags(
+    node
+      .command('priority <node> <priority>')
+      .description(`set its leader priority, 0 to ${priorityMax} (default ${defaultPriority})`),
+  )
+    .addHelpText(
+      'after',
+      `
+Each shard and the metadata group are led by their node of the highest priority. A node of priority 0
+leads only until another can. The priority applies to all instances of the node's host, and it
+overrides the server option --priority, also after a restart.`,
+    )
+    .action((id: string, priority: string, flags: ClientFlags) =>
+      withClient(flags, async (client) => {
+        const command = {
+          kind: 'setPriority',
+          node: parseNodeId(id),
+          priority: parseInteger('priority', priority, 0, priorityMax),
+        };
+        // A node of an earlier release does not know the command, and could not name the remedy.
+        const { level } = await fetchTopology(client);
+        ClusterFeatures.at(decodeClusterLevel(level)).require(
+          'leaderPriority',
+          'a leader priority',
+        );
+        await applyMetadataChange(client, flags, command);
+      }),
+    );
+}
+
 function mergeLabels(now: readonly string[], texts: readonly string[]): Record<string, string> {
   const labels = new Map<string, string>();
   for (const text of [...now, ...texts]) {
@@ -191,8 +226,20 @@ async function listNodes(client: QuorateClient, outputFormat: string): Promise<v
     printJson(nodes);
     return;
   }
+  const hasPriorities = nodes.some(({ priority }) => typeof priority === 'number');
   printTable(
-    ['node', 'state', 'since', 'clients', 'peers', 'weight', 'shards', 'metadata', 'labels'],
+    [
+      'node',
+      'state',
+      'since',
+      'clients',
+      'peers',
+      'weight',
+      ...(hasPriorities ? ['priority'] : []),
+      'shards',
+      'metadata',
+      'labels',
+    ],
     nodes.map((node) => [
       String(node.nodeId),
       formatNodeState(node.state),
@@ -200,6 +247,7 @@ async function listNodes(client: QuorateClient, outputFormat: string): Promise<v
       node.clientAddress,
       node.peerAddress,
       String(node.weight),
+      ...(hasPriorities ? [String(node.priority ?? defaultPriority)] : []),
       String(shards.filter((shard) => shard.nodes.includes(node.nodeId)).length),
       metadataNodes.includes(node.nodeId) ? 'yes' : '',
       node.labels.join(' '),
@@ -223,6 +271,7 @@ function showNode(overview: ClusterOverview, id: number, outputFormat: string): 
     ['peers', node.peerAddress],
     ['labels', node.labels.length === 0 ? 'none' : node.labels.join(' ')],
     ['weight', String(node.weight)],
+    ['priority', String(node.priority ?? defaultPriority)],
     ...formatProcessRows(found),
   ];
   for (const [name, value] of rows) console.log(`${name.padEnd(10)}${value}`);

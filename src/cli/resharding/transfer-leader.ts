@@ -1,5 +1,6 @@
 /** Implements `quorate shard transfer-leader`. */
 import type { QuorateClient } from '../../client/index.js';
+import { defaultPriority } from '../../config/labels.js';
 import type { ClusterOverview } from '../../overview/overview.js';
 import { fetchClusterOverview, fetchTopology, requireShard } from '../cluster/cluster-overview.js';
 
@@ -27,15 +28,17 @@ export async function transferLeadership(
   return (await client.transferLeader({ groupId: shard, toReplica })).leaderNode;
 }
 
-/** Returns the node of the voting follower with the longest log, among the nodes that can lead. */
+/** Chooses among the voting followers that can lead, by priority and then by the length of the log. */
 function chooseSuccessor({ nodes, groups }: ClusterOverview, shard: number): number | undefined {
   const group = groups.find(({ id }) => id === shard);
   if (group === undefined) return undefined;
   // During an election, the preferred leader is the one to be replaced.
   const leader = group.leader?.node ?? group.nodes[0];
   const lastIndex = (node: number): number => group.replicas.get(node)?.lastIndex ?? 0;
+  const getPriority = (id: number): number =>
+    nodes.find(({ node }) => node.nodeId === id)?.node.priority ?? defaultPriority;
   return nodes
     .flatMap(({ node, reply }) => (reply?.diskFull === false ? [node.nodeId] : []))
     .filter((id) => id !== leader && group.nodes.includes(id) && group.availableNodes.includes(id))
-    .sort((a, b) => lastIndex(b) - lastIndex(a))[0];
+    .sort((a, b) => getPriority(b) - getPriority(a) || lastIndex(b) - lastIndex(a))[0];
 }

@@ -40,6 +40,7 @@ import {
   applySetWeight,
   applyUndrain,
 } from './node-commands.js';
+import { applySetPriority } from './priority-command.js';
 import { applyEndOperation } from './operations.js';
 import { applyRecoverGroup } from './recovery-command.js';
 import { isPermissionCommand, type PermissionCommand } from './permission-schema.js';
@@ -62,6 +63,7 @@ type NodeCommand = CommandOf<
   | 'replaceNode'
   | 'setNodeState'
   | 'setWeight'
+  | 'setPriority'
   | 'setLabels'
   | 'drain'
   | 'undrain'
@@ -181,6 +183,7 @@ function applyTopologyCommand(
     case 'replaceNode':
     case 'setNodeState':
     case 'setWeight':
+    case 'setPriority':
     case 'setLabels':
     case 'drain':
     case 'undrain':
@@ -244,6 +247,8 @@ function applyNodeCommand(topology: Topology, command: NodeCommand): CommandEffe
       return applySetNodeState(topology, command);
     case 'setWeight':
       return applySetWeight(topology, command);
+    case 'setPriority':
+      return applySetPriority(topology, command);
     case 'setLabels':
       return applySetLabels(topology, command);
     case 'drain':

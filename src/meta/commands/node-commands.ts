@@ -95,7 +95,7 @@ export function applyAddNode(topology: Topology, command: CommandOf<'addNode'>):
  * groups lose the old replicas at once, and get new ones from the controller. Adding first would
  * give a group four voters, which have no quorum if the new node loses its disk too.
  *
- * The new node inherits the weight, and the labels that it does not set itself.
+ * The new node inherits the weight, the priority, and the labels that it does not set itself.
  */
 export function applyReplaceNode(
   topology: Topology,
@@ -111,7 +111,13 @@ export function applyReplaceNode(
   const result = `replaced by node ${topology.next.node}`;
   const { topology: without } = removeNode(topology, old, result, command.nowMs);
   const labels = { ...old.labels, ...command.labels };
-  return applyAddNode(without, { ...joining, labels, weight: old.weight });
+  const added = applyAddNode(without, { ...joining, labels, weight: old.weight });
+  const { priority } = old;
+  if (added.kind !== 'changed' || priority === undefined) return added;
+  const nodes = added.topology.nodes.map((node) =>
+    node.id === added.issued.node ? { ...node, priority } : node,
+  );
+  return { ...added, topology: { ...added.topology, nodes } };
 }
 
 function checkReplaceable(old: NodeRecord, { peerAddress }: Addresses): Rejection | undefined {

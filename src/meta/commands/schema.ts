@@ -100,6 +100,11 @@ const setWeightCommandSchema = z.strictObject({
   node: numberSchema,
   weight: numberSchema,
 });
+const setPriorityCommandSchema = z.strictObject({
+  kind: z.literal('setPriority'),
+  node: numberSchema,
+  priority: numberSchema,
+});
 const setLabelsCommandSchema = z.strictObject({
   kind: z.literal('setLabels'),
   node: numberSchema,
@@ -386,6 +391,7 @@ const commandSchema = z
     replaceNodeCommandSchema,
     setNodeStateCommandSchema,
     setWeightCommandSchema,
+    setPriorityCommandSchema,
     setLabelsCommandSchema,
     drainCommandSchema,
     undrainCommandSchema,
@@ -479,6 +485,7 @@ export type RejectionReason =
   | 'badAddress'
   | 'badLabels'
   | 'badWeight'
+  | 'badPriority'
   | 'badReplication'
   | 'badShardCount'
   | 'badSetting'
@@ -585,6 +592,7 @@ export function requiredCommandVersion(command: MetaCommand): number {
 }
 
 function requiresVersion7(command: MetaCommand): boolean {
+  if (command.kind === 'setPriority') return true;
   return command.kind === 'setSetting' && getSettingVersion(command.name) >= 7;
 }
 

@@ -81,6 +81,7 @@ const nodeSchema = z.strictObject({
   clientAddress: z.string(),
   labels: z.record(z.string(), z.string()),
   weight: uintSchema,
+  priority: uintSchema.exactOptional(),
   state: z.enum(['up', 'suspect', 'down', 'draining', 'removed']),
   stateSinceMs: uintSchema,
 });
@@ -319,6 +320,7 @@ function encodeNode(each: NodeRecord): string {
     clientAddress,
     labels: Object.fromEntries(Object.entries(labels).toSorted(compareByName)),
     weight,
+    priority: each.priority,
     state: each.state,
     stateSinceMs: each.stateSinceMs,
   });

@@ -43,7 +43,7 @@ export interface NodeRecord {
   readonly labels: Readonly<Record<string, string>>;
   /** The node's relative share of replicas and leaders, from 1 to 1000. The usual weight is 100. */
   readonly weight: number;
-  /** The node's leader priority, from 0 to 100. The field is absent for the default priority. */
+  /** The node's leader priority, from 0 to 100. The field is absent until one is set. */
   readonly priority?: number;
   readonly state: NodeState;
   /** The time of the last `state` change in Unix milliseconds, taken from the command. */

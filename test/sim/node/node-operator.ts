@@ -175,6 +175,8 @@ export class NodeOperator {
         return this.migrationCommand('cancel', () => true);
       case 'leader placed':
         return { kind: 'setLeader', shard: id, node: from };
+      case 'priority set':
+        return { kind: 'setPriority', node, priority: random.pick([0, 50, 100]) };
       case 'node drained':
         return { kind: 'drain', node };
       case 'drain ended':

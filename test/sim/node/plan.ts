@@ -44,6 +44,7 @@ export const nodeOperations = [
   'migration cancelled',
   'leadership transferred',
   'leader placed',
+  'priority set',
   'hash asked for',
   'node drained',
   'drain ended',
@@ -215,6 +216,12 @@ export function drawNodePlan(seed: number): NodePlan {
       [10, 3],
     ]),
   };
+}
+
+/** Adds changes of leader priorities to one seed in seven. */
+export function addPriorities(plan: NodePlan): NodePlan {
+  if (plan.seed % 7 !== 4) return plan;
+  return { ...plan, operations: new Map(plan.operations).set('priority set', 700) };
 }
 
 function drawLinks(random: SimRandom): LinkPlan {

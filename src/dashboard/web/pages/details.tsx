@@ -130,6 +130,7 @@ function NodeFacts(props: { readonly node: NodeSummary; readonly nowMs: number }
             'Peer address': <span class="mono">{escapeText(node.peerAddress)}</span>,
             Labels: <Labels labels={node.labels} />,
             Weight: node.weight,
+            'Leader priority': node.priority,
             Version: escapeText(process?.version ?? unknownFigure),
             Uptime: formatIfKnown(process?.uptimeMs, formatDuration),
             Memory: process
