@@ -13,7 +13,7 @@ import { assertNever } from './assert.js';
 import { Candidate } from './roles/candidate.js';
 import { Follower } from './roles/follower.js';
 import { Leader } from './roles/leader.js';
-import { isMember, isVoter } from './membership.js';
+import { isMember, isReader, isVoter } from './membership.js';
 import type { Message, QuarantineMode, VoteReply, VoteRequest } from './message.js';
 import { isWellFormed } from './message-check.js';
 import type { ReadIndexResult } from './options.js';
@@ -93,9 +93,22 @@ export class RaftCore {
     if (!this.replica.canCampaign || this.isStorageStalled) {
       // Forget the unresponsive leader, so that reads are no longer forwarded to it.
       this.becomeFollower(noReplica);
+      if (isReader(this.replica.membership, this.replica.id)) this.requestHeartbeats();
       return;
     }
     this.campaign(this.replica.options.preVote ? 'preCandidate' : 'candidate', false);
+  }
+
+  /**
+   * Wakes a quiet leader that this reader has lost, for example through a restart. A voter does that
+   * with its pre-vote. A reader sends a heartbeat reply of round 0 instead, which confirms nothing,
+   * and which quiet followers ignore, so that it cannot cause an election (D666).
+   */
+  private requestHeartbeats(): void {
+    const { id: from, term, membership, outdatedBy } = this.replica;
+    if (term === 0 || outdatedBy > 0) return;
+    for (const to of membership.incoming)
+      this.replica.send({ type: 'heartbeatReply', from, to, term, round: 0 });
   }
 
   // ---- elections
@@ -246,6 +259,13 @@ export class RaftCore {
    */
   private wakeOnMessage(message: Message): void {
     if (message.type !== 'heartbeat' && message.type !== 'heartbeatReply') this.wake();
+    // Round 0 comes from `requestHeartbeats`.
+    else if (
+      message.round === 0 &&
+      this.role.kind === 'leader' &&
+      isReader(this.replica.membership, message.from)
+    )
+      this.wake();
   }
 
   /** Resumes heartbeats and election timers in a quiet group. See `RawNode.wake`. */

@@ -15,6 +15,7 @@ export {
   encodeMembership,
   isJoint,
   isMember,
+  isReader,
   isVoter,
   createMembership,
 } from './membership.js';

@@ -15,6 +15,8 @@ import { nodeId, replicaId, type Member, type Membership, type ReplicaId } from 
 
 /** The format version of an encoded membership. The decoder rejects unknown versions (D16). */
 const membershipFormatVersion = 1;
+/** The bits of the flags byte. A release before 0.5.0 rejects `hasReaders`, which needs cluster level 7. */
+const membershipFlags = { autoLeave: 1, hasReaders: 2 } as const;
 
 const compareReplicaIds = (a: ReplicaId, b: ReplicaId): number => a - b;
 
@@ -31,11 +33,13 @@ function buildMembership(
 ): Membership {
   const { incoming, outgoing, learners, learnersNext } = fields;
   const ids = sortUniqueIds([...incoming, ...outgoing, ...learners, ...learnersNext]);
-  const nodes = new Map([...knownMembers].map((member) => [member.id, member.node]));
-  const members = ids.map((id) => {
-    const node = nodes.get(id);
+  const known = new Map([...knownMembers].map((member) => [member.id, member]));
+  const members = ids.map((id): Member => {
+    const node = known.get(id)?.node;
     assert(node !== undefined, () => `membership: replica ${id} has no node`);
-    return { id, node };
+    return known.get(id)?.isReader && learners.includes(id)
+      ? { id, node, isReader: true }
+      : { id, node };
   });
   return { ...fields, members };
 }
@@ -72,6 +76,11 @@ export function isMember(membership: Membership, id: ReplicaId): boolean {
   return membership.members.some((member) => member.id === id);
 }
 
+/** Returns true if `id` is a learner that is never promoted. */
+export function isReader(membership: Membership, id: ReplicaId): boolean {
+  return membership.members.some((member) => member.id === id && member.isReader);
+}
+
 /** A requested membership change. Members that it does not name keep their role. */
 export interface MemberChanges {
   readonly addVoters: readonly Member[];
@@ -83,7 +92,7 @@ export interface MemberChanges {
 /**
  * Returns the membership that starts a change: a joint configuration, or a simple one if only learners
  * change. A learner in `addVoters` is promoted. Returns undefined if the membership is already joint, or if
- * the change names an unknown replica, leaves no voter or changes nothing.
+ * the change names an unknown replica, promotes a reader (D665), leaves no voter or changes nothing.
  */
 export function enterChange(membership: Membership, change: MemberChanges): Membership | undefined {
   if (isJoint(membership)) return undefined;
@@ -93,6 +102,7 @@ export function enterChange(membership: Membership, change: MemberChanges): Memb
   const changesNode = ({ id, node }: Member): boolean =>
     membership.members.some((member) => member.id === id && member.node !== node);
   if (addVoters.some(changesNode)) return undefined;
+  if (addVoters.some(({ id }) => isReader(membership, id))) return undefined;
   if (!remove.every(isKnown) || addLearners.some(({ id }) => isKnown(id))) return undefined;
   const removed = new Set(remove);
   const promoted = new Set(addVoters.map(({ id }) => id));
@@ -137,16 +147,22 @@ export function leaveJoint(membership: Membership): Membership {
 /**
  * Encodes a membership, big-endian: version u8 = 1, flags u8 (1 = autoLeave), four lists of replica ids
  * (incoming, outgoing, learners, learnersNext), and the list of (replica, node) pairs. Each list is a u16
- * count followed by u32 values.
+ * count followed by u32 values. With the flag 2, a list of the readers' ids comes before the pairs.
  */
 export function encodeMembership(membership: Membership): Uint8Array {
   const { incoming, outgoing, learners, learnersNext, members } = membership;
   const lists = [incoming, outgoing, learners, learnersNext];
+  const readers = learners.filter((id) => isReader(membership, id));
+  if (readers.length > 0) lists.push(readers);
   const count = lists.reduce((sum, list) => sum + list.length, 0) + 2 * members.length;
-  const bytes = new Uint8Array(2 + 5 * 2 + 4 * count);
+  const bytes = new Uint8Array(2 + 2 * (lists.length + 1) + 4 * count);
   const view = new DataView(bytes.buffer);
   view.setUint8(0, membershipFormatVersion);
-  view.setUint8(1, membership.autoLeave ? 1 : 0);
+  view.setUint8(
+    1,
+    (membership.autoLeave ? membershipFlags.autoLeave : 0) |
+      (readers.length > 0 ? membershipFlags.hasReaders : 0),
+  );
   let at = 2;
   const writeUint32 = (value: number): void => {
     view.setUint32(at, value);
@@ -174,7 +190,8 @@ export function decodeMembership(bytes: Uint8Array): Membership {
   if (view.getUint8(0) !== membershipFormatVersion)
     throw new RangeError(`membership version ${view.getUint8(0)}`);
   const flags = view.getUint8(1);
-  if (flags > 1) throw new RangeError(`membership flags ${flags}`);
+  if (flags > (membershipFlags.autoLeave | membershipFlags.hasReaders))
+    throw new RangeError(`membership flags ${flags}`);
   let at = 2;
   const readUint32 = (): number => ((at += 4), view.getUint32(at - 4));
   const readCount = (): number => ((at += 2), view.getUint16(at - 2));
@@ -186,10 +203,14 @@ export function decodeMembership(bytes: Uint8Array): Membership {
     return ids;
   };
   const [incoming, outgoing, learners, learnersNext] = [readIds(), readIds(), readIds(), readIds()];
-  const members = Array.from({ length: readCount() }, () => ({
-    id: replicaId(readUint32()),
-    node: nodeId(readUint32()),
-  }));
+  const hasReaders = (flags & membershipFlags.hasReaders) !== 0;
+  const readers = hasReaders ? readIds() : [];
+  if (hasReaders && (readers.length === 0 || !readers.every((id) => learners.includes(id))))
+    throw new RangeError('membership flags announce readers, which must be one or more learners');
+  const members = Array.from({ length: readCount() }, (): Member => {
+    const member = { id: replicaId(readUint32()), node: nodeId(readUint32()) };
+    return readers.includes(member.id) ? { ...member, isReader: true } : member;
+  });
   if (at !== bytes.length) throw new RangeError('membership has trailing bytes');
   const named = sortUniqueIds([...incoming, ...outgoing, ...learners, ...learnersNext]);
   if (named.length !== members.length || named.some((id, n) => members[n]?.id !== id)) {
@@ -203,5 +224,6 @@ export function decodeMembership(bytes: Uint8Array): Membership {
   }
   // An empty membership is valid: a newly added replica has one until it receives the log or a snapshot.
   if (incoming.length === 0 && members.length > 0) throw new RangeError('membership has no voters');
-  return { incoming, outgoing, learners, learnersNext, autoLeave: flags === 1, members };
+  const autoLeave = (flags & membershipFlags.autoLeave) !== 0;
+  return { incoming, outgoing, learners, learnersNext, autoLeave, members };
 }

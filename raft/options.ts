@@ -94,7 +94,7 @@ export interface MembershipChange {
    */
   readonly basedOn: LogIndex;
   readonly addVoters: readonly Member[];
-  /** Learners to add. The leader promotes them to voters once they have caught up (`promoteLagMax`). */
+  /** Learners to add. The leader promotes all but readers once they have caught up (`promoteLagMax`). */
   readonly addLearners: readonly Member[];
   /** The ids of the voters and learners to remove. */
   readonly remove: readonly ReplicaId[];

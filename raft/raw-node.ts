@@ -479,16 +479,25 @@ export class RawNode {
     log.evictUpTo(index);
   }
 
-  /** The size of the entries that are on their way to followers. */
+  /** The size of the entries that are on their way to followers other than readers. */
   get inflightBytes(): number {
     const { role } = this.core;
-    return role.kind === 'leader' ? role.replication.inflightBytes : 0;
+    return role.kind === 'leader' ? role.replication.countInflightBytes('others') : 0;
   }
 
-  /** Limits `inflightBytes` for the current leadership. Each follower may always have one append in flight. */
-  limitInflightBytes(bytesMax: number): void {
+  /** The size of the entries that are on their way to readers. */
+  get readerInflightBytes(): number {
     const { role } = this.core;
-    if (role.kind === 'leader') role.replication.limitInflightBytes(bytesMax);
+    return role.kind === 'leader' ? role.replication.countInflightBytes('readers') : 0;
+  }
+
+  /**
+   * Limits `inflightBytes` and `readerInflightBytes` for the current leadership. Each follower may
+   * always have one append in flight.
+   */
+  limitInflightBytes(bytesMax: number, readerBytesMax: number): void {
+    const { role } = this.core;
+    if (role.kind === 'leader') role.replication.limitInflightBytes(bytesMax, readerBytesMax);
   }
 
   /** Reports that the state machine is slow but making progress, which resets the stall timer. */

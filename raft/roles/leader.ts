@@ -125,7 +125,7 @@ export class Leader {
   /**
    * True if the idle group may stop its heartbeats: nothing is in flight, and every member has the
    * whole log and replied recently. A lagging or unreachable member needs continued heartbeats
-   * (D05).
+   * (D05), unless it is a reader that does not reply (D666).
    */
   private get canBecomeQuiet(): boolean {
     const { options, log, membership } = this.replica;
@@ -306,7 +306,7 @@ export class Leader {
    * commits as a voter.
    */
   private maybePromoteLearner(peer: Progress): void {
-    if (!peer.learner) return;
+    if (!peer.learner || peer.isReader) return;
     const { log, membership, options } = this.replica;
     if (peer.catchUpIndex === 0) peer.catchUpIndex = log.lastIndex;
     if (peer.match < peer.catchUpIndex) return;

@@ -33,6 +33,8 @@ export interface Rebuild {
 export class Progress {
   readonly id: ReplicaId;
   learner: boolean;
+  /** True for a learner that is never promoted. */
+  isReader = false;
   /**
    * The highest index known to be durable on the follower and to match the leader's log. It never decreases.
    */

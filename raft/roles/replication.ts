@@ -25,6 +25,8 @@ export class Replication {
   private announcedCommitIndex: LogIndex;
   /** The driver's limit on the bytes in flight to one follower. It applies besides the options. */
   private peerBytesMax = Infinity;
+  /** The driver's limit on the bytes in flight to one reader. */
+  private readerBytesMax = Infinity;
   private readonly replica: Replica;
 
   constructor(replica: Replica) {
@@ -59,6 +61,7 @@ export class Replication {
           peer.active = newPeersActive;
         }
         peer.learner = membership.learners.includes(member.id);
+        peer.isReader = member.isReader === true;
         return peer;
       });
   }
@@ -79,10 +82,15 @@ export class Replication {
     return this.round;
   }
 
-  /** True if every peer, including learners, has the whole log and replied since the last quorum check. */
+  /**
+   * True if every peer, including learners, has the whole log and replied since the last quorum
+   * check. A reader that has not replied is ignored.
+   */
   get allCaughtUp(): boolean {
     const { lastIndex } = this.replica.log;
-    return this.peers.every(({ match, active }) => match === lastIndex && active);
+    return this.peers.every(({ match, active, isReader }) =>
+      active ? match === lastIndex : isReader,
+    );
   }
 
   /** True if the commit index has advanced and should be announced now. */
@@ -130,23 +138,34 @@ export class Replication {
 
   private isPaused(peer: Progress): boolean {
     const { inflightMessagesMax, inflightBytesMax } = this.replica.options;
-    return peer.isPaused(inflightMessagesMax, Math.min(inflightBytesMax, this.peerBytesMax));
+    return peer.isPaused(
+      inflightMessagesMax,
+      Math.min(inflightBytesMax, this.getDriverBytesMax(peer)),
+    );
   }
 
-  private get messageBytesMax(): number {
-    return Math.min(this.replica.options.messageBytesMax, this.peerBytesMax);
+  private getDriverBytesMax({ isReader }: Progress): number {
+    return isReader ? this.readerBytesMax : this.peerBytesMax;
   }
 
-  /** The size of the unacknowledged appends, and of those that are being read from disk. */
-  get inflightBytes(): number {
+  private getMessageBytesMax(peer: Progress): number {
+    return Math.min(this.replica.options.messageBytesMax, this.getDriverBytesMax(peer));
+  }
+
+  /** Returns the size of the unacknowledged appends, and of those that are being read from disk. */
+  countInflightBytes(to: 'readers' | 'others'): number {
     let bytes = 0;
     for (const peer of this.peers)
-      bytes += peer.inflightBytes + (peer.fetching ? this.messageBytesMax : 0);
+      if (peer.isReader === (to === 'readers'))
+        bytes += peer.inflightBytes + (peer.fetching ? this.getMessageBytesMax(peer) : 0);
     return bytes;
   }
 
-  limitInflightBytes(bytesMax: number): void {
-    this.peerBytesMax = Math.ceil(bytesMax / Math.max(1, this.peers.length));
+  limitInflightBytes(bytesMax: number, readerBytesMax: number): void {
+    let readers = 0;
+    for (const peer of this.peers) if (peer.isReader) readers++;
+    this.readerBytesMax = Math.ceil(readerBytesMax / Math.max(1, readers));
+    this.peerBytesMax = Math.ceil(bytesMax / Math.max(1, this.peers.length - readers));
   }
 
   // ---- appends
@@ -164,7 +183,8 @@ export class Replication {
       this.requestSnapshot(peer);
       return false;
     }
-    const entries = peer.next > last ? [] : log.entries(peer.next, last, this.messageBytesMax);
+    const entries =
+      peer.next > last ? [] : log.entries(peer.next, last, this.getMessageBytesMax(peer));
     if (entries === 'belowWindow') {
       this.fetchEntries(peer, last);
       return false;
@@ -207,7 +227,7 @@ export class Replication {
       from: peer.next,
       // Fetch only entries below the in-memory window, because those in it may not be on disk yet.
       last: Math.min(last, log.lastEvictedIndex),
-      bytesMax: this.messageBytesMax,
+      bytesMax: this.getMessageBytesMax(peer),
     });
   }
 

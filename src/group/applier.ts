@@ -259,6 +259,12 @@ export class Applier<R> {
     this.compactLog();
   }
 
+  /** Returns the size of the applied entries after `index`, counted from the next checkpoint. */
+  countBytesAfter(index: LogIndex): number {
+    const next = this.checkpoints.find((checkpoint) => checkpoint.index >= index);
+    return next === undefined ? 0 : this.appliedBytes - next.bytes;
+  }
+
   /**
    * Discards log entries older than the last `logKeptBytes`, unless a follower needs them to catch
    * up.

@@ -6,9 +6,17 @@
  * Otherwise a slow transfer would outlast the retained log, and the follower would need one
  * snapshot after another.
  *
- * The leader gives up when the follower makes no progress, or when the disk is nearly full.
+ * The leader gives up when the follower makes no progress, or when the disk is nearly full. For a
+ * read replica, the retained log also has a size limit (D666).
  */
-import type { GroupId, LogIndex, NodeId, RawNode, ReplicaId } from '../../raft/index.js';
+import {
+  isReader,
+  type GroupId,
+  type LogIndex,
+  type NodeId,
+  type RawNode,
+  type ReplicaId,
+} from '../../raft/index.js';
 import type { Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
 
@@ -17,6 +25,9 @@ import type { Log } from '../observe/log.js';
  * is twice the timeout after which the transport aborts a stalled snapshot.
  */
 export const catchUpStallTimeoutMs = 60_000;
+
+/** A leader retains at least this multiple of `logKeptBytes` for a read replica that gets a snapshot. */
+export const readerRetentionFactor = 8;
 
 /** Whether a follower is receiving its snapshot, replaying the log after it, or was given up on. */
 export type CatchUpPhase =
@@ -42,6 +53,8 @@ interface CatchUp {
   /** The follower needs the entries after this index. */
   index: LogIndex;
   phase: CatchUpPhase;
+  /** The size of the snapshot, as far as it has been sent. */
+  sentBytes: number;
   /** The monotonic time of the follower's last progress. */
   progressMs: number;
 }
@@ -52,6 +65,7 @@ interface CatchUpGroupContext {
   readonly dependencies: {
     readonly clock: Clock;
     readonly logLine: Log;
+    readonly limits: { readonly logKeptBytes: number };
     readonly isNearDiskReserve: () => boolean;
   };
 }
@@ -93,13 +107,15 @@ export class CatchUpTracker {
       node,
       index,
       phase: { kind: 'snapshot', sentBytes: 0 },
+      sentBytes: 0,
       progressMs: clock.monotonicMs(),
     };
     this.followers.set(to, catchUp);
     return {
       onBytesSent: (bytes) => {
         if (catchUp.phase.kind !== 'snapshot') return;
-        catchUp.phase = { kind: 'snapshot', sentBytes: catchUp.phase.sentBytes + bytes };
+        catchUp.sentBytes += bytes;
+        catchUp.phase = { kind: 'snapshot', sentBytes: catchUp.sentBytes };
         catchUp.progressMs = clock.monotonicMs();
       },
       onTransferEnded: ({ ok, reason }) => {
@@ -139,13 +155,36 @@ export class CatchUpTracker {
     }
   }
 
+  /**
+   * Gives up on each read replica that lacks more log than its snapshot has bytes. Such a replica
+   * receives data more slowly than the shard is written, so it would hold the log forever.
+   */
+  abandonSlowReaders(countBytesAfter: (index: LogIndex) => number): void {
+    const { node, dependencies } = this.group;
+    const bytesMin = readerRetentionFactor * dependencies.limits.logKeptBytes;
+    for (const [replica, catchUp] of this.followers) {
+      if (catchUp.phase.kind === 'givenUp' || !isReader(node.membership.membership, replica))
+        continue;
+      if (countBytesAfter(catchUp.index) > Math.max(bytesMin, catchUp.sentBytes))
+        this.abandon(
+          catchUp,
+          'that read replica is slower than the writes: check its disk and network',
+        );
+    }
+  }
+
   private abandonIfStalledOrDiskFull(catchUp: CatchUp, nowMs: number): void {
-    const { id, dependencies } = this.group;
+    const { dependencies } = this.group;
     const isStuck = nowMs - catchUp.progressMs > catchUpStallTimeoutMs;
     if (!isStuck && !dependencies.isNearDiskReserve()) return;
     const reason = isStuck
       ? `it made no progress for ${catchUpStallTimeoutMs / 1000} s: check that node and its network`
       : "the leader's disk is nearly full: free space there";
+    this.abandon(catchUp, reason);
+  }
+
+  private abandon(catchUp: CatchUp, reason: string): void {
+    const { id, dependencies } = this.group;
     catchUp.phase = { kind: 'givenUp', reason };
     dependencies.logLine(
       'warn',

@@ -363,6 +363,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     this.ticker.checkQuiescence();
     if (!this.catchUps.isEmpty) {
       this.catchUps.updateProgress(this.applier.checkpointIndex);
+      this.catchUps.abandonSlowReaders((index) => this.applier.countBytesAfter(index));
       this.applier.compactLog();
     }
     // Do not schedule `processReady` for a quiescent (idle) group that has no work.

@@ -5,7 +5,7 @@
  * Invariant: a leader lease ages with real time, even if ticks are missed. For example, after the
  * event loop stalls for ten ticks, the core gets one tick and is told that it missed nine.
  */
-import { noReplica, type RaftOptions, type RawNode } from '../../raft/index.js';
+import { noReplica, isReader, type RaftOptions, type RawNode } from '../../raft/index.js';
 import type { DriverDependencies } from './group-context.js';
 
 export interface GroupTickerOptions {
@@ -104,7 +104,28 @@ export class GroupTicker {
   }
 
   private wakeIfPeerLost(): void {
-    const { members } = this.node.membership.membership;
-    if (!members.every(({ node }) => this.dependencies.isConnected(node))) this.node.wake();
+    const { membership } = this.node.membership;
+    // A reader depends only on its leader, and no other follower depends on a reader (D666).
+    const needed = isReader(membership, this.raftOptions.id)
+      ? membership.members.filter(({ id }) => id === this.node.leader)
+      : membership.members.filter((member) => !member.isReader);
+    if (!needed.every(({ node }) => this.dependencies.isConnected(node))) this.node.wake();
+    else if (this.node.isLeader && this.hasReaderChanged()) this.node.wake();
+  }
+
+  /**
+   * Returns true if a reader has disconnected or returned since this leader became quiescent. After a
+   * disconnection, the leader stays awake just long enough to record that the reader is silent.
+   */
+  private hasReaderChanged(): boolean {
+    const readers = this.node.membership.membership.members.filter((member) => member.isReader);
+    if (readers.length === 0) return false;
+    const { progress, lastIndex } = this.node.status();
+    return readers.some(({ id, node }) => {
+      const isCurrent = progress.some(
+        (peer) => peer.id === id && peer.recentlyActive && peer.match === lastIndex,
+      );
+      return isCurrent !== this.dependencies.isConnected(node);
+    });
   }
 }

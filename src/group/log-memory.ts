@@ -62,6 +62,8 @@ export class LogMemory {
   readonly pending: Pool;
   /** Entries that were sent to followers and are not yet acknowledged. */
   readonly inflight: Pool;
+  /** Unacknowledged entries for read replicas have their own pool, so that they never hold back a voter (D666). */
+  readonly readerInflight: Pool;
   private readonly reads = new Semaphore(concurrentReadsMax);
 
   /** Without `limits`, only the limits of each single group apply. */
@@ -71,6 +73,7 @@ export class LogMemory {
     this.cached = createPool(limits && limits.entryCacheBytes / 2);
     this.pending = createPool(limits?.proposalBytes);
     this.inflight = createPool(limits?.peerOutputBytes);
+    this.readerInflight = createPool(limits && limits.peerOutputBytes / 2);
   }
 
   /** Runs a read of the log files as soon as few enough others are running. */
@@ -94,6 +97,7 @@ export class ReplicaMemory {
   private readonly cached: PoolShare;
   private readonly pending: PoolShare;
   private readonly inflight: PoolShare;
+  private readonly readerInflight: PoolShare;
   private readonly countDeferredBytes: () => number;
 
   /** `countDeferredBytes` returns the size of the proposals that wait behind write barriers. */
@@ -102,6 +106,7 @@ export class ReplicaMemory {
     this.cached = new PoolShare(memory.cached);
     this.pending = new PoolShare(memory.pending);
     this.inflight = new PoolShare(memory.inflight);
+    this.readerInflight = new PoolShare(memory.readerInflight);
     this.countDeferredBytes = countDeferredBytes;
   }
 
@@ -136,7 +141,7 @@ export class ReplicaMemory {
 
   /** Called before the driver asks the Raft core for the messages to send. */
   limitInflight(): void {
-    this.node.limitInflightBytes(this.inflight.bytesMax);
+    this.node.limitInflightBytes(this.inflight.bytesMax, this.readerInflight.bytesMax);
   }
 
   /** Called after the driver has handled the core's work. Evicts entries, and updates the shares. */
@@ -148,9 +153,11 @@ export class ReplicaMemory {
     cached.set(entryCache.evictableBytes);
     this.pending.set(this.pendingBytes);
     this.inflight.set(node.inflightBytes);
+    this.readerInflight.set(node.readerInflightBytes);
   }
 
   close(): void {
-    for (const share of [this.cached, this.pending, this.inflight]) share.close();
+    for (const share of [this.cached, this.pending, this.inflight, this.readerInflight])
+      share.close();
   }
 }

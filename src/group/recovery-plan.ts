@@ -131,8 +131,11 @@ function compareLogs(a: ReplicaListing, b: ReplicaListing): number {
   return b.lastTerm - a.lastTerm || b.lastIndex - a.lastIndex;
 }
 
+/** Among equal logs, a voter is preferred, because a shard must move off a read replica again. */
 function compareSurvivors(a: ReplicaListing, b: ReplicaListing): number {
-  return compareLogs(a, b) || a.node - b.node;
+  const votes = ({ majorities, replica }: ReplicaListing): number =>
+    Number(majorities.flat().includes(replica));
+  return compareLogs(a, b) || votes(b) - votes(a) || a.node - b.node;
 }
 
 /**
