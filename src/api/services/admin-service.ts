@@ -188,7 +188,7 @@ export function buildRoutingReply(topology: Topology): TopologyReply {
     version,
     level,
     nodes: nodes.map(
-      ({ id, peerAddress, clientAddress, labels, weight, priority, state, stateSinceMs }) => ({
+      ({ id, peerAddress, clientAddress, labels, weight, priority, state, stateSinceMs, role }) => ({
         nodeId: id,
         peerAddress,
         clientAddress,
@@ -197,13 +197,15 @@ export function buildRoutingReply(topology: Topology): TopologyReply {
         ...(priority !== undefined && { priority }),
         state,
         stateSinceMs,
+        ...(role && { role }),
       }),
     ),
-    shards: shards.map(({ id, replicas, replication }) => ({
+    shards: shards.map(({ id, replicas, replication, readers }) => ({
       shardId: id,
       replicas: replicas.map(({ replica }) => replica),
       nodes: replicas.map(({ node }) => node),
       replication,
+      ...(readers && { readerNodes: readers.map(({ node }) => node) }),
     })),
     slots: slots.map(({ first, last, shard, epoch }) => ({ first, last, shardId: shard, epoch })),
     metadataNodes: metadata.map(({ node }) => node),

@@ -41,6 +41,7 @@ import {
   applyUndrain,
 } from './node-commands.js';
 import { applySetPriority } from './priority-command.js';
+import { assignReaders } from '../topology/readers.js';
 import { applyEndOperation } from './operations.js';
 import { applyRecoverGroup } from './recovery-command.js';
 import { isPermissionCommand, type PermissionCommand } from './permission-schema.js';
@@ -115,7 +116,10 @@ export function applyCommand(
       // Increment the version of the resulting topology and not that of the old one, because a
       // forced recovery makes the version jump ahead.
       const next = effect.topology.version + 1;
-      const changedTopology = { ...startQueuedMigrations(effect.topology), version: next };
+      const changedTopology = {
+        ...assignReaders(startQueuedMigrations(effect.topology)),
+        version: next,
+      };
       const changesPermissions = effect.rights !== undefined;
       return {
         topology: changesPermissions

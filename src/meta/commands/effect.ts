@@ -64,10 +64,16 @@ export function requireNode(topology: Topology, id: number): NodeRecord | Reject
   return node;
 }
 
-/** Returns the node if it is up and can therefore receive replicas, or else a rejection. */
+/** Returns the node if it is up and can receive voting replicas, or else a rejection. */
 export function requireUpNode(topology: Topology, id: number): NodeRecord | Rejection {
   const node = requireNode(topology, id);
-  if (isRejection(node) || node.state === 'up') return node;
+  if (isRejection(node)) return node;
+  if (node.role === 'reader')
+    return rejected(
+      'badNode',
+      `node ${id} is a read replica, which never votes or leads: choose another node`,
+    );
+  if (node.state === 'up') return node;
   return rejected(
     'nodeNotUp',
     `node ${id} is ${node.state} and cannot get replicas: choose a node that is up, or ` +

@@ -52,10 +52,14 @@ export function applyAddNode(topology: Topology, command: CommandOf<'addNode'>):
   if (problem !== undefined) return problem;
   const known = topology.nodes.find((node) => node.directoryId === directoryId);
   if (known !== undefined)
-    return updateNodeAddresses(topology, known, { peerAddress, clientAddress });
+    return (
+      checkRoleUnchanged(known, command.role) ??
+      updateNodeAddresses(topology, known, { peerAddress, clientAddress })
+    );
   const founder = topology.nodes.find(
     (node) =>
       node.directoryId === '' &&
+      command.role === undefined &&
       node.state !== 'removed' &&
       node.peerAddress === peerAddress &&
       node.clientAddress === clientAddress,
@@ -79,6 +83,7 @@ export function applyAddNode(topology: Topology, command: CommandOf<'addNode'>):
     weight,
     state: 'up',
     stateSinceMs: nowMs,
+    ...(command.role && { role: command.role }),
   };
   return changed(
     {
@@ -87,6 +92,20 @@ export function applyAddNode(topology: Topology, command: CommandOf<'addNode'>):
       next: { ...topology.next, node: id + 1 },
     },
     { node: id },
+  );
+}
+
+/** Rejects a node that has the data directory or the address of `known`, but another role. */
+export function checkRoleUnchanged(
+  known: NodeRecord,
+  role: NodeRecord['role'],
+): Rejection | undefined {
+  if (known.role === role) return undefined;
+  const own = known.role ?? 'voter';
+  return rejected(
+    'badNode',
+    `node ${known.id} is a ${own}, and its role cannot change: start it with --role ${own}, or run ` +
+      `\`quorate node decommission ${known.id}\` and let it join with an empty data directory`,
   );
 }
 
@@ -106,7 +125,10 @@ export function applyReplaceNode(
   if (isRepeated) return applyAddNode(topology, joining);
   const old = requireNode(topology, command.node);
   if (isRejection(old)) return old;
-  const problem = checkReplaceable(old, command) ?? checkNotLastReplica(topology, old);
+  const problem =
+    checkRoleUnchanged(old, command.role) ??
+    checkReplaceable(old, command) ??
+    checkNotLastReplica(topology, old);
   if (problem !== undefined) return problem;
   const result = `replaced by node ${topology.next.node}`;
   const { topology: without } = removeNode(topology, old, result, command.nowMs);

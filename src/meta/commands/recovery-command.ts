@@ -26,6 +26,7 @@ import {
   withShard,
 } from './effect.js';
 import type { CommandEffect } from './effect.js';
+import { withReaders } from '../topology/readers.js';
 import { endShardReplacement } from './operations.js';
 import { pinsMax } from '../topology/pins.js';
 import {
@@ -75,8 +76,14 @@ export function applyRecoverGroup(
     const pin = encodedVersion < 3 ? next.pin : next.pin + recoveryPinIdGap;
     return changed({ ...recovered, next: { ...next, pin } });
   }
-  const shard = requireShard(topology, group);
-  if (isRejection(shard)) return shard;
+  const recorded = requireShard(topology, group);
+  if (isRejection(recorded)) return recorded;
+  // A reader that the group no longer lists may hold entries that the recovery has given up. It
+  // gets a new, empty replica from `assignReaders` (D668).
+  const readers = (recorded.readers ?? []).filter(({ replica }) =>
+    command.readers?.includes(replica),
+  );
+  const shard = withReaders(recorded, readers);
   const { next } = topology;
   const issued = Math.max(next.replica, ...replicas.map(({ replica }) => replica + 1));
   const known = { ...topology, next: { ...next, replica: issued } };

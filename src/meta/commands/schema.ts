@@ -40,6 +40,8 @@ const nodeFields = {
   labels: labelsSchema,
   weight: numberSchema,
 };
+/** The role of a joining node. It is absent unless the node is a read replica. */
+const roleSchema = z.literal('reader').exactOptional();
 const initialNodeSchema = z.strictObject({ id: numberSchema, ...nodeFields }).readonly();
 const replicaSchema = z.strictObject({ replica: numberSchema, node: numberSchema }).readonly();
 /**
@@ -75,12 +77,14 @@ const initCommandSchema = z.strictObject({
 });
 const addNodeCommandSchema = z.strictObject({
   kind: z.literal('addNode'),
+  role: roleSchema,
   ...nodeFields,
   nowMs: timestampSchema,
 });
 /** Removes `node`, whose disk is lost, and adds the empty node that now has its peer address. */
 const replaceNodeCommandSchema = z.strictObject({
   kind: z.literal('replaceNode'),
+  role: roleSchema,
   node: numberSchema,
   ...nodeFields,
   nowMs: timestampSchema,
@@ -210,6 +214,8 @@ const recoverGroupCommandSchema = z.strictObject({
    * The group's committed members, leader first. If there are too many, the last ones are dropped.
    */
   members: z.array(z.strictObject({ replica: numberSchema, node: numberSchema })).min(1),
+  /** The replica ids of the group's learners on read replicas, which `members` does not list. */
+  readers: z.array(numberSchema).exactOptional(),
 });
 
 const slotRangesSchema = z
@@ -593,7 +599,14 @@ export function requiredCommandVersion(command: MetaCommand): number {
 
 function requiresVersion7(command: MetaCommand): boolean {
   if (command.kind === 'setPriority') return true;
+  if (concernsReaders(command)) return true;
   return command.kind === 'setSetting' && getSettingVersion(command.name) >= 7;
+}
+
+function concernsReaders(command: MetaCommand): boolean {
+  if (command.kind === 'recoverGroup') return command.readers !== undefined;
+  const joins = command.kind === 'addNode' || command.kind === 'replaceNode';
+  return joins && command.role !== undefined;
 }
 
 function requiresVersion6(command: MetaCommand): boolean {

@@ -248,6 +248,11 @@ function findRepeatedReplacement(
 }
 
 function requireReplicaOnNode(shard: ShardRecord, node: number): ReplicaRecord | Rejection {
+  if (shard.readers?.some((reader) => reader.node === node))
+    return rejected(
+      'badNode',
+      `node ${node} is a read replica, which holds every shard and never leads: choose another node`,
+    );
   return (
     shard.replicas.find((replica) => replica.node === node) ??
     rejected(

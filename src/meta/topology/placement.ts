@@ -106,7 +106,8 @@ export class Placement {
         incomingBytes: 0,
         nodes: [],
       };
-      const isUp = state === 'up';
+      // A read replica takes no voters, so it is treated like a node that is down (D667).
+      const isUp = state === 'up' && record.role !== 'reader';
       const node = { id, isUp, host, zone: getZone(record), weight, replicas: 0, leaders: 0 };
       hosts.set(name, host);
       this.nodes.set(id, node);

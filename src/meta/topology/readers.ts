@@ -26,6 +26,14 @@ export function listVotingNodes({ nodes }: Pick<Topology, 'nodes'>): readonly No
   return nodes.filter(({ role }) => role !== 'reader');
 }
 
+/**
+ * Returns true if the node's voters must move to other nodes. A read replica has voters only after
+ * a forced recovery (D668).
+ */
+export function shedsVoters({ state, role }: NodeRecord): boolean {
+  return state === 'draining' || role === 'reader';
+}
+
 /** Lists the desired voters of a group, followed by its learners on read replicas. */
 export function listReplicasAndReaders({
   replicas,

@@ -84,12 +84,14 @@ const nodeSchema = z.strictObject({
   priority: uintSchema.exactOptional(),
   state: z.enum(['up', 'suspect', 'down', 'draining', 'removed']),
   stateSinceMs: uintSchema,
+  role: z.literal('reader').exactOptional(),
 });
 /**
  * A shard is stored as the tuple [id, replication, replicas, founders, initial slots, generation].
  * Replicas and founders (the initial voters) are flat [replica, node, ...] arrays. The founders are
  * stored as 0 if they equal the replicas, and a generation of 0 is omitted unless the times of the
- * manual changes follow it, as [replicas, leader, slots].
+ * manual changes follow it, as [replicas, leader, slots]. The readers come last, as another flat
+ * array. If there are readers and no manual changes, the times are stored as null.
  */
 const foundersSchema = z.union([z.literal(0), uintListSchema]);
 const shardSchema = z.tuple([
@@ -99,7 +101,8 @@ const shardSchema = z.tuple([
   foundersSchema,
   uintListSchema,
   z.number().int().optional(),
-  z.tuple([uintSchema, uintSchema, uintSchema]).optional(),
+  z.tuple([uintSchema, uintSchema, uintSchema]).nullable().optional(),
+  uintListSchema.optional(),
 ]);
 const operationSchema = z.strictObject({
   id: uintSchema,
@@ -323,6 +326,7 @@ function encodeNode(each: NodeRecord): string {
     priority: each.priority,
     state: each.state,
     stateSinceMs: each.stateSinceMs,
+    ...(each.role && { role: each.role }),
   });
 }
 
@@ -332,13 +336,15 @@ function encodeShard(shard: ShardRecord): string {
   const first = founders.flatMap((each) => [each.replica, each.node]);
   const same = JSON.stringify(now) === JSON.stringify(first);
   const slots = birthSlots.flatMap((range) => [range.first, range.last]);
-  const times = manual === undefined ? [] : [[manual.replicasMs, manual.leaderMs, manual.slotsMs]];
-  const last = generation === 0 && manual === undefined ? [] : [generation, ...times];
+  const times = manual === undefined ? null : [manual.replicasMs, manual.leaderMs, manual.slotsMs];
+  const readers = shard.readers?.flatMap((each) => [each.replica, each.node]);
+  const optional = [generation, times, readers];
+  const last = optional.slice(0, optional.findLastIndex(Boolean) + 1);
   return JSON.stringify([id, replication, now, same ? 0 : first, slots, ...last]);
 }
 
 function decodeShard(stored: z.output<typeof shardSchema>): ShardRecord {
-  const [id, replication, now, first, slots, generation = 0, times] = stored;
+  const [id, replication, now, first, slots, generation = 0, times = null, readers] = stored;
   const replicas = toPairs(now).map(decodeReplica);
   return {
     id,
@@ -347,7 +353,8 @@ function decodeShard(stored: z.output<typeof shardSchema>): ShardRecord {
     founders: first === 0 ? replicas : toPairs(first).map(decodeReplica),
     birthSlots: toPairs(slots).map(([from, to]) => ({ first: from, last: to })),
     ...(generation === 0 ? {} : { generation }),
-    ...(times === undefined
+    ...(readers && { readers: toPairs(readers).map(decodeReplica) }),
+    ...(times === null
       ? {}
       : { manual: { replicasMs: times[0], leaderMs: times[1], slotsMs: times[2] } }),
   };
