@@ -173,7 +173,7 @@ export function nextReplicaMove(
 export function computeNodeLoads({ nodes, shards }: Topology): readonly NodeLoad[] {
   const loads = new Map(
     nodes
-      .filter(({ state }) => state === 'up')
+      .filter(({ state, role }) => state === 'up' && role !== 'reader')
       .map((node): [NodeId, NodeLoad] => [node.id, { node, shards: [], leaders: 0 }]),
   );
   for (const shard of shards) {

@@ -13,6 +13,7 @@ import {
   type Topology,
 } from '../meta/topology/topology.js';
 import { nameGroups } from '../overview/overview.js';
+import { shedsVoters } from '../meta/topology/readers.js';
 import { desiredMetadataNodes } from './decisions.js';
 import { isLost, type ClusterFacts } from './failure-detection.js';
 import { describeRefusal, findZeroLimit, type Blocker } from './waits.js';
@@ -62,7 +63,7 @@ function assumeNodesReturn(facts: ClusterFacts): Topology {
 /** Lists the groups that lack a replica, or have one on a lost or draining node. */
 function listUnplacedReplicas(facts: ClusterFacts, placement: Placement): Need[] {
   const { topology } = facts;
-  const leaving = topology.nodes.filter((node) => node.state === 'draining' || isLost(facts, node));
+  const leaving = topology.nodes.filter((node) => shedsVoters(node) || isLost(facts, node));
   const states = new Map(leaving.map(({ id, state }) => [id, state]));
   const groups: readonly Pick<ShardRecord, 'id' | 'replicas' | 'replication'>[] = [
     { id: metadataGroup, replicas: topology.metadata, replication: topology.metadata.length },

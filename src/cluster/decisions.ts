@@ -39,6 +39,7 @@ import {
 } from './failure-detection.js';
 import { listInstanceMoves } from './instance-balancing.js';
 import { decidePreferredLeaders } from './leaders/preferred-leaders.js';
+import { shedsVoters } from '../meta/topology/readers.js';
 import { isCostingTolerance, nextMetadataNodes, type MetadataFacts } from './metadata-members.js';
 import { decideMergesAndSplits } from './merge-split-decisions.js';
 import { getAutopilotMode } from '../meta/topology/settings.js';
@@ -108,10 +109,7 @@ function listShardsNeedingReports(facts: ClusterFacts, isAdding: boolean): reado
   if (running.length >= getRepairsMax(topology)) return [...moving];
   const leaving = new Set(
     topology.nodes
-      .filter(
-        (node) =>
-          node.state === 'draining' || isLost(facts, node) || strandsNewReplicas(facts, node),
-      )
+      .filter((node) => shedsVoters(node) || isLost(facts, node) || strandsNewReplicas(facts, node))
       .map(({ id }) => id),
   );
   const hasUnderReplicatedShard = isAdding || topology.shards.some(isUnderReplicated);
@@ -289,7 +287,7 @@ function isLeaving({ input }: CommandPlan, node: NodeRecord, reason: Replacement
   if (reason === 'full') return strandsNewReplicas(input, node);
   const lost = isLost(input, node);
   if (!lost && mayHostBeStopping(input, node)) return false;
-  return reason === 'lost' ? lost : node.state === 'draining' && !lost;
+  return reason === 'lost' ? lost : shedsVoters(node) && !lost;
 }
 
 /**

@@ -1,10 +1,14 @@
 /** Collects the Raft metrics of one local group. */
 import type { HostedGroup } from '../group/host.js';
 import type { ShardSample } from '../observe/metrics.js';
+import { isReader } from '../../raft/index.js';
 
 export function sampleGroupMetrics(group: HostedGroup): ShardSample {
-  const { role, term, commitIndex, appliedIndex, lastIndex, progress } = group.status();
-  const matches = progress.filter(({ id }) => id !== group.replica).map(({ match }) => match);
+  const { role, term, commitIndex, appliedIndex, lastIndex, progress, membership } = group.status();
+  // A read replica reports its own lag, which is no risk to the group.
+  const matches = progress
+    .filter(({ id }) => id !== group.replica && !isReader(membership.membership, id))
+    .map(({ match }) => match);
   return {
     shard: group.id,
     role,

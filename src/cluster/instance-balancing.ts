@@ -7,6 +7,7 @@ import { instanceLabel } from '../config/instance-label.js';
 import type { ClusterFigures } from './autopilot/figures.js';
 import { Placement } from '../meta/topology/placement.js';
 import { getSetting } from '../meta/topology/settings.js';
+import { listVotingNodes } from '../meta/topology/readers.js';
 import {
   getNodeHost,
   findNode,
@@ -47,7 +48,7 @@ const isInstance = ({ labels, state }: NodeRecord): boolean =>
  * migration is in progress.
  */
 export function shouldBalanceInstances(topology: Topology): boolean {
-  const { nodes } = topology;
+  const nodes = listVotingNodes(topology);
   // Even a suspect node without replicas counts, because its whole host may be stopping.
   return (
     nodes.some(isInstance) &&

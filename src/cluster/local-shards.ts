@@ -36,6 +36,8 @@ import type { Slot } from '../slots/slot.js';
 import type { CommandResult } from '../shard/apply/command.js';
 import type { CountedMachine } from '../shard/reads/database-keys.js';
 import { ShardMachine } from '../shard/apply/shard-machine.js';
+import { ReaderLag } from './reader-lag.js';
+import { listReplicasAndReaders } from '../meta/topology/readers.js';
 import { Indexer } from '../shard/indexing/indexer.js';
 import { Shard } from '../shard/shard.js';
 import { findNewOwner, isServing, type SlotState } from '../shard/migration/slot-state.js';
@@ -111,7 +113,7 @@ export interface MetadataReplica {
 }
 
 /** The desired membership of a shard or of the metadata group. */
-type GroupRecord = Pick<ShardRecord, 'id' | 'replicas' | 'founders' | 'generation'>;
+type GroupRecord = Pick<ShardRecord, 'id' | 'replicas' | 'readers' | 'founders' | 'generation'>;
 
 export interface LocalShard {
   readonly id: GroupId;
@@ -152,6 +154,8 @@ const concurrentCreationsMax = 64;
 const removalGraceRounds = 10;
 
 export class LocalShards {
+  /** Tracks the lag of the local shards if this node is a read replica. */
+  readonly readerLag: ReaderLag;
   readonly historyRing: HistoryRing;
   readonly leaderTransfers: LeaderTransfers;
   private readonly options: LocalShardsOptions;
@@ -182,6 +186,11 @@ export class LocalShards {
     this.options = options;
     this.historyRing = options.historyRing;
     const { clock, host } = options;
+    // A leader sends no entries to a learner whose disk is nearly full (D232).
+    this.readerLag = new ReaderLag(
+      clock,
+      (leader) => options.isConnected(leader) && !options.isDiskFull(options.node),
+    );
     this.indexer = new Indexer({
       ...options,
       features: this.features,
@@ -211,7 +220,8 @@ export class LocalShards {
    * Returns the local replica of a shard if it can serve requests, or undefined if they must be
    * forwarded. A replica that is being rebuilt cannot serve. A follower also cannot serve before it
    * is a voter, or once the topology has replaced it: the group removes such a replica without
-   * notice, so requests would wait for a leader forever.
+   * notice, so requests would wait for a leader forever. The learner of a read replica serves while
+   * it keeps up with its leader (D669).
    */
   findServingShard(id: GroupId): LocalShard | undefined {
     const local = this.shards.get(id);
@@ -220,7 +230,8 @@ export class LocalShards {
     if (isLeader) return local;
     const { topology } = this;
     const isLeaving = topology !== undefined && !isDesiredMember(topology, id, replica);
-    return isLeaving || !isVoter(membership.membership, replica) ? undefined : local;
+    const canServe = isVoter(membership.membership, replica) || this.readerLag.canServe(id);
+    return canServe && !isLeaving ? local : undefined;
   }
 
   /**
@@ -328,7 +339,7 @@ export class LocalShards {
   ): readonly { record: GroupRecord; own: ReplicaRecord }[] {
     const { node, host } = this.options;
     return listGroupRecords(topology).flatMap((record) => {
-      const own = record.replicas.find((each) => each.node === node);
+      const own = listReplicasAndReaders(record).find((each) => each.node === node);
       const isHere = this.replicas.has(record.id) || this.groupsBeingOpened.has(record.id);
       if (own === undefined || this.closed || isHere) return [];
       // Never recreate a removed replica. After a restart, the node may receive a stale topology
@@ -382,6 +393,7 @@ export class LocalShards {
     if (id === metadataGroup) this.options.metadata.detach();
     this.shards.get(id)?.shard.close();
     this.shards.delete(id);
+    this.readerLag.remove(id);
     await this.indexer.remove(id);
     await this.options.host.removeGroup(id);
   }
@@ -480,6 +492,9 @@ export class LocalShards {
       // A replica from before a forced recovery (an older generation) must stop, even if a majority
       // of the old members has come back (D07).
       group?.learnGeneration(generation);
+      if (record.readers?.some(({ replica }) => replica === group?.replica))
+        this.measureLag(record.id);
+      else this.readerLag.remove(record.id);
       // If the group's generation is higher than the record's, the record lists the members from
       // before the recovery and must not be enforced.
       if (group?.isLeader === true && group.generation === generation)
@@ -490,6 +505,11 @@ export class LocalShards {
       this.listReplicasToCreate(topology).length > 0
     )
       this.reconcileReplicas(topology);
+  }
+
+  private measureLag(id: GroupId): void {
+    const local = this.shards.get(id);
+    if (local !== undefined) this.readerLag.measure(local.group);
   }
 
   private scheduleFastReconcile(topology: Topology): void {
@@ -507,14 +527,15 @@ export class LocalShards {
 
   private reconcileMembership(
     group: LocalReplica,
-    { id, replicas }: GroupRecord,
+    { id, replicas, readers = [] }: GroupRecord,
     topology: Topology,
   ): void {
-    if (isMembershipReconciled(group.membership.membership, replicas)) return;
+    if (isMembershipReconciled(group.membership.membership, replicas, readers)) return;
     const { isConnected, log } = this.options;
     const nextReplicaId = topology.next.replica;
     const step = nextMembershipStep(group.status(), {
       replicas,
+      readers,
       nextReplicaId,
       isConnected,
     });
@@ -538,7 +559,10 @@ export class LocalShards {
   private needsHistoryFrom(group: LocalReplica, leaving: readonly ReplicaId[]): boolean {
     if (this.shards.get(group.id)?.shard.history.stored?.isBackfilling !== true) return false;
     const { members } = group.membership.membership;
-    return members.some(({ id, node }) => leaving.includes(id) && this.options.isConnected(node));
+    return members.some(
+      ({ id, node, isReader }) =>
+        !isReader && leaving.includes(id) && this.options.isConnected(node),
+    );
   }
 }
 
@@ -577,6 +601,8 @@ function isOrphaned(topology: Topology, id: GroupId, replica: ReplicaId): boolea
 /** Returns true if the topology lists the replica as a member, or is too old to know its id. */
 function isDesiredMember(topology: Topology, id: GroupId, replica: ReplicaId): boolean {
   if (replica >= topology.next.replica) return true;
-  const desired = id === metadataGroup ? topology.metadata : findShard(topology, id)?.replicas;
-  return desired?.some((each) => each.replica === replica) === true;
+  const matches = (each: ReplicaRecord): boolean => each.replica === replica;
+  if (id === metadataGroup) return topology.metadata.some(matches);
+  const shard = findShard(topology, id);
+  return shard?.replicas.some(matches) === true || shard?.readers?.some(matches) === true;
 }

@@ -7,10 +7,14 @@
  * No member is removed before all desired replicas are voters, so a replica that is being replaced
  * keeps voting until its successor does. There is one exception: a node hosts only one replica per
  * group, so an old replica is removed first if a desired replica needs its node.
+ *
+ * The learners on read replicas are added and removed whenever the voters need no step. No step
+ * waits for them (D666).
  */
 import {
   isJoint,
   noReplica,
+  isReader,
   type Member,
   type Membership,
   type MembershipChange,
@@ -23,6 +27,8 @@ import type { ReplicaRecord } from '../meta/topology/topology.js';
 export interface DesiredMembers {
   /** The desired replicas, from the group's record in the topology. */
   readonly replicas: readonly ReplicaRecord[];
+  /** The desired learners on read replicas, from the same record. */
+  readonly readers?: readonly ReplicaRecord[];
   /**
    * The `next.replica` counter of the same topology. Ids at or above it were allocated by a newer
    * topology.
@@ -44,16 +50,18 @@ type LeaderStatus = Pick<
 >;
 
 /**
- * Returns true if the voters are exactly the desired replicas. This is a cheap check that avoids
- * computing the Raft status.
+ * Returns true if the members are exactly the desired voters and readers. This is a cheap check
+ * that avoids computing the Raft status.
  */
 export function isMembershipReconciled(
   membership: Membership,
   replicas: readonly ReplicaRecord[],
+  readers: readonly ReplicaRecord[] = [],
 ): boolean {
   return (
     !isJoint(membership) &&
-    membership.members.length === replicas.length &&
+    membership.members.length === replicas.length + readers.length &&
+    readers.every(({ replica }) => isReader(membership, replica)) &&
     replicas.every(({ replica }) => membership.incoming.includes(replica))
   );
 }
@@ -66,6 +74,26 @@ export function nextMembershipStep(
   desired: DesiredMembers,
 ): MembershipStep | undefined {
   if (!canChangeMembership(status) || isTopologyOutdated(status, desired)) return undefined;
+  return planVoterStep(status, desired) ?? planReaderStep(status, desired);
+}
+
+/** Removes the unlisted readers, and adds each missing one whose node has no other member. */
+function planReaderStep(
+  { membership: { index: basedOn, membership } }: LeaderStatus,
+  { readers = [] }: DesiredMembers,
+): MembershipStep | undefined {
+  const remove = membership.learners.filter(
+    (id) => isReader(membership, id) && !readers.some(({ replica }) => replica === id),
+  );
+  const staying = membership.members.filter(({ id }) => !remove.includes(id));
+  const addLearners = readers
+    .filter(({ node }) => !staying.some((member) => member.node === node))
+    .map(({ replica, node }): Member => ({ id: replica, node, isReader: true }));
+  if (remove.length + addLearners.length === 0) return undefined;
+  return { kind: 'change', change: { basedOn, addVoters: [], addLearners, remove } };
+}
+
+function planVoterStep(status: LeaderStatus, desired: DesiredMembers): MembershipStep | undefined {
   const { index: basedOn, membership } = status.membership;
   const unchanged = { basedOn, addVoters: [], addLearners: [], remove: [] };
   const present = new Set(membership.members.map(({ id }) => id));
@@ -89,7 +117,7 @@ export function nextMembershipStep(
   if (!desired.replicas.every(({ replica }) => membership.incoming.includes(replica)))
     return undefined;
   const named = new Set(desired.replicas.map(({ replica }) => replica));
-  const remove = [...present].filter((id) => !named.has(id));
+  const remove = [...present].filter((id) => !named.has(id) && !isReader(membership, id));
   return remove.length === 0 ? undefined : planRemoval(status, remove, desired.replicas, desired);
 }
 

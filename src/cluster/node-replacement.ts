@@ -9,7 +9,11 @@
 import type { GroupStatusMessage, StatusReply } from '../../proto/messages.js';
 import { featureTable, hasFeature } from '../config/level.js';
 import { invalid, KvError, unavailableError } from '../runtime/errors.js';
-import { checkAddressesFree, validateNode } from '../meta/commands/node-commands.js';
+import {
+  checkAddressesFree,
+  validateNode,
+  checkRoleUnchanged,
+} from '../meta/commands/node-commands.js';
 import type { CommandOf } from '../meta/commands/schema.js';
 import {
   findNode,
@@ -68,6 +72,8 @@ export async function admitNode(joining: JoiningNode, options: AdmissionOptions)
       `${old.peerAddress} is the address of node ${old.id}, which is running: give the new node ` +
         `another one, or stop node ${old.id} to replace it`,
     );
+  const roleChange = checkRoleUnchanged(old, joining.role);
+  if (roleChange !== undefined) throw invalid(roleChange.message);
   const obstacle = findObstacle(topology, old, groups, reports);
   if (obstacle !== undefined) throw createWaitError(old, obstacle);
   return submit({ kind: 'replaceNode', node: old.id, ...joining }).catch((error: unknown) => {
@@ -198,7 +204,7 @@ export function describeRebuild(
   const hasPredecessor = topology.nodes.some(
     ({ state, peerAddress }) => state === 'removed' && peerAddress === own.peerAddress,
   );
-  if (!hasPredecessor) return undefined;
+  if (!hasPredecessor || own.role === 'reader') return undefined;
   const onHost = new Set(
     topology.nodes.filter((each) => getNodeHost(each) === getNodeHost(own)).map(({ id }) => id),
   );

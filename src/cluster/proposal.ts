@@ -59,7 +59,12 @@ export function prepareProposal(
   if (command.kind === 'init')
     return { command: withInitialLevel(command, leaderState), ifVersion };
   if (command.kind === 'setLevel') {
-    const present = topology.nodes.filter(({ state }) => state !== 'removed');
+    // An absent read replica does not delay an upgrade. If it returns with a binary that is too
+    // old, its peers reject it (D666).
+    const present = topology.nodes.filter(
+      ({ id, state, role }) =>
+        state !== 'removed' && (role !== 'reader' || leaderState.getNodeLevel(id) !== undefined),
+    );
     checkNodeLevels(present, command.level, leaderState);
     // Make the command conditional on this version, because a node that joins in between has not
     // been checked.

@@ -4,10 +4,10 @@
  * is recorded. The group's membership does not change until then. After a recovery of the metadata
  * group itself, every shard reports its members, because recent changes may have been lost.
  */
-import { isJoint, type GroupId, type RaftStatus } from '../../raft/index.js';
+import { isJoint, isReader, type GroupId, type RaftStatus } from '../../raft/index.js';
 import type { HostedGroup } from '../group/host.js';
 import type { CommandOf } from '../meta/commands/schema.js';
-import { getGroupGeneration } from '../meta/topology/topology.js';
+import { getGroupGeneration, findShard } from '../meta/topology/topology.js';
 import type { Cancel, Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
 import type { ClusterView } from './cluster-view.js';
@@ -53,14 +53,25 @@ export class RecoveryReporter {
   }
 
   private async reportRecovery(
-    { id: group, generation }: RecoveredGroup,
+    recovered: RecoveredGroup,
     members: RecoveredMembers,
   ): Promise<void> {
-    const { log, run } = this.options;
+    const { log, run, view } = this.options;
+    const { id: group, generation } = recovered;
+    const { membership } = recovered.status().membership;
+    const readers = (findShard(view.topology, group)?.readers ?? [])
+      .map(({ replica }) => replica)
+      .filter((replica) => isReader(membership, replica));
     this.reportsInFlight.add(group);
     try {
       const kind = 'recoverGroup';
-      const command: CommandOf<typeof kind> = { kind, group, generation, members };
+      const command: CommandOf<typeof kind> = {
+        kind,
+        group,
+        generation,
+        members,
+        ...(readers.length > 0 && { readers }),
+      };
       await run(JSON.stringify(command));
       log(
         'warn',
@@ -87,7 +98,7 @@ type RecoveredMembers = CommandOf<'recoverGroup'>['members'];
  * Lists all members of the group, or none while a membership change is in progress. The list must
  * be complete, or a recovered metadata group would not know about recently added members. Surplus
  * members are dropped from the end, so the leader comes first, then voters from newest to oldest,
- * then learners.
+ * then learners. Readers are reported separately.
  */
 function listCommittedMembers({ id, membership, commitIndex }: RaftStatus): RecoveredMembers {
   const { index, membership: now } = membership;
@@ -95,6 +106,7 @@ function listCommittedMembers({ id, membership, commitIndex }: RaftStatus): Reco
   const rank = (member: number): number =>
     member === id ? 0 : now.incoming.some((voter) => voter === member) ? 1 : 2;
   return now.members
+    .filter((member) => !member.isReader)
     .map((member) => ({ replica: member.id, node: member.node }))
     .toSorted((a, b) => rank(a.replica) - rank(b.replica) || b.replica - a.replica);
 }

@@ -16,6 +16,7 @@ import {
   type Resources,
   type SizingOptions,
 } from './resources.js';
+import { validateReaderOptions } from './reader-options.js';
 import {
   addressListOption,
   addressOption,
@@ -177,6 +178,11 @@ const configSchema = z
       .describe(
         'client addresses of a running cluster to join, separated by commas (default: none)',
       ),
+    role: enumOption(['voter', 'reader'])
+      .default('voter')
+      .describe(
+        'voter, or reader for a read replica, which copies every shard and never votes; fixed once the node has joined',
+      ),
     labels: labelListOption
       .default([])
       .describe(
@@ -333,6 +339,7 @@ const configSchema = z
     if (config.redisSentinelAddress !== undefined && config.redisPlainAddress === undefined)
       problem('redisSentinelAddress', 'needs redisPlainAddress, to which it sends its clients');
     validateSeedOptions(config, problem);
+    if (config.role === 'reader') validateReaderOptions(config, problem);
     const [source, second] = (['seeds', 'join'] as const).filter((name) => config[name].length > 0);
     if (source !== undefined) {
       if (second !== undefined) problem(source, 'excludes join: set one of them');

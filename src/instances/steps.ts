@@ -5,6 +5,7 @@
  */
 import { instanceLabel } from '../config/instance-label.js';
 import { findRunningDrain } from '../meta/commands/operations.js';
+import { listVotingNodes } from '../meta/topology/readers.js';
 import type { NodeRecord, Topology } from '../meta/topology/topology.js';
 
 export type Labels = NodeRecord['labels'];
@@ -67,7 +68,7 @@ function chooseLeaveStep(topology: Topology, { id, state }: NodeRecord): Instanc
   if (state !== 'draining') return { kind: 'drain', node: id };
   const drain = findRunningDrain(topology, id);
   if (drain === undefined) return { kind: 'remove', node: id };
-  const unavailable = topology.nodes.filter(
+  const unavailable = listVotingNodes(topology).filter(
     (node) => node.state === 'suspect' || node.state === 'down',
   );
   const parts = [`node ${id} serves until its replicas have moved`, drain.progress];

@@ -2,14 +2,15 @@
  * Handles the InitCluster, Discover and Join RPCs, which create a cluster and add a node to it. Any
  * node can serve them.
  */
-import type { InitClusterRequest, JoinRequest } from '../../proto/messages.js';
-import { admitNode } from '../cluster/node-replacement.js';
+import type { InitClusterRequest, JoinRequest, StatusReply } from '../../proto/messages.js';
+import { admitNode, type JoiningNode } from '../cluster/node-replacement.js';
 import { formatAddress } from '../config/address.js';
 import { invalid, messageOf, unavailableError, type KvError } from '../runtime/errors.js';
 import { defaultWeight } from '../config/labels.js';
 import { decodeClusterLevel } from '../config/level.js';
 import { digestInitCommand, shardCountMax } from '../meta/commands/init-command.js';
 import { findNode, type Topology } from '../meta/topology/topology.js';
+import { checkReaderDisk } from './reader-join.js';
 import { formatClusterIdentity } from '../router/admission/cluster-guard.js';
 import type { MetadataCalls } from '../router/admin/metadata-calls.js';
 import type { IssuedIds } from '../../proto/issued-ids.js';
@@ -130,18 +131,28 @@ export class ClusterAdmission {
     }
     if (decodeClusterLevel(level) < view.topology.level)
       throw binaryTooOldError(decodeClusterLevel(level), view.topology.level);
-    const joining = {
+    const { role = '' } = request;
+    if (role !== '' && role !== 'reader')
+      throw invalid(`role must be 'reader' or empty, got '${role}'`);
+    const joining: JoiningNode = {
       directoryId: Buffer.from(directoryId).toString('hex'),
       peerAddress,
       clientAddress,
       labels: parseLabels(labels),
       weight,
+      ...(role === 'reader' && { role }),
     };
+    const fetchStatus = (address: string): Promise<StatusReply> =>
+      infrastructure.link.call(address, rpc.status, {}, { withinMs: statusTimeoutMs });
+    // This check runs beside those of a replacement, because each can take `statusTimeoutMs`.
+    const diskCheck =
+      role === 'reader' ? checkReaderDisk(request, view.topology, fetchStatus) : undefined;
     const nodeId = await admitNode(joining, {
       topology: view.topology,
-      fetchStatus: (address) =>
-        infrastructure.link.call(address, rpc.status, {}, { withinMs: statusTimeoutMs }),
+      fetchStatus,
       submit: async (command) => {
+        const diskError = await diskCheck;
+        if (diskError !== undefined) throw diskError;
         const reply = await metadataCalls.submitJsonCommand(JSON.stringify(command), forwarded);
         return (JSON.parse(reply.issued) as IssuedIds).node ?? 0;
       },

@@ -106,7 +106,10 @@ async function openStorage(
     const identity = platform.openIdentity(config, hasData || seedRecord.hasStarted);
     const port = { ...resolveListenAddress(config, config.clientAddress), tls: tls.ports, budget };
     const stored = { identity, topology: cachedTopology, seedRecord };
-    const membership = await resolveMembership({ ...options, link, port }, stored);
+    const membership = await resolveMembership(
+      { ...options, link, port, measureDisk: () => platform.measureDisk(config.dataDirectory) },
+      stored,
+    );
     options.onIdentity(identity.nodeId);
     options.onWaiting?.('the node is recovering its Raft log and replicas');
     const raftLog = await RaftLog.open(

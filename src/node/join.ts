@@ -6,11 +6,14 @@
 import { chooseServer } from '../api/grpc/grpc-port.js';
 import { parseAddress } from '../config/address.js';
 import type { ClusterMember, Config } from '../config/config.js';
-import { KvError, unavailableError } from '../runtime/errors.js';
-import { parseTopology, type Topology } from '../meta/topology/topology.js';
+import { KvError, unavailableError, invalid } from '../runtime/errors.js';
+import { parseTopology, findNode, type Topology } from '../meta/topology/topology.js';
 import type { Clock } from '../runtime/clock.js';
 import { retry } from '../runtime/retry.js';
 import type { Log } from '../observe/log.js';
+import { MiB } from '../runtime/bytes.js';
+import { createReaderLink, type JoinLink } from './reader-join.js';
+import { checkRoleUnchanged } from '../meta/commands/node-commands.js';
 import type { NodeLink } from '../router/forwarding/node-link.js';
 import { toKvError } from '../wire/status.js';
 import type { NodeIdentity } from './platform.js';
@@ -26,6 +29,8 @@ export interface JoinOptions {
   readonly config: Config;
   /** The client for admin RPCs to other nodes. */
   readonly link: NodeLink;
+  /** Measures the file system of the data directory. */
+  readonly measureDisk: () => Promise<{ readonly freeBytes: number }>;
   /** Where and how the node answers Discover while it has no id. */
   readonly port: Pick<WaitingPortOptions, 'host' | 'port' | 'tls' | 'budget'>;
   readonly clock: Clock;
@@ -73,6 +78,10 @@ export async function resolveMembership(
       parseTopology((await link.getTopology(address)).document),
     );
   }
+  const known = topology && findNode(topology, identity.nodeId);
+  const roleChange =
+    known && checkRoleUnchanged(known, config.role === 'reader' ? 'reader' : undefined);
+  if (roleChange !== undefined) throw invalid(roleChange.message);
   if (!seedRecord.hasStarted)
     return { topology, seedRecord: emptySeedRecord, initialNodes: config.initialCluster };
   const initialNodes = seedRecord.founders.flatMap(({ peerAddress, clientAddress }, at) => {
@@ -96,8 +105,9 @@ async function obtainNodeId(
   options: JoinOptions,
   { identity: { directoryId }, seedRecord: record }: StoredState,
 ): Promise<DiscoveryResult & Pick<Membership, 'seedRecord'>> {
-  const { config, link, clock, port, onWaiting = () => undefined } = options;
+  const { config, clock, port, onWaiting = () => undefined } = options;
   const { dataDirectory } = config;
+  const link = await chooseJoinLink(options);
   if (config.seeds.length === 0) {
     const own = buildReport(config, { directoryId, record, identity: '', nodeId: 0 });
     const joined = await retryAcrossAddresses(options, (address) =>
@@ -108,7 +118,7 @@ async function obtainNodeId(
   const store = (next: SeedRecord): void => {
     writeSeedRecord(dataDirectory, next);
   };
-  const discovery = new Discovery({ ...options, directoryId, record, store, onWaiting });
+  const discovery = new Discovery({ ...options, link, directoryId, record, store, onWaiting });
   onWaiting(discovery.reason);
   const closePort = await openWaitingPort({
     ...port,
@@ -119,6 +129,12 @@ async function obtainNodeId(
   });
   const found = await discovery.run().finally(closePort);
   return { ...found, seedRecord: discovery.record };
+}
+
+async function chooseJoinLink({ config, link, measureDisk }: JoinOptions): Promise<JoinLink> {
+  if (config.role !== 'reader') return link;
+  const { freeBytes } = await measureDisk();
+  return createReaderLink(link, Math.max(0, freeBytes - config.diskReserveMib * MiB));
 }
 
 function retryAcrossAddresses<T>(

@@ -3,7 +3,7 @@
  * controller.
  */
 import type { LocalShard } from '../cluster/local-shards.js';
-import { groupId, replicaId, type GroupId } from '../../raft/index.js';
+import { groupId, replicaId, isReader, type GroupId } from '../../raft/index.js';
 import type { GroupStatusMessage, StatusReply } from '../../proto/messages.js';
 import { replicaPrefix } from '../../storage/index.js';
 import { MiB } from '../runtime/bytes.js';
@@ -20,6 +20,7 @@ import { resolveBootstrapOptions } from '../config/seed-options.js';
 import { listIndexMemoryWarnings } from './index-memory.js';
 import { collectPeerAddresses } from './infrastructure.js';
 import { findClockRange } from '../group/clock-range.js';
+import { readerLagMsMax } from '../cluster/reader-lag.js';
 import type { HostedGroup } from '../group/host.js';
 import { supportedClusterLevel } from '../config/level.js';
 import { getAutopilotMode } from '../meta/topology/settings.js';
@@ -95,6 +96,12 @@ export class NodeStatus {
       if (group.isRestoring) return `its replica of shard ${id} is being rebuilt`;
       if (group.leaderNode === undefined) return `shard ${id} has no leader`;
     }
+    const behind = this.listReaderShards().find(
+      (id) =>
+        !shards.readerLag.canServe(id) &&
+        !(skipsLeaderless && shards.get(id)?.group.leaderNode === undefined),
+    );
+    if (behind !== undefined) return `its replica of shard ${behind} is catching up`;
     const unfilled = this.describeUnfilledShard();
     if (unfilled !== undefined || !this.mayBeRebuilding) return unfilled;
     const rebuild = describeRebuild(view.topology, infrastructure.node, (id) => {
@@ -103,6 +110,22 @@ export class NodeStatus {
     });
     this.mayBeRebuilding = rebuild !== undefined;
     return rebuild;
+  }
+
+  /** Describes a shard in which this read replica is too far behind to be ready (D669). */
+  describeLag(): string | undefined {
+    const { readerLag } = this.components.shards;
+    const id = this.listReaderShards().find((each) => readerLag.isFallingBehind(each));
+    if (id === undefined) return undefined;
+    return `its replica of shard ${id} is more than ${readerLagMsMax / 1000} s behind the leader`;
+  }
+
+  /** Lists the shards of which the topology gives this node a learner, because it is a read replica. */
+  private listReaderShards(): readonly GroupId[] {
+    const { view, infrastructure } = this.components;
+    return view.topology.shards
+      .filter(({ readers }) => readers?.some(({ node }) => node === infrastructure.node))
+      .map(({ id }) => id);
   }
 
   /**
@@ -293,6 +316,9 @@ export class NodeStatus {
       redisPlainDatabase:
         config.redisPlainAddress === undefined ? '' : String(config.redisPlainDatabase),
       redisPlainOrder: config.redisPlainAddress === undefined ? '' : config.redisPlainOrder,
+      laggingShards: this.listReaderShards().filter((id) =>
+        this.components.shards.readerLag.isOverdue(id),
+      ),
       mayBootstrap: resolveBootstrapOptions(config) !== undefined,
       ...buildBackupStatus(view.topology, clock.wallMs()),
       ...tls,
@@ -328,6 +354,8 @@ export class NodeStatus {
       group.isLeader &&
       sampleLocks(local.machine, local.shard.nowMs, this.components.clock);
     const leaderNode = group.leaderNode ?? 0;
+    const readers = membership.learners.filter((id) => isReader(membership, id));
+    const learners = membership.learners.filter((id) => !readers.includes(id));
     return {
       groupId: group.id,
       kind: group.id === metadataGroup ? 'metadata' : 'shard',
@@ -341,7 +369,8 @@ export class NodeStatus {
       commitIndex: status.commitIndex,
       appliedIndex: status.appliedIndex,
       voters: toNodeIds(membership.incoming),
-      learners: toNodeIds(membership.learners),
+      learners: toNodeIds(learners),
+      readers: toNodeIds(readers),
       slots: shard?.slots ?? 0,
       keys: shard?.keys ?? 0,
       bytes: local?.machine.bytes ?? 0,
@@ -349,7 +378,7 @@ export class NodeStatus {
       restoring: status.restoring,
       ...(group.quarantineMarker && { quarantine: group.quarantineMarker }),
       voterReplicas: [...new Set([...membership.incoming, ...membership.outgoing])],
-      learnerReplicas: [...membership.learners],
+      learnerReplicas: learners,
       membershipCommitted: status.membership.index <= status.commitIndex,
       ...(locks && locks.lockedSlots + locks.decisions > 0 && { locks }),
     };

@@ -5,14 +5,16 @@
  * its leader may still lack minutes of log, and its group could not commit without the next node.
  * So each replica that the node starts with must first complete a ReadIndex request, which proves
  * that it has applied everything that was committed before the start. Later lag does not count,
- * because a node under load would otherwise drop out of its load balancer.
+ * because a node under load would otherwise drop out of its load balancer. The exception is a read
+ * replica, which no commit waits for, and which can therefore fall behind without limit (D669).
  *
  * Once a node has been ready, only a cause on the node itself makes it unready (D221). A shard
  * without a quorum affects all nodes alike, and would leave the other shards without an endpoint.
  */
 import type { HostedGroup } from '../group/host.js';
-import { metadataGroup } from '../meta/topology/topology.js';
+import { metadataGroup, type Topology } from '../meta/topology/topology.js';
 import type { Clock } from '../runtime/clock.js';
+import { isReaderNode } from '../meta/topology/readers.js';
 import type { PeerState } from '../transport/transport.js';
 import type { NodeStatus } from './node-status.js';
 
@@ -21,6 +23,7 @@ type Peer = Pick<PeerState, 'node' | 'connected' | 'rejection'>;
 
 export interface ReadinessSources {
   readonly clock: Clock;
+  readonly view: { readonly topology: Topology };
   readonly retention: { readonly isBackfilling: boolean };
   readonly infrastructure: {
     readonly host: { allGroups(): readonly Replica[] };
@@ -43,7 +46,7 @@ const rejectionsOfThisNode = new Set(['OTHER_DIRECTORY', 'UNKNOWN_NODE', 'RUNS_T
 
 export class Readiness {
   private readonly sources: ReadinessSources;
-  private readonly status: Pick<NodeStatus, 'describeRemoval' | 'describeStartup'>;
+  private readonly status: Pick<NodeStatus, 'describeRemoval' | 'describeStartup' | 'describeLag'>;
   private readonly catchingUp = new Set<Replica>();
   private startedMs = 0;
   private hasBeenReady = false;
@@ -75,6 +78,7 @@ export class Readiness {
       this.describeExclusion() ??
       (this.hasBeenReady ? this.describeIsolation() : this.status.describeStartup()) ??
       this.describeCatchUp() ??
+      this.status.describeLag() ??
       this.describeBackfill();
     this.hasBeenReady ||= reason === undefined;
     return reason;
@@ -89,7 +93,7 @@ export class Readiness {
     let reason = this.notReadyReason();
     if (reason !== undefined && this.hasLeaderWaitEnded()) {
       const options = { skipsLeaderless: true };
-      reason = this.describeExclusion() ?? this.describeIsolation();
+      reason = this.describeExclusion() ?? this.describeIsolation() ?? this.status.describeLag();
       if (!this.hasServed)
         reason ??= this.status.describeStartup(options) ?? this.describeCatchUp(options);
     }
@@ -111,7 +115,8 @@ export class Readiness {
   /** A minority of the nodes may hold the majority of a shard, and then still serves that shard. */
   private describeIsolation(): string | undefined {
     const { host, transport } = this.sources.infrastructure;
-    const peers = transport.peers();
+    const { topology } = this.sources.view;
+    const peers = transport.peers().filter(({ node }) => !isReaderNode(topology, node));
     const lost = new Set(peers.filter((peer) => !peer.connected).map(({ node }) => node));
     const reachesLeader = ({ leaderNode }: Replica): boolean =>
       leaderNode !== undefined && !lost.has(leaderNode);

@@ -3,7 +3,7 @@
  * `wire/rpc.ts`.
  */
 import { invalid } from '../runtime/errors.js';
-import { groupId } from '../../raft/index.js';
+import { groupId, isReader } from '../../raft/index.js';
 import type { NodeComponents } from './components.js';
 import type { MigrationStatsSource, NodeStatus } from './node-status.js';
 import { transferAndAwaitNewLeader } from './leader-transfer.js';
@@ -120,7 +120,11 @@ export class ReplicaAdmin implements LeaderHandlers {
     const group = this.requireGroup(shardId);
     return new Promise((resolve, reject) => {
       group.readIndex({ lease: false }, (outcome) => {
-        const followerIndexes = group.status().progress.map(({ match }) => match);
+        const { progress, membership } = group.status();
+        // A read replica cannot take over, so its copy does not count for WAIT.
+        const followerIndexes = progress
+          .filter(({ id }) => !isReader(membership.membership, id))
+          .map(({ match }) => match);
         if (outcome.kind === 'ready') resolve({ commitIndex: outcome.index, followerIndexes });
         else reject(readError(outcome.reason));
       });

@@ -32,12 +32,12 @@ function listReachablePeers(
   leader: Replica,
   canReach: Reachability,
 ): readonly Replica[] {
-  const { groupId, voters, learners } = leader.status;
+  const { groupId, voters, learners, readers = [] } = leader.status;
   return replicas.filter(
     ({ node, status }) =>
       status.groupId === groupId &&
       node !== leader.node &&
-      (voters.includes(node) || learners.includes(node)) &&
+      [...voters, ...learners, ...readers].includes(node) &&
       canReach(node, leader.node),
   );
 }

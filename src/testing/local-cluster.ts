@@ -102,6 +102,7 @@ export class LocalCluster {
       // the node to exit with its own error message.
       await (hasPortConflict ? crash : Promise.race([cluster.bootstrap(), crash]));
       await cluster.waitUntilReady(options.startMsMax ?? defaultStartMsMax);
+      for (let count = 0; count < (options.readers ?? 0); count++) await cluster.addReader();
     } catch (error) {
       try {
         // The log of a crashed node explains more than the failed request does.
@@ -146,12 +147,24 @@ export class LocalCluster {
 
   /** Starts a new node that joins the cluster under the next id. Resolves before that node serves. */
   async addNode(extraFlags: Variables = {}): Promise<LocalNode> {
-    // Only --initial-cluster can advertise addresses that differ from the listen addresses.
-    if (this.options.network !== undefined)
-      throw new Error('a cluster with network faults cannot add nodes');
-    const added = await prepareNode(this.options, this.nodes.length + 1, true);
+    const prepared = await prepareNode(this.options, this.nodes.length + 1, true);
+    // A read replica needs its role at every restart.
+    const added: LocalNode =
+      extraFlags['role'] === 'reader' ? { ...prepared, role: 'reader' } : prepared;
     this.nodes.push(added);
     this.startNode(added.node, extraFlags);
+    return added;
+  }
+
+  /** Adds a read replica, and resolves when it is a member of every shard. */
+  async addReader(extraFlags: Variables = {}): Promise<LocalNode> {
+    const added = await this.addNode({ ...extraFlags, role: 'reader' });
+    const { startMsMax = defaultStartMsMax } = this.options;
+    await this.waitFor(`node ${added.node} follows every shard`, startMsMax, async () => {
+      const groups = (await this.status(added.node))?.groups ?? [];
+      const followed = groups.filter(({ readers }) => readers?.includes(added.node));
+      return followed.length > 0 && followed.length === (await this.admin.topology()).shards.length;
+    });
     return added;
   }
 

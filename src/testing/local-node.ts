@@ -20,10 +20,14 @@ export interface LocalNode extends NodeAddresses {
   readonly logFile: string;
   /** True if the node joined the running cluster, and false if it is an initial member. */
   readonly joins: boolean;
+  /** The role is `reader` for a read replica, and absent for other nodes. */
+  readonly role?: 'reader';
 }
 
 export interface LocalClusterOptions {
   readonly nodes: number;
+  /** The number of read replicas that `start` adds after those nodes. Default: 0. */
+  readonly readers?: number;
   /** Holds the log files and, by default, the data directories. It is created if it is missing. */
   readonly directory: string;
   /** If true, `directory` is removed when the cluster stops or this process dies. */
@@ -69,7 +73,7 @@ export async function prepareNode(
   const directory = options.dataDirectory?.(node) ?? join(options.directory, `node-${node}`);
   mkdirSync(directory, { recursive: true, mode: 0o700 });
   const listen = await chooseAddresses(options, node);
-  const addresses = (await options.network?.attachNode(node, listen)) ?? {
+  const addresses = (await options.network?.attachNode(node, listen, joins)) ?? {
     ...listen,
     advertisedClientAddress: listen.clientAddress,
     advertisedPeerAddress: listen.peerAddress,
@@ -124,8 +128,20 @@ export function buildServerArgs(
     'peer-address': node.peerAddress,
     'http-address': node.httpAddress,
     ...membership,
+    ...(node.joins && buildProxyFlags(node)),
+    ...(node.role && { role: node.role }),
     ...flags,
   }).flatMap(([name, value]) => [`--${name}`, value]);
+}
+
+/** Makes a joining node advertise its proxies, which have the node's own ports on another host. */
+function buildProxyFlags(node: LocalNode): Variables {
+  if (node.advertisedPeerAddress === node.peerAddress) return {};
+  return {
+    'client-address': node.advertisedClientAddress,
+    'peer-address': node.advertisedPeerAddress,
+    'listen-host': host,
+  };
 }
 
 /** Passes the Redis addresses as environment variables, because release 0.1.0 rejects unknown flags. */

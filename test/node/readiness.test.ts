@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { groupId, nodeId, type GroupId, type NodeId } from '../../raft/index.js';
 import type { ReadOutcome } from '../../src/group/group.js';
-import { metadataGroup } from '../../src/meta/topology/topology.js';
+import { metadataGroup, emptyTopology } from '../../src/meta/topology/topology.js';
 import { Readiness } from '../../src/node/readiness.js';
 import { ManualClock } from '../support/manual-clock.js';
 
@@ -42,8 +42,11 @@ function start(
     rejection: /^[A-Z]/.test(code) ? { code, message: 'why' } : undefined,
   }));
   const infrastructure = { host: { allGroups: () => replicas }, transport: { peers: () => peers } };
-  const status = { describeRemoval: () => removal, describeStartup };
-  const readiness = new Readiness({ clock, infrastructure, retention }, status);
+  const status = { describeRemoval: () => removal, describeStartup, describeLag: () => undefined };
+  const readiness = new Readiness(
+    { clock, infrastructure, retention, view: { topology: emptyTopology } },
+    status,
+  );
   readiness.start();
   return { readiness, clock };
 }

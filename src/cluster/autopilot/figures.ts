@@ -6,6 +6,7 @@
 import type { SpaceFigures } from '../../meta/topology/placement.js';
 import { getSetting } from '../../meta/topology/settings.js';
 import type { Topology } from '../../meta/topology/topology.js';
+import { listVotingNodes } from '../../meta/topology/readers.js';
 import type { SlotWeights } from '../../slots/slot-weights.js';
 
 export interface ShardFigures {
@@ -70,7 +71,9 @@ export function findMissingFigures(
   topology: Topology,
   figures: ClusterFigures,
 ): string | undefined {
-  const node = topology.nodes.find(({ id, state }) => state === 'up' && !figures.nodes.has(id));
+  const node = listVotingNodes(topology).find(
+    ({ id, state }) => state === 'up' && !figures.nodes.has(id),
+  );
   if (node !== undefined) return `node ${node.id}`;
   const counts = new Map<number, number>();
   for (const { shard, first, last } of topology.slots)

@@ -13,6 +13,7 @@ import { isPinInTransition } from '../../meta/topology/pins.js';
 import { Placement } from '../../meta/topology/placement.js';
 import { getAutopilotMode, getSetting } from '../../meta/topology/settings.js';
 import type { ManualChanges, ShardRecord, Topology } from '../../meta/topology/topology.js';
+import { listVotingNodes } from '../../meta/topology/readers.js';
 import { formatDuration } from '../../overview/format.js';
 import { findBalancingObstacle, getHoldLeftMs, getLastManualChangeMs } from '../balancing.js';
 import { findZeroLimit, type Blocker } from '../waits.js';
@@ -223,9 +224,9 @@ function findMissingConsent(
 }
 
 function findDelay({ topology, figures }: MeasuredCluster): string | undefined {
-  const { nodes, operations, settings } = topology;
+  const { operations, settings } = topology;
   const { stableMs, backoffMs } = getWaitingTimes(topology);
-  const [newest] = nodes
+  const [newest] = listVotingNodes(topology)
     .filter(({ state }) => state === 'up')
     .sort((a, b) => b.stateSinceMs - a.stateSinceMs);
   const unstableMs = (newest?.stateSinceMs ?? 0) + stableMs - figures.wallMs;

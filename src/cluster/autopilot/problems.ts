@@ -8,6 +8,7 @@ import { hasFeature } from '../../config/level.js';
 import { getAutopilotMode } from '../../meta/topology/settings.js';
 import type { Topology } from '../../meta/topology/topology.js';
 import { findZeroLimit } from '../waits.js';
+import { listVotingNodes } from '../../meta/topology/readers.js';
 import { getWaitingTimes } from './figures.js';
 import { listBlockedActions } from './plan.js';
 import type { MeasuredCluster } from './rule.js';
@@ -62,7 +63,7 @@ function* listAutopilotWaits(cluster: MeasuredCluster): Generator<KeyedProblem> 
       text: `the autopilot cannot ${what} (${reason}): it waits for ${waitingFor}`,
       remedy,
     };
-  for (const { id, state, clientAddress } of cluster.topology.nodes)
+  for (const { id, state, clientAddress } of listVotingNodes(cluster.topology))
     if (state === 'up' && !cluster.figures.nodes.has(id))
       yield {
         key: `node ${id}`,

@@ -17,6 +17,7 @@ import {
   type Topology,
 } from '../../meta/topology/topology.js';
 import { nextReplicaMove, planLeaderMoves } from '../balancing.js';
+import { listVotingNodes } from '../../meta/topology/readers.js';
 import { spreadMetadataOverZones } from '../metadata-members.js';
 import { describeRefusal } from '../waits.js';
 import { getWaitingTimes } from './figures.js';
@@ -87,7 +88,7 @@ export function* spreadMetadata({ topology, figures }: RuleInput): Generator<Act
 /** Moves a replica to a zone that has fewer replicas of its shard. */
 export function* spreadOverZones(input: RuleInput): Generator<Action> {
   const { topology, placement } = input;
-  const up = topology.nodes.filter(({ state }) => state === 'up');
+  const up = listVotingNodes(topology).filter(({ state }) => state === 'up');
   const onePerZone = [...new Map(up.map((node) => [getNodeZone(node), node.id])).values()];
   for (const shard of topology.shards)
     // The preferred leader comes last, so that it stays if another replica can go instead.
@@ -116,14 +117,14 @@ export function* relieveDisks(input: RuleInput): Generator<Action> {
   const { topology, figures, placement } = input;
   const getBytes = (shard: number): number => figures.shards.get(shard)?.diskBytes ?? 0;
   const { high } = placement.watermarks;
-  const full = topology.nodes.flatMap(({ id }) => {
+  const full = listVotingNodes(topology).flatMap(({ id }) => {
     const { sizeBytes = 0, freeBytes = 0 } = figures.nodes.get(id) ?? {};
     const excess = sizeBytes - freeBytes - high * sizeBytes;
     if (excess <= 0) return [];
     const leaving = listShardsLeaving(input, id).reduce((sum, shard) => sum + getBytes(shard), 0);
     return excess > leaving ? [{ from: id, usage: 1 - freeBytes / sizeBytes }] : [];
   });
-  const withRoom = topology.nodes.filter(({ id }) => placement.hasRoom(id, 0));
+  const withRoom = listVotingNodes(topology).filter(({ id }) => placement.hasRoom(id, 0));
   for (const { from, usage } of full.sort((a, b) => b.usage - a.usage)) {
     const reason = `the disk of node ${from} is ${formatPercent(usage)} full, and the limit is ${formatPercent(high)}`;
     const shards = listShardsOn(topology, from).filter((shard) => isMovable(input, shard));

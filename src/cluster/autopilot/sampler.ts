@@ -1,7 +1,7 @@
 /**
- * Collects the autopilot's figures on the metadata leader. It asks every connected node for its
- * status, and the shards that may be split for their slots. A sample runs outside the controller's round,
- * because a slow round would restart failure detection.
+ * Collects the autopilot's figures on the metadata leader. It asks every connected node except the
+ * read replicas for its status, and the shards that may be split for their slots. A sample runs
+ * outside the controller's round, because a slow round would restart failure detection.
  */
 import type {
   AutopilotProblem,
@@ -17,6 +17,7 @@ import { KvError } from '../../runtime/errors.js';
 import type { DiskFigures } from '../../meta/topology/placement.js';
 import type { SlotWeights } from '../../slots/slot-weights.js';
 import { metadataGroup, type Topology } from '../../meta/topology/topology.js';
+import { listVotingNodes } from '../../meta/topology/readers.js';
 import type { Clock } from '../../runtime/clock.js';
 import { toSlotSizes } from '../../overview/large-slots.js';
 import { estimateCopyBytes, getReplicaDiskBytes } from '../../overview/sizes.js';
@@ -76,7 +77,7 @@ export class Sampler {
 
   /** Called by the controller once a second. Takes a sample if one is due. */
   async tick(topology: Topology, isConnected: (node: NodeId) => boolean): Promise<void> {
-    for (const { id, state, stateSinceMs } of topology.nodes) {
+    for (const { id, state, stateSinceMs } of listVotingNodes(topology)) {
       const times = this.upTimes.get(id) ?? [];
       if (state === 'up' && times.at(-1) !== stateSinceMs)
         this.upTimes.set(id, [...times.slice(-flappingReturns), stateSinceMs]);
@@ -85,7 +86,7 @@ export class Sampler {
     // postpone it to the next tick.
     const isDue =
       this.clock.monotonicMs() - this.sampledAtMs >= 0.9 * getSampleIntervalMs(topology);
-    const ids = topology.nodes.flatMap(({ id, state }) =>
+    const ids = listVotingNodes(topology).flatMap(({ id, state }) =>
       state !== 'removed' && isConnected(id) ? id : [],
     );
     // A node that has just connected is measured at once, because repairs wait for that.
@@ -130,7 +131,7 @@ export class Sampler {
 
   private listFlappingNodes(topology: Topology, wallMs: number): readonly NodeId[] {
     const { stableMs, backoffMs } = getWaitingTimes(topology);
-    return topology.nodes.flatMap(({ id, state }) => {
+    return listVotingNodes(topology).flatMap(({ id, state }) => {
       // The first entry may be the time at which the node joined, so it does not count as a
       // reconnection.
       const returns = (this.upTimes.get(id) ?? []).slice(1).filter((ms) => wallMs - ms < backoffMs);
@@ -146,7 +147,11 @@ export class Sampler {
  * cluster, because large clusters send long replies.
  */
 export function getSampleIntervalMs(topology: Topology): number {
-  const intervalMs = Math.max(5000, 250 * topology.nodes.length, 50 * topology.shards.length);
+  const intervalMs = Math.max(
+    5000,
+    250 * listVotingNodes(topology).length,
+    50 * topology.shards.length,
+  );
   return Math.min(intervalMs, 60_000, getWaitingTimes(topology).stableMs);
 }
 

@@ -20,6 +20,7 @@ import {
 } from '../../meta/topology/topology.js';
 import { formatBytes, formatDuration, formatNames } from '../../overview/format.js';
 import { describeSlot } from '../../overview/large-slots.js';
+import { listVotingNodes } from '../../meta/topology/readers.js';
 import { slotCount } from '../../slots/slot.js';
 import { listShardSpans } from '../../slots/slot-map.js';
 import { countSlots, iterateSlots, type SlotSpan } from '../../slots/slot-spans.js';
@@ -121,7 +122,9 @@ export function* splitForIdleNodes(input: RuleInput): Generator<Action> {
 function listIdleNodes({ nodes, shards, slots, pins }: Topology): readonly NodeId[] {
   const serving = new Set([...slots, ...pins].map(({ shard }) => shard));
   const used = new Set(shards.filter(({ id }) => serving.has(id)).flatMap(listNodes));
-  return nodes.filter(({ id, state }) => state === 'up' && !used.has(id)).map(({ id }) => id);
+  return listVotingNodes({ nodes })
+    .filter(({ id, state }) => state === 'up' && !used.has(id))
+    .map(({ id }) => id);
 }
 
 /** Lists the instances that are up, except the first of each machine. */
@@ -188,8 +191,8 @@ function splitShard(
     };
   }
   const eligible = awaitsCopies(topology, source)
-    ? topology.nodes.filter((node) => isAsSafe(input, source, [node.id]))
-    : topology.nodes;
+    ? listVotingNodes(topology).filter((node) => isAsSafe(input, source, [node.id]))
+    : listVotingNodes(topology);
   const nodes = Placement.fromTopology({ ...topology, nodes: eligible }, figures).placeShard(
     replication,
     diskBytes,
@@ -237,7 +240,7 @@ export function* mergeSmallShards(input: RuleInput): Generator<Action> {
   const { topology, figures, placement } = input;
   const { settings, shards } = topology;
   // Nodes that are down are counted too, so that their return does not cause a split.
-  const nodeCount = topology.nodes.filter(({ state }) => state !== 'removed').length;
+  const nodeCount = listVotingNodes(topology).filter(({ state }) => state !== 'removed').length;
   if (
     shards.length <= Math.max(getSetting(settings, 'shardsMin'), 2 * nodeCount) ||
     shards.some(input.isHeld)
@@ -340,6 +343,6 @@ function hasRoom({ placement }: RuleInput, { replicas }: ShardRecord, bytes: num
   return replicas.every(({ node }) => placement.hasRoom(node, bytes));
 }
 
-function countUpNodes({ nodes }: Topology): number {
-  return nodes.filter(({ state }) => state === 'up').length;
+function countUpNodes(topology: Topology): number {
+  return listVotingNodes(topology).filter(({ state }) => state === 'up').length;
 }

@@ -2,6 +2,7 @@
 import { findShard, type ShardRecord } from '../../meta/topology/topology.js';
 import { getHoldLeftMs, planLeaderMoves, type ReplicaMove } from '../balancing.js';
 import { hasDesiredVoters, runningReplacements, type CommandPlan } from '../command-plan.js';
+import { listVotingNodes } from '../../meta/topology/readers.js';
 import { listInstanceMoves, shouldBalanceInstances } from '../instance-balancing.js';
 import { planNextAction, toCommand } from './plan.js';
 
@@ -28,7 +29,10 @@ export function decideInstanceBalancing(plan: CommandPlan): void {
 /** Starts the actions of the balancer and the autopilot that are ready, unless a node has just disconnected. */
 export function decideOptionalActions(plan: CommandPlan): void {
   const { wallMs, figures, reports } = plan.input;
-  if (plan.topology.nodes.some(({ id, state }) => state === 'up' && !plan.isConnected(id))) return;
+  if (
+    listVotingNodes(plan.topology).some(({ id, state }) => state === 'up' && !plan.isConnected(id))
+  )
+    return;
   for (;;) {
     const { topology } = plan;
     const action = planNextAction(topology, figures);

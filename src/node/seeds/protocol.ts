@@ -17,6 +17,7 @@
 import type { Config } from '../../config/config.js';
 import { resolveBootstrapOptions, type SeedOptions } from '../../config/seed-options.js';
 import { applyInit } from '../../meta/commands/init-command.js';
+import { describeReaderSeed } from '../../config/reader-options.js';
 import { emptyTopology } from '../../meta/topology/topology.js';
 import { buildInitCommand, type NodeDescription, type NodeReport } from './report.js';
 
@@ -51,6 +52,8 @@ export function nextSeedStep(facts: SeedFacts): SeedStep {
   const nodeId = findFounderId(own);
   if (nodeId !== undefined && (own.hasStarted || isAgreed(own.founders, answers)))
     return { kind: 'start', nodeId };
+  const reader = answers.find(({ report }) => report.role === 'reader');
+  if (reader !== undefined) return wait(describeReaderSeed(reader.address));
   const members = answers.filter(({ report }) => report.identity !== '');
   const identities = [...new Set(members.map(({ report }) => report.identity))];
   if (identities.length > 1)

@@ -43,6 +43,8 @@ const reportSchema = seedRecordSchema.extend({
   node: nodeSchema,
   /** The options that must be equal on all seeds, as command-line flags. */
   options: z.string(),
+  /** The role is 'reader' for a read replica, and otherwise empty or absent. */
+  role: z.string().exactOptional(),
 });
 
 export type NodeDescription = Readonly<z.output<typeof nodeSchema>>;
@@ -69,7 +71,16 @@ export function buildReport(config: Config, state: NodeState): NodeReport {
     instances: typeof config.instances === 'number' ? config.instances : 0,
   };
   const { identity, nodeId, record } = state;
-  return { clusterId, identity, nodeId, node, options: formatSeedOptions(config), ...record };
+  const role = config.role === 'reader' && { role: config.role };
+  return {
+    clusterId,
+    identity,
+    nodeId,
+    node,
+    options: formatSeedOptions(config),
+    ...record,
+    ...role,
+  };
 }
 
 /**

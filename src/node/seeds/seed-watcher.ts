@@ -10,6 +10,7 @@ import { messageOf } from '../../runtime/errors.js';
 import { findNode } from '../../meta/topology/topology.js';
 import type { Cancel } from '../../runtime/clock.js';
 import type { ClusterAdmission } from '../cluster-admission.js';
+import { isReaderNode } from '../../meta/topology/readers.js';
 import type { NodeComponents } from '../components.js';
 import type { NodeStatus } from '../node-status.js';
 import { askSeeds } from './discovery.js';
@@ -50,7 +51,9 @@ export class SeedWatcher {
   private async check(): Promise<void> {
     const { config, clock, log, view, infrastructure, onFatal } = this.components;
     const { link, transport } = infrastructure;
-    const isConnected = transport.peers().every(({ connected }) => connected);
+    const isConnected = transport
+      .peers()
+      .every(({ node, connected }) => connected || isReaderNode(view.topology, node));
     if (view.version === 0 || !isConnected || view.movedNodes.size > 0) {
       const own = this.admission.report;
       const answers = await askSeeds(link, config.seeds, own);

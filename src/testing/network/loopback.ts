@@ -8,7 +8,7 @@
 import { existsSync } from 'node:fs';
 import { extname, join } from 'node:path';
 import { Worker } from 'node:worker_threads';
-import { host } from '../ports.js';
+import { host, parsePort } from '../ports.js';
 import {
   FaultUnavailableError,
   type Link,
@@ -19,6 +19,9 @@ import {
 import type { ProxyRequest } from './proxy-worker.js';
 
 const workerPath = join(import.meta.dirname, `proxy-worker${extname(import.meta.filename)}`);
+
+/** The proxies of a joining node listen on this second loopback address, with the node's own ports. */
+const joiningProxyHost = '127.0.0.2';
 
 interface PendingRequest {
   readonly resolve: (result: number) => void;
@@ -51,9 +54,11 @@ export class LoopbackNetwork implements Network {
     });
   }
 
-  async attachNode(node: number, proposed: ListenAddresses): Promise<NodeAddresses> {
-    const openProxy = async (target: string): Promise<string> =>
-      `${host}:${await this.request({ kind: 'listen', node, target })}`;
+  async attachNode(node: number, proposed: ListenAddresses, joins = false): Promise<NodeAddresses> {
+    const openProxy = async (target: string): Promise<string> => {
+      const at = joins ? { host: joiningProxyHost, port: parsePort(target) } : { host, port: 0 };
+      return `${at.host}:${await this.request({ kind: 'listen', node, target, at })}`;
+    };
     return {
       ...proposed,
       advertisedClientAddress: await openProxy(proposed.clientAddress),

@@ -36,8 +36,11 @@ export interface Network {
   readonly cannotLose: string | undefined;
   /** Explains why this machine cannot limit bandwidth. Undefined if `throttle` works. */
   readonly cannotSlow: string | undefined;
-  /** Connects a node to the network, which may replace the proposed loopback addresses by its own. */
-  attachNode(node: number, proposed: ListenAddresses): Promise<NodeAddresses>;
+  /**
+   * Connects a node to the network, which may replace the proposed loopback addresses by its own.
+   * A node that `joins` can only advertise the ports on which it listens.
+   */
+  attachNode(node: number, proposed: ListenAddresses, joins?: boolean): Promise<NodeAddresses>;
   /** Returns the command prefix that runs a process on a node's side of the network. It may be empty. */
   commandPrefix(node: number): readonly string[];
   /** Called by the launcher each time it has spawned a node's process. */

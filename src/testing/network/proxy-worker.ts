@@ -3,16 +3,20 @@
  * synchronous call in a test (`execFileSync`, a history check) would stall all Raft traffic.
  */
 import { once } from 'node:events';
-import { createServer, type AddressInfo, type Socket } from 'node:net';
+import { createServer, type AddressInfo, type ListenOptions, type Socket } from 'node:net';
 import { Transform, type TransformCallback } from 'node:stream';
 import { parentPort } from 'node:worker_threads';
-import { host } from '../ports.js';
 import type { Link } from './network.js';
 import { findSocketOwner } from './socket-owner.js';
 import { relayConnection } from './relay.js';
 
 export type ProxyRequest =
-  | { readonly kind: 'listen'; readonly node: number; readonly target: string }
+  | {
+      readonly kind: 'listen';
+      readonly node: number;
+      readonly target: string;
+      readonly at: ListenOptions;
+    }
   | { readonly kind: 'register'; readonly node: number; readonly pid: number }
   | { readonly kind: 'cut'; readonly links: readonly Link[] }
   | {
@@ -88,14 +92,14 @@ function findCallingNode({ remotePort = 0, localPort = 0 }: Socket): number {
 }
 
 /** Returns the port of the new proxy. */
-async function startProxy(node: number, target: string): Promise<number> {
+async function startProxy(node: number, target: string, at: ListenOptions): Promise<number> {
   const server = createServer((incoming) => {
     const caller = findCallingNode(incoming);
     const requests = new LinkStream({ from: caller, to: node });
     const replies = new LinkStream({ from: node, to: caller });
     relayConnection(incoming, target, { requests, replies });
   });
-  await once(server.listen(0, host), 'listening');
+  await once(server.listen(at), 'listening');
   return (server.address() as AddressInfo).port;
 }
 
@@ -103,7 +107,7 @@ async function startProxy(node: number, target: string): Promise<number> {
 async function handleRequest(request: ProxyRequest): Promise<number> {
   switch (request.kind) {
     case 'listen':
-      return startProxy(request.node, request.target);
+      return startProxy(request.node, request.target, request.at);
     case 'register':
       for (const [pid, node] of nodesByPid) if (node === request.node) nodesByPid.delete(pid);
       nodesByPid.set(request.pid, request.node);

@@ -17,15 +17,15 @@ export function findSocketOwner(
   return undefined;
 }
 
-/** Formats 127.0.0.1:port as /proc/net/tcp does on a little-endian machine. */
+/** Returns a pattern for 127.0.0.x:port as /proc/net/tcp shows it on a little-endian machine. */
 const formatAddress = (port: number): string =>
-  `0100007F:${port.toString(16).toUpperCase().padStart(4, '0')}`;
+  `..00007F:${port.toString(16).toUpperCase().padStart(4, '0')}`;
 
 function findSocketInode(sourcePort: number, targetPort: number): string | undefined {
-  const addresses = `: ${formatAddress(sourcePort)} ${formatAddress(targetPort)} `;
+  const addresses = new RegExp(`: ${formatAddress(sourcePort)} ${formatAddress(targetPort)} `);
   const row = readFileSync('/proc/net/tcp', 'utf8')
     .split('\n')
-    .find((line) => line.includes(addresses));
+    .find((line) => addresses.test(line));
   return row?.trim().split(/\s+/)[9];
 }
 

@@ -58,7 +58,7 @@ export interface NodeWorld {
   /** Called when a node has detected corruption in its Raft log and must be replaced. */
   damageFound(): void;
   /** Creates a new node that joins the cluster, at a new address or at that of machine `host`. */
-  join(host?: number): SimNode;
+  join(host?: number, role?: Config['role']): SimNode;
 }
 
 export function addressOf(place: number): string {
@@ -72,6 +72,7 @@ export class SimNode {
   readonly host: number;
   /** The node id, or 0 until the node has joined the cluster. */
   id: number;
+  role: Config['role'] = 'voter';
   life: Life | undefined;
   /** The components of the running process, once it has been assembled. */
   port: ClientPortOptions | undefined;
@@ -379,6 +380,7 @@ export class SimNode {
               client: { host: `10.0.0.${node}`, port: 7400 },
             })),
       join: this.joins,
+      role: this.role,
       labels: [`host=h${this.place}`],
       weight: 100,
       engine: 'memory',
