@@ -143,6 +143,14 @@ groups:
           summary: A replica of shard {{ $labels.shard }} is far behind, or its node is down
           description: '`quorate status` shows the log index of each replica.'
 
+      - alert: QuorateReadReplicaLag
+        expr: quorate_reader_lag_seconds > 10
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The read replica {{ $labels.instance }} is {{ $value | humanizeDuration }} behind
+          description: Check its load, its disk, and its network to the leaders.
+
       - alert: QuorateSlotsLocked
         expr: quorate_shard_oldest_lock_seconds > 5
         for: 1m

@@ -10,6 +10,7 @@ import { describeBackups } from '../overview/backups.js';
 import { findLabel } from '../overview/failure-domains.js';
 import { computeFaultTolerance } from '../overview/fault-tolerance.js';
 import { listLoadAdvice } from '../overview/load-advice.js';
+import { countReaderShards, isReadReplica } from '../overview/readers.js';
 import {
   gatherOverview,
   metadataGroupId,
@@ -126,7 +127,7 @@ export class ClusterStatus {
     return { ...overview, reply };
   }
 
-  private summarizeNodes({ nodes, groups }: ClusterOverview): NodeSummary[] {
+  private summarizeNodes({ topology, nodes, groups }: ClusterOverview): NodeSummary[] {
     const replicas = sumById(groups.flatMap((group) => group.nodes.map((node) => [node, 1])));
     const leads = sumById(groups.map(({ leader }) => [leader?.node ?? 0, 1]));
     return nodes.map(({ node, error }) => {
@@ -141,7 +142,8 @@ export class ClusterStatus {
         zone: findLabel(node, 'zone') ?? null,
         weight,
         priority: node.priority ?? defaultPriority,
-        replicas: replicas.get(id) ?? 0,
+        ...(isReadReplica(node) && { isReader: true }),
+        replicas: (replicas.get(id) ?? 0) + countReaderShards(topology.shards, id),
         leads: leads.get(id) ?? 0,
         error,
         process: this.processes.get(id) ?? null,
@@ -232,5 +234,6 @@ function findRole({ replicas, leader }: GroupOverview, node: number): ReplicaRol
   if (status.restoring) return 'restoring';
   if (leader?.node === node) return 'leader';
   if ((leader?.status ?? status).learners.includes(node)) return 'learner';
+  if ((leader?.status ?? status).readers?.includes(node)) return 'reader';
   return status.role === 'candidate' || status.role === 'preCandidate' ? 'candidate' : 'follower';
 }

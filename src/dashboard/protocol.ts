@@ -144,6 +144,8 @@ export interface NodeSummary {
   readonly peerAddress: string;
   /** Each label has the form `name=value`. */
   readonly labels: readonly string[];
+  /** True for a read replica. The field is absent for other nodes. */
+  readonly isReader?: boolean;
   /** The value of the label `zone`, if the node has it. */
   readonly zone: string | null;
   readonly weight: number;
@@ -177,6 +179,7 @@ export type ReplicaRole =
   | 'follower'
   | 'candidate'
   | 'learner'
+  | 'reader'
   | 'restoring'
   | 'missing' // The node answers, but has no replica yet.
   | 'unreachable';

@@ -218,6 +218,7 @@ export class ClientPort {
         watchers: () => services.watches.watcherCount,
         watchers_stalled: () => services.watches.stalledCount,
         clock_offset_seconds: () => status.clockOffsetMs / 1000,
+        reader_lag_seconds: () => status.readerLagMs / 1000,
         client_connections: () => this.grpc?.connections ?? 0,
         redis_connections: () => this.redis.connections,
         admission_delay_seconds: () => services.admission.delayMs / 1000,

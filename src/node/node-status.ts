@@ -120,6 +120,10 @@ export class NodeStatus {
     return `its replica of shard ${id} is more than ${readerLagMsMax / 1000} s behind the leader`;
   }
 
+  get readerLagMs(): number {
+    return this.components.shards.readerLag.longestLagMs;
+  }
+
   /** Lists the shards of which the topology gives this node a learner, because it is a read replica. */
   private listReaderShards(): readonly GroupId[] {
     const { view, infrastructure } = this.components;

@@ -93,6 +93,8 @@ export interface MetricsSource {
 /** Help texts of the gauges that describe the node as a whole, by metric name without `quorate_`. */
 export const nodeGaugeHelp = {
   clock_offset_seconds: "This node's wall clock minus the time that a majority of nodes agrees on",
+  reader_lag_seconds:
+    'How far this read replica may be behind the leader of any shard; 0 on other nodes',
   client_connections: 'Open connections on the gRPC client port',
   redis_connections: 'Open connections on the Redis ports',
   watchers: 'Open KV.Watch streams, and watches of the dashboard and of Redis clients',

@@ -11,6 +11,7 @@ import {
   type GetDomain,
 } from './failure-domains.js';
 import { formatNames } from './format.js';
+import { withoutReaders } from './readers.js';
 import type { ClusterOverview, GroupOverview } from './overview.js';
 
 /** The numbers of nodes, of hosts or of zones that may fail at once, whichever ones they are. */
@@ -31,7 +32,8 @@ export interface FaultTolerance extends ToleratedFailures {
 
 const noZonesHint = '; no node has a zone label (`quorate node label ID zone=NAME`)';
 
-export function computeFaultTolerance(overview: ClusterOverview): FaultTolerance {
+export function computeFaultTolerance(cluster: ClusterOverview): FaultTolerance {
+  const overview = withoutReaders(cluster);
   const { nodes, groups } = overview;
   const countTolerated = (getDomain: GetDomain): number => {
     const domains = new FailureDomains(nodes, getDomain);

@@ -5,6 +5,7 @@
 import { busyUtilization } from '../config/autopilot.js';
 import { isUp } from './failure-domains.js';
 import { countNoun, formatNames } from './format.js';
+import { withoutReaders } from './readers.js';
 import { metadataGroupId, type ClusterOverview } from './overview.js';
 
 export interface Advice {
@@ -23,11 +24,13 @@ interface MeasuredNode {
 
 /** Lists at most one piece of advice of each kind. Nodes that report no load are left out. */
 export function listLoadAdvice(overview: ClusterOverview): readonly Advice[] {
-  const measured = overview.nodes.filter(isUp).flatMap(({ node, reply }): MeasuredNode[] => {
-    if (!reply?.cpuLoad) return [];
-    const { eventLoopPercent, spareCores } = reply.cpuLoad;
-    return [{ id: node.nodeId, eventLoopPercent, spareCores }];
-  });
+  const measured = withoutReaders(overview)
+    .nodes.filter(isUp)
+    .flatMap(({ node, reply }): MeasuredNode[] => {
+      if (!reply?.cpuLoad) return [];
+      const { eventLoopPercent, spareCores } = reply.cpuLoad;
+      return [{ id: node.nodeId, eventLoopPercent, spareCores }];
+    });
   return [...adviseSplit(overview, measured), ...adviseInstances(measured)];
 }
 

@@ -38,7 +38,9 @@ export function buildServerArgv(
   );
   const present = topology.nodes.filter(({ state }) => state !== 'removed');
   for (const address of [client, peer, http]) rejectUsedAddress(present, address);
-  const contacts = present.filter(({ state }) => state === 'up').slice(0, contactsMax);
+  const contacts = present
+    .filter(({ state, role }) => state === 'up' && role !== 'reader')
+    .slice(0, contactsMax);
   // At a lower level, the cluster may run a release that has neither --seeds nor --advertise-host.
   const hasSeeds = hasFeature(decodeClusterLevel(topology.level), 'seeds');
   return [

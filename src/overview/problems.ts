@@ -3,6 +3,7 @@ import type { AutopilotProblem } from '../../proto/messages.js';
 import { findAutopilotStatus } from './autopilot.js';
 import { listBackupProblems } from './backups.js';
 import { listCapacityProblems } from './capacity-problems.js';
+import { listReaderProblems, withoutReaders } from './readers.js';
 import {
   metadataGroupId,
   type ClusterOverview,
@@ -41,6 +42,9 @@ const severityByKind = {
   node_flapping: 'warning',
   leader_misplaced: 'warning',
   priorities_zero: 'warning',
+  reader_unreachable: 'warning',
+  reader_disk_low: 'warning',
+  reader_lagging: 'warning',
   repair_blocked: 'warning',
   autopilot_blocked: 'warning',
   migration_blocked: 'warning',
@@ -72,9 +76,10 @@ export const unservedSlotsRemedy =
 /** Lists all problems, the most severe first. */
 export function listProblems(overview: ClusterOverview): readonly Problem[] {
   const { nodes, groups } = overview;
+  const voting = withoutReaders(overview);
   const clusterWide = [
-    ...listCapacityProblems(overview),
-    ...listPlacementProblems(overview),
+    ...listCapacityProblems(voting),
+    ...listPlacementProblems(voting),
     ...listPriorityProblems(overview),
     ...listBackupProblems(overview),
   ];
@@ -83,7 +88,8 @@ export function listProblems(overview: ClusterOverview): readonly Problem[] {
   const blocked = new Set(reported.flatMap((problem) => problem.groups ?? []));
   return [
     ...nodes.flatMap(listIdentityConflicts),
-    ...nodes.flatMap(listNodeProblems),
+    ...voting.nodes.flatMap(listNodeProblems),
+    ...listReaderProblems(overview).map((problem) => ({ ...problem, ...classify(problem.kind) })),
     ...groups.flatMap((group) => listGroupProblems(group, silent, blocked.has(group.id))),
     ...groups.flatMap(listLockProblems),
     ...nodes.flatMap(listNodeWarnings),

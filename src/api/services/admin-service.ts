@@ -188,7 +188,17 @@ export function buildRoutingReply(topology: Topology): TopologyReply {
     version,
     level,
     nodes: nodes.map(
-      ({ id, peerAddress, clientAddress, labels, weight, priority, state, stateSinceMs, role }) => ({
+      ({
+        id,
+        peerAddress,
+        clientAddress,
+        labels,
+        weight,
+        priority,
+        state,
+        stateSinceMs,
+        role,
+      }) => ({
         nodeId: id,
         peerAddress,
         clientAddress,

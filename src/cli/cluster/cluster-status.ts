@@ -11,6 +11,7 @@ import { findLabel, hasZone } from '../../overview/failure-domains.js';
 import { computeFaultTolerance } from '../../overview/fault-tolerance.js';
 import { listLoadAdvice } from '../../overview/load-advice.js';
 import type { GroupOverview, ClusterOverview } from '../../overview/overview.js';
+import { countReaderShards, isReadReplica } from '../../overview/readers.js';
 import { listProblems, makesUnhealthy, type Problem } from '../../overview/problems.js';
 import { findDiskPercent, findShardBytes } from '../../overview/sizes.js';
 import { isUnfinished } from '../../overview/slot-moves.js';
@@ -118,7 +119,7 @@ function printProblems(problems: readonly Problem[]): void {
   }
 }
 
-function printNodes({ nodes, groups }: ClusterOverview): void {
+function printNodes({ topology, nodes, groups }: ClusterOverview): void {
   const hasZones = nodes.some(hasZone);
   printTable(
     [
@@ -134,12 +135,15 @@ function printNodes({ nodes, groups }: ClusterOverview): void {
       'disk used',
     ],
     nodes.map(({ node, reply }) => [
-      String(node.nodeId),
+      isReadReplica(node) ? `${node.nodeId} (reader)` : String(node.nodeId),
       reply === undefined ? paint.red('no answer') : formatNodeState(node.state),
       ...(hasZones ? [findLabel(node, 'zone') ?? ''] : []),
       node.clientAddress,
       reply?.version ?? '',
-      String(groups.filter((group) => group.nodes.includes(node.nodeId)).length),
+      String(
+        groups.filter((group) => group.nodes.includes(node.nodeId)).length +
+          countReaderShards(topology.shards, node.nodeId),
+      ),
       String(groups.filter(({ leader }) => leader?.node === node.nodeId).length),
       reply === undefined ? '' : formatBytes(reply.rssBytes),
       reply === undefined ? '' : formatBytes(reply.diskFreeBytes),
@@ -184,10 +188,11 @@ export function formatGroupRow(group: GroupOverview, slots: string): string[] {
   ];
 }
 
-/** Returns the number of committed entries that the slowest replica has not applied yet. */
+/** Returns the number of committed entries that the slowest replica has not applied yet. Read replicas do not count. */
 function computeApplyLag({ leader, replicas }: GroupOverview): number {
   const commit = leader?.status.commitIndex ?? 0;
-  return Math.max(0, ...[...replicas.values()].map(({ appliedIndex }) => commit - appliedIndex));
+  const counted = [...replicas].filter(([node]) => !leader?.status.readers?.includes(node));
+  return Math.max(0, ...counted.map(([, { appliedIndex }]) => commit - appliedIndex));
 }
 
 function printOperations({ topology }: ClusterOverview): void {
@@ -263,6 +268,7 @@ function formatStatusJson(overview: ClusterOverview, problems: readonly Problem[
     nodes: nodes.map(({ node, reply, error }) => ({
       node: node.nodeId,
       state: node.state,
+      ...(isReadReplica(node) && { role: node.role }),
       clientAddress: node.clientAddress,
       version: reply?.version ?? null,
       zone: findLabel(node, 'zone') ?? null,

@@ -6,6 +6,7 @@ import type { QuorateClient } from '../../client/index.js';
 import { decodeClusterLevel } from '../../config/level.js';
 import { fetchClusterOverview } from './cluster-overview.js';
 import type { NodeStatus } from '../../overview/overview.js';
+import { isReadReplica } from '../../overview/readers.js';
 import { applyMetadataChange } from './metadata-change.js';
 import type { ClientFlags } from '../options.js';
 import { printJson, printTable, Unhealthy } from '../output.js';
@@ -34,7 +35,10 @@ export async function runUpgrade(client: QuorateClient, flags: UpgradeFlags): Pr
     currentLevel,
     ...nodes.map(({ reply }) => decodeClusterLevel(reply?.level)),
   );
-  const readiness = nodes.map((node) => assessUpgradeReadiness(node, wanted));
+  // An absent read replica does not delay the upgrade (D666).
+  const readiness = nodes
+    .filter(({ node, reply }) => reply !== undefined || !isReadReplica(node))
+    .map((node) => assessUpgradeReadiness(node, wanted));
   const blockers = readiness.filter(({ problem }) => problem !== '');
   if (blockers.length > 0 || flags.dryRun === true) {
     if (flags.output === 'json') printJson({ level: currentLevel, wanted, nodes: readiness });

@@ -8,6 +8,7 @@ import { requireNode, fetchClusterOverview, fetchTopology } from './cluster-over
 import type { NodeStatus, ClusterOverview } from '../../overview/overview.js';
 import { formatNodeState } from './cluster-status.js';
 import { submitMetadataChange, applyMetadataChange } from './metadata-change.js';
+import { countReaderShards, isReadReplica } from '../../overview/readers.js';
 import { followOperation, isDrained } from './metadata-change.js';
 import { registerNodeAddCommand } from './node-add.js';
 import { registerDecommissionCommand } from './node-decommission.js';
@@ -241,14 +242,19 @@ async function listNodes(client: QuorateClient, outputFormat: string): Promise<v
       'labels',
     ],
     nodes.map((node) => [
-      String(node.nodeId),
+      isReadReplica(node) ? `${node.nodeId} (reader)` : String(node.nodeId),
       formatNodeState(node.state),
       formatDuration(Date.now() - node.stateSinceMs),
       node.clientAddress,
       node.peerAddress,
       String(node.weight),
-      ...(hasPriorities ? [String(node.priority ?? defaultPriority)] : []),
-      String(shards.filter((shard) => shard.nodes.includes(node.nodeId)).length),
+      ...(hasPriorities
+        ? [isReadReplica(node) ? '' : String(node.priority ?? defaultPriority)]
+        : []),
+      String(
+        shards.filter((shard) => shard.nodes.includes(node.nodeId)).length +
+          countReaderShards(shards, node.nodeId),
+      ),
       metadataNodes.includes(node.nodeId) ? 'yes' : '',
       node.labels.join(' '),
     ]),
@@ -265,7 +271,7 @@ function showNode(overview: ClusterOverview, id: number, outputFormat: string): 
   const rows: [string, string][] = [
     [
       'node',
-      `${id}, ${formatNodeState(node.state)} for ${formatDuration(Date.now() - node.stateSinceMs)}`,
+      `${id}${isReadReplica(node) ? ' (reader)' : ''}, ${formatNodeState(node.state)} for ${formatDuration(Date.now() - node.stateSinceMs)}`,
     ],
     ['clients', node.clientAddress],
     ['peers', node.peerAddress],

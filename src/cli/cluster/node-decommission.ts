@@ -8,6 +8,7 @@ import type { NodeInfo, TopologyReply } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
 import { parseAddress } from '../../config/address.js';
 import { metadataGroupId, type ClusterOverview } from '../../overview/overview.js';
+import { isReadReplica } from '../../overview/readers.js';
 import { getHost } from '../../overview/failure-domains.js';
 import { withClient, withClientFlags, type ClientFlags } from '../options.js';
 import { printJson, Unhealthy } from '../output.js';
@@ -118,6 +119,7 @@ export function findDecommissionObstacle(
   const answering = nodes.filter(({ reply }) => reply !== undefined).map(({ node }) => node);
   const hosts = new Set(
     answering
+      .filter((node) => !isReadReplica(node))
       .filter(({ nodeId, state }) => state !== 'draining' && !leaving.includes(nodeId))
       .map(getHost),
   );

@@ -109,11 +109,12 @@ function formatReplicaRow({ replicas, leader }: GroupOverview, node: number): st
   const status = replicas.get(node);
   if (status === undefined) return [String(node), '', 'missing, or no answer', '', '', '', '', ''];
   const { term, lastIndex, commitIndex, appliedIndex, keys } = status;
+  const role = leader?.status.readers?.includes(node) ? 'reader' : status.role;
   const isLearner = leader?.status.learners.includes(node) === true;
   return [
     String(node),
     String(status.replicaId),
-    status.restoring ? 'restoring' : isLearner ? 'learner' : status.role,
+    status.restoring ? 'restoring' : isLearner ? 'learner' : role,
     String(term),
     ...[lastIndex, commitIndex, appliedIndex].map(String),
     formatCount(keys),

@@ -84,6 +84,7 @@ const cases: Readonly<Record<string, readonly [firing: Series, silent: Series]>>
   }),
   ApplyLag: vary('quorate_shard_apply_lag_entries', '10001x9', '10000x9'),
   ReplicaLag: vary('quorate_shard_log_lag_entries', '100001x9', '100000x9'),
+  ReadReplicaLag: vary('quorate_reader_lag_seconds', '11x9', '10x9'),
   SlotsLocked: vary('quorate_shard_oldest_lock_seconds', '6x9', '5x9'),
   MigrationFailed: vary('quorate_migration_failed_timestamp_seconds', '0x5 300x3', '0x9'),
   ExpiryLag: vary('quorate_shard_expiry_lag_seconds', '61x9', '60x9'),

@@ -151,7 +151,9 @@ export const addReplica = ({ nodes }: Overview, { id, replicas }: GroupSummary):
   fields: [
     {
       label: 'Node',
-      choices: nodes.filter((node) => !replicas.some(([on]) => on === node.id)).map(toNodeChoice),
+      choices: nodes
+        .filter((node) => !node.isReader && !replicas.some(([on]) => on === node.id))
+        .map(toNodeChoice),
     },
   ],
   build: (node) =>

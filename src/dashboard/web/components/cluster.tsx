@@ -26,7 +26,9 @@ export function NodeStatus({ node }: { readonly node: NodeSummary }): JSX.Elemen
   if (node.error !== '') return <Status tone="bad">No answer</Status>;
   if (node.process?.diskFull) return <Status tone="warn">Disk full</Status>;
   if (node.state === 'draining')
-    return <Status tone="active">{node.replicas === 0 ? 'Drained' : 'Draining'}</Status>;
+    return (
+      <Status tone="active">{node.replicas === 0 || node.isReader ? 'Drained' : 'Draining'}</Status>
+    );
   return <Status tone={node.state === 'up' ? 'good' : 'warn'}>{capitalize(node.state)}</Status>;
 }
 
@@ -46,6 +48,7 @@ const roleTones: Record<ReplicaRole, Tone> = {
   follower: 'neutral',
   candidate: 'warn',
   learner: 'warn',
+  reader: 'neutral',
   restoring: 'warn',
   missing: 'warn',
   unreachable: 'bad',

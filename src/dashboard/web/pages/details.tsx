@@ -183,7 +183,8 @@ function ShardFacts({ group }: { readonly group: GroupSummary }): JSX.Element {
   );
 }
 
-function ReplicaActions({ group, replica: [node, role] }: Replica): JSX.Element {
+function ReplicaActions({ group, replica: [node, role] }: Replica): JSX.Element | null {
+  if (role === 'reader') return null;
   return (
     <span class="row">
       {role === 'follower' && (

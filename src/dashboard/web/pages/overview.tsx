@@ -5,7 +5,7 @@ import { ActionButton } from '../actions/action-dialog.js';
 import { AddNodeButton } from '../actions/add-node.js';
 import { createShard, rebalance } from '../actions/forms.js';
 import { Card } from '../components/card.js';
-import { Labels, listShards, NodeLink, NodeStatus } from '../components/cluster.js';
+import { Labels, listShards, NodeLink, NodeStatus, Role } from '../components/cluster.js';
 import { PageHeader } from '../components/page-header.js';
 import { Badge, Notice, type Tone } from '../components/status.js';
 import { Table, type Column } from '../components/table.js';
@@ -112,7 +112,18 @@ function Uptime({ node }: { readonly node: NodeSummary }): JSX.Element {
 const zoneColumn: Column<NodeSummary> = ['Zone', ({ zone }) => escapeText(zone ?? unknownFigure)];
 
 const nodeColumns: readonly Column<NodeSummary>[] = [
-  ['Node', ({ id }) => <NodeLink id={id} />],
+  [
+    'Node',
+    ({ id, isReader }) =>
+      isReader ? (
+        <span class="row">
+          <NodeLink id={id} />
+          <Role role="reader" />
+        </span>
+      ) : (
+        <NodeLink id={id} />
+      ),
+  ],
   ['Status', (node) => <NodeStatus node={node} />],
   zoneColumn,
   ['Address', (node) => <span class="mono">{escapeText(node.clientAddress)}</span>, 'secondary'],
