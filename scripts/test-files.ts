@@ -57,6 +57,7 @@ const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
       'sim/node/stored-forms',
       'sim/node/backups',
       'sim/node/wiped-disks',
+      'sim/node/read-replicas',
       'sim/core-sim',
       'resp/commands/stream-storage',
       'cluster/replacement',

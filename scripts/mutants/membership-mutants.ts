@@ -1,5 +1,5 @@
-/** Mutants of the code that replaces and decommissions nodes. */
-import { tests, type Mutant } from './mutant.js';
+/** Mutants of the code that replaces and decommissions nodes, and of read replicas. */
+import { sim, tests, type Mutant } from './mutant.js';
 
 const replacementTests = tests('cluster/node-replacement');
 
@@ -19,6 +19,31 @@ export const membershipMutants: readonly Omit<Mutant, 'section'>[] = [
     find: 'reported.length > 0 ? reported : nodes',
     replace: 'nodes',
     checks: [replacementTests],
+  },
+  {
+    name: 'reader-counts-in-quorum',
+    breaks: "A reader's acknowledgement counts toward a commit (D665)",
+    file: 'raft/quorum.ts',
+    find: 'computeMajorityValue(membership.incoming, reached)',
+    replace:
+      'computeMajorityValue([...membership.incoming, ...membership.members.flatMap((each) => (each.isReader ? each.id : []))], reached)',
+    checks: [sim(200, 501)],
+  },
+  {
+    name: 'reader-is-promoted',
+    breaks: 'A read replica joins its shards as an ordinary learner, and becomes a voter (D665)',
+    file: 'src/cluster/membership-reconciler.ts',
+    find: 'node, isReader: true }',
+    replace: 'node }',
+    checks: [tests('sim/node/read-replicas', 'D665')],
+  },
+  {
+    name: 'reader-outlives-recovery',
+    breaks: 'A read replica keeps the data that a forced recovery has given up (D668)',
+    file: 'src/meta/commands/recovery-command.ts',
+    find: 'withReaders(recorded, readers)',
+    replace: 'recorded',
+    checks: [tests('cluster/read-replicas', 'D668')],
   },
   {
     name: 'metadata-keeps-dead-voters',

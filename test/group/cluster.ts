@@ -46,6 +46,8 @@ export const smallLimits: GroupLimits = {
 
 export interface ClusterOptions {
   readonly nodes?: number;
+  /** The number of nodes that start as voters, by default all. The others are not members yet. */
+  readonly voters?: number;
   readonly bulkBytesPerSecond?: number;
   /** The number of groups, with ids from 1. Each has a replica on every node. */
   readonly groups?: number;
@@ -151,7 +153,10 @@ export class ClusterNode {
     return host.addGroup<LedgerResult>({
       id,
       replica: replicaId(this.id),
-      firstMembers: this.cluster.nodeIds().map((node) => ({ id: replicaId(node), node })),
+      firstMembers: this.cluster
+        .nodeIds()
+        .slice(0, this.cluster.options.voters)
+        .map((node) => ({ id: replicaId(node), node })),
       createMachine: (prefix) => {
         const ledger = new Ledger(this.engine, prefix);
         this.ledgers.set(id, ledger);

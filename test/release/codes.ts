@@ -593,6 +593,9 @@ export function codesNow(): Codes {
     'stored value': hex(encodeValue({ revision: 5, ordinal: 1, expiresAtMs: 9, bytes: value })),
     'stored session': hex(encodeSessionRecord(record)),
     'stored buffered session': hex(encodeBufferedSession()),
+    'metadata command addNode with role': Buffer.from(
+      encodeMetaCommand({ ...metaCommands.addNode, role: 'reader' }),
+    ).toString(),
     'metadata command init with restoring': Buffer.from(
       encodeMetaCommand({ ...metaCommands.init, level: 4, restoring: 'backup' }),
     ).toString(),

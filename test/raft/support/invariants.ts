@@ -40,6 +40,8 @@ export type Invariant =
   /** The leader's match and next indexes are consistent with its log (progress.ts). */
   | 'progress'
   | 'membership form'
+  /** A leader never turns a reader into a voter (D665). */
+  | 'reader never votes'
   /** At most one membership change is uncommitted (thesis §4.1; R20, R21). */
   | 'one pending membership'
   /** Votes and acknowledgements are sent only after they are durable (R01, R02, D02). */
@@ -98,6 +100,17 @@ export function checkMember(status: RaftStatus, before: RaftStatus | undefined):
       checkMembershipForm(status.membership.membership);
     }
     checkOnePendingMembership(status, before);
+    checkNoReaderPromoted(status, before);
+  }
+}
+
+function checkNoReaderPromoted(status: RaftStatus, before: RaftStatus): void {
+  if (status.role !== 'leader' || before.role !== 'leader' || status.term !== before.term) return;
+  const { members, incoming } = status.membership.membership;
+  for (const { id, isReader } of before.membership.membership.members) {
+    const hasLostFlag = members.some((member) => member.id === id && !member.isReader);
+    if (isReader && (hasLostFlag || incoming.includes(id)))
+      failInvariant('reader never votes', `leader ${status.id} has promoted reader ${id}`);
   }
 }
 

@@ -100,7 +100,10 @@ export class Operator {
     switch (this.random.integer(0, 3)) {
       case 0:
         if (added === undefined) return undefined;
-        return { change: { ...none, basedOn, addLearners: [added] }, intent: 'learner added' };
+        return {
+          change: { ...none, basedOn, addLearners: [this.toLearner(added)] },
+          intent: 'learner added',
+        };
       case 1:
         if (added === undefined) return undefined;
         return { change: { ...none, basedOn, addVoters: [added] }, intent: 'voter added' };
@@ -114,6 +117,10 @@ export class Operator {
           intent: 'voter added',
         };
     }
+  }
+
+  private toLearner(member: Member): Member {
+    return this.world.plan.hasReaders ? { ...member, isReader: true } : member;
   }
 
   /** Chooses a member to remove, preferring a dead one. */

@@ -61,6 +61,8 @@ export const operationKinds = ['membership', 'transfer', 'campaign'] as const;
 export type OperationKind = (typeof operationKinds)[number];
 
 export interface SwarmPlan {
+  /** True if the learners that the operator adds are readers, which must never vote. */
+  readonly hasReaders: boolean;
   readonly voters: number;
   readonly learners: number;
   readonly options: GroupOptions;
@@ -132,6 +134,8 @@ export function drawSwarm(seed: number): SwarmPlan {
         [random.integer(8, 100), 3],
       ]),
     },
+    // The first 500 seeds have no readers, because mutants and recorded seeds rely on their runs.
+    hasReaders: seed > 500 && seed % 4 === 2,
     faults: calm ? new Map() : maybeWithRecovery(drawFaults(random), seed),
     operations: drawOperations(random, options),
     restartElectionsMax: random.weighted([

@@ -19,6 +19,7 @@ import {
 import { isPin } from '../../../src/slots/pins.js';
 import { toSlotOrPin, slotCount, slotOf, type Slot } from '../../../src/slots/slot.js';
 import type { HostedGroup } from '../../../src/group/host.js';
+import { listReplicasAndReaders } from '../../../src/meta/topology/readers.js';
 import { decodeSlotKey, replicaPrefix, slotRange } from '../../../storage/index.js';
 import type { NodeOperator } from './node-operator.js';
 import type { SimNode } from './sim-node.js';
@@ -114,11 +115,15 @@ export class NodeConvergence {
   }
 
   private members({ metadata, shards }: Topology): string | undefined {
-    for (const { id, replicas } of [{ id: metadataGroup, replicas: metadata }, ...shards]) {
-      const { incoming, outgoing, members } =
+    for (const { id, replicas, readers = [] } of [
+      { id: metadataGroup, replicas: metadata, readers: [] },
+      ...shards,
+    ]) {
+      const { incoming, outgoing, learners } =
         this.leaderOf(id)?.status().membership.membership ?? {};
       const wanted = replicas.map(({ replica }) => replica).sort((a, b) => a - b);
-      const isSettled = outgoing?.length === 0 && members?.length === incoming?.length;
+      const wantedReaders = readers.map(({ replica }) => replica).sort((a, b) => a - b);
+      const isSettled = outgoing?.length === 0 && String(learners) === String(wantedReaders);
       if (!isSettled || String(incoming) !== String(wanted))
         return `group ${id} has members ${String(incoming)}, wanted are ${String(wanted)}`;
     }
@@ -131,8 +136,8 @@ export class NodeConvergence {
         const named =
           group.id === metadataGroup
             ? metadata
-            : shards.find(({ id }) => id === group.id)?.replicas;
-        if (named?.some(({ replica }) => replica === group.replica) !== true)
+            : shards.filter(({ id }) => id === group.id).flatMap(listReplicasAndReaders);
+        if (!named.some(({ replica }) => replica === group.replica))
           return `node ${node.id} still has replica ${group.replica} of group ${group.id}`;
         const { appliedIndex, restoring } = group.status();
         const leader = this.leaderOf(group.id)?.status();

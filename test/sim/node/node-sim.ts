@@ -273,14 +273,20 @@ class NodeSim implements NodeWorld {
     this.nemesis.replaceSoon();
   }
 
-  join(host?: number): SimNode {
+  join(host?: number, role?: SimNode['role']): SimNode {
     const members = this.nodes.filter((node) => !node.isDestroyed);
     const addresses = members.map((node) => addressOf(node.host));
-    return this.addNode(this.nodes.length + 1, addresses, host);
+    return this.addNode(this.nodes.length + 1, addresses, host, role);
   }
 
-  private addNode(place: number, joins: readonly string[], host = place): SimNode {
+  private addNode(
+    place: number,
+    joins: readonly string[],
+    host = place,
+    role: SimNode['role'] = 'voter',
+  ): SimNode {
     const node = new SimNode(this, place, joins, this.random.split(), host);
+    node.role = role;
     this.nodes.push(node);
     node.start();
     return node;
