@@ -56,6 +56,7 @@ const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
       'sim/node/step-kills',
       'sim/node/stored-forms',
       'sim/node/backups',
+      'sim/node/repairs',
       'sim/node/wiped-disks',
       'sim/node/read-replicas',
       'sim/core-sim',

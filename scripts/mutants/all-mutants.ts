@@ -26,6 +26,7 @@ import { overloadMutants } from './overload-mutants.js';
 import { participantMutants } from './participant-mutants.js';
 import { plainPortMutants } from './plain-port-mutants.js';
 import { redisFlowMutants } from './redis-flow-mutants.js';
+import { quarantineMutants } from './quarantine-mutants.js';
 import { raftMutants } from './raft-mutants.js';
 import { rangeMutants } from './range-mutants.js';
 import { retryMutants } from './retry-mutants.js';
@@ -79,6 +80,7 @@ export const allMutants: readonly Mutant[] = [
   ...dashboardMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...backupMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...largeValueMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...quarantineMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...damageMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...rangeMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...lockGateMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

@@ -72,6 +72,14 @@ describe('a backup snapshot of a shard and its write barrier', () => {
       await moment.close();
     }));
 
+  it('D640: cannot be read once its replica has been quarantined', () =>
+    withShardCluster({}, async (cluster) => {
+      const moment = await open(cluster);
+      await leaderOf(cluster).shard?.group.quarantine('a record differs');
+      expect(await has(moment, 'key').catch(String)).to.contain('start the backup again');
+      await moment.close();
+    }));
+
   it('invalidates the snapshot and resumes writes once the barrier has blocked them for a second', () =>
     withShardCluster({}, async (cluster) => {
       const moment = await open(cluster);

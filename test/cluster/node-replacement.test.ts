@@ -118,6 +118,7 @@ interface Situation {
   /** The nodes with a voter of shard 2. */
   readonly voters?: readonly number[];
   readonly isConnected?: boolean;
+  readonly quarantinedGroup?: number;
   readonly joining?: Partial<Replace>;
 }
 
@@ -134,6 +135,9 @@ async function admit(situation: Situation): Promise<string> {
       term: 1,
       role: nodeId === leader ? 'leader' : 'follower',
       voters: groupId === 2 ? [...voters] : [1, 2, 3],
+      ...(groupId === situation.quarantinedGroup && {
+        quarantine: { reason: 'damaged', sinceMs: 1, wasLeader: false, rebuildRequested: false },
+      }),
     })),
   });
   const { kind: _kind, node: _node, nowMs, ...joining } = replaceOf(3, situation.joining);
@@ -165,6 +169,11 @@ describe('an empty node that joins at the address of a member', () => {
   const replaced = after(wiped, replaceOf(3));
   const rows: readonly [string, Situation, RegExp][] = [
     ['replaces a member that is down', {}, /^node 4$/],
+    [
+      'D643: waits if the other replicas of a shard are quarantined',
+      { quarantinedGroup: 2 },
+      /^KV_UNAVAILABLE .*the only intact copy of shard 2/,
+    ],
     ['replaces a draining member that is gone', { topology: draining }, /^node 4$/],
     ['gets the same id after a lost reply', { topology: replaced }, /^node 4$/],
     ['gets the same id from a node with a stale topology', { newer: replaced }, /^node 4$/],

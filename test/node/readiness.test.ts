@@ -52,6 +52,12 @@ function start(
 }
 
 describe('the readiness of a node', () => {
+  it('does not wait for a quarantined replica, whose requests the node forwards', () => {
+    const replica = new FakeReplica(groupId(1));
+    replica.isQuarantined = true;
+    expect(start([replica]).readiness.notReadyReason()).to.equal(undefined);
+  });
+
   it('D386: serves after 10 s beside a shard without a leader, but is not ready', () => {
     const [healthy, leaderless] = [new FakeReplica(groupId(1)), new FakeReplica(groupId(2))];
     leaderless.leaderNode = undefined;

@@ -91,7 +91,15 @@ const ofType: Readonly<Record<MessageType, fc.Arbitrary<Message>>> = {
     round: u64,
     quiet: flag,
   }),
-  heartbeatReply: fc.record({ type: fc.constant('heartbeatReply' as const), ...head, round: u64 }),
+  heartbeatReply: fc.record(
+    {
+      type: fc.constant('heartbeatReply' as const),
+      ...head,
+      round: u64,
+      quarantine: fc.constantFrom('held', 'rebuild', 'installing'),
+    },
+    { requiredKeys: ['type', 'from', 'to', 'term', 'round'] },
+  ),
   snapshot: fc.record({
     type: fc.constant('snapshot' as const),
     ...head,

@@ -10,6 +10,7 @@ import type {
   Generation,
   Member,
   Membership,
+  QuarantineMode,
   RaftStatus,
   Ready,
   ReplicaId,
@@ -74,6 +75,8 @@ export class SimMember implements CheckedMember {
   diskHungUntil = 0;
   /** True once the machine and its disk are permanently lost. */
   isDestroyed = false;
+  /** The quarantine survives restarts, and ends when a snapshot is installed. */
+  quarantine: QuarantineMode | undefined;
 
   private node: RawNode | undefined;
   private readonly clock: LocalClock;
@@ -118,6 +121,7 @@ export class SimMember implements CheckedMember {
 
   /** Tells whether the member has everything that it needs to lead the group. */
   get isWhole(): boolean {
+    if (this.quarantine !== undefined) return false;
     return !this.isDestroyed && !this.engine.isDamaged && !this.engine.restoringMarker;
   }
 
@@ -154,6 +158,7 @@ export class SimMember implements CheckedMember {
       },
     );
     this.node = node;
+    node.setQuarantine(this.quarantine);
     this.clock.skipDue();
     if (this.trace.isRead) this.trace.line(`${this.id} starts at ${this.describeDisk()}`);
     this.around.checks.started(this, node);
@@ -218,6 +223,17 @@ export class SimMember implements CheckedMember {
     this.snapshots.forget();
     this.waiting = new WaitingClients();
     waiting.abandon();
+  }
+
+  /** Changes the quarantine of a member that is running and not paused. */
+  setQuarantine(mode: QuarantineMode | undefined): void {
+    if (this.paused) return;
+    this.input((node) => {
+      // The ticks of this step may have asked for a snapshot, which was still allowed then.
+      this.work(node);
+      this.quarantine = mode;
+      node.setQuarantine(mode);
+    });
   }
 
   /** Cuts the power in the middle of one of the next steps. */
@@ -325,6 +341,7 @@ export class SimMember implements CheckedMember {
   propose(command: Uint8Array, end: WriteEnd): void {
     this.input((node) => {
       const verdict = node.propose(command);
+      if (this.quarantine !== undefined) assert.notEqual(verdict.kind, 'appended');
       if (verdict.kind === 'appended') {
         this.waiting.awaitEntry(verdict, end);
         return;
@@ -341,6 +358,7 @@ export class SimMember implements CheckedMember {
       this.contexts++;
       const context = `${this.id}.${this.starts}.${this.contexts}`;
       const verdict = node.readIndex(context);
+      if (this.quarantine !== undefined) assert.equal(verdict.kind, 'refused');
       switch (verdict.kind) {
         case 'pending':
           this.waiting.awaitContext(context, this.counting(end, node.isLeader));
@@ -397,6 +415,7 @@ export class SimMember implements CheckedMember {
     }
     for (const state of ready.readStates) this.waiting.released(state);
     for (const fetch of ready.fetches) this.fetch(fetch);
+    if (this.quarantine !== undefined) assert.deepEqual(ready.snapshotsWanted, []);
     for (const to of ready.snapshotsWanted) this.snapshots.sendSoon(to);
     if (ready.restore !== undefined) this.snapshots.beginRestore(ready.restore);
   }
@@ -543,7 +562,11 @@ export class SimMember implements CheckedMember {
       dropUnapplied: () => {
         this.toApply = [];
       },
-      installed: (index) => this.waiting.installed(index),
+      installed: (index) => {
+        this.quarantine = undefined;
+        this.node?.setQuarantine(undefined);
+        this.waiting.installed(index);
+      },
       losePower: () => {
         this.crash();
         this.around.crashed(this);

@@ -269,7 +269,7 @@ export class NodeOperator {
    * Sends an admin RPC. Returns undefined on a temporary failure, and rejects if the request is
    * denied.
    */
-  private ask(method: string, request: Uint8Array, at?: number): Promise<Uint8Array | undefined> {
+  ask(method: string, request: Uint8Array, at?: number): Promise<Uint8Array | undefined> {
     const nodes = this.world.nodes.filter((each: SimNode) => each.isWell);
     const target = at ?? this.random.pick(nodes)?.host ?? 1;
     const { life } = this;
@@ -289,7 +289,7 @@ export class NodeOperator {
     });
   }
 
-  private pause(ms: number): Promise<void> {
+  pause(ms: number): Promise<void> {
     return new Promise((resolve) => {
       this.life.after(ms, resolve);
     });

@@ -33,6 +33,15 @@ export interface NodeRunOptions {
   readonly seconds: number;
   readonly traceLines: number;
   readonly print?: (line: string) => void;
+  readonly newCompanion?: (world: NodeWorld, operator: NodeOperator) => Companion;
+}
+
+/** A companion adds its own actions to a run of any kind. */
+export interface Companion {
+  /** True if the state hashes of replicas may differ until `play` has ended. */
+  readonly damagesReplicas: boolean;
+  /** Called when the faults begin. It must end soon after the cluster has healed. */
+  play(): Promise<void>;
 }
 
 export interface NodeRunResult {
@@ -133,6 +142,7 @@ class NodeSim implements NodeWorld {
   private readonly convergence: NodeConvergence;
   private readonly touchedNodes = new Set<SimNode>();
   private readonly script: Script | undefined;
+  private readonly companion: Companion | undefined;
   private failure: { readonly error: unknown } | undefined;
 
   constructor(plan: NodePlan, options: NodeRunOptions, newScript?: NewScript) {
@@ -164,6 +174,7 @@ class NodeSim implements NodeWorld {
     this.convergence = new NodeConvergence(this, this.operator);
     this.forms = plan.forms && new FormWorkload(this, this.operator, plan.forms);
     this.script = newScript?.(this, this.operator);
+    this.companion = options.newCompanion?.(this, this.operator);
     this.clients = Array.from(
       { length: plan.clients },
       (_, n) => new NodeClient(this, n, this.record, this.random.split()),
@@ -189,6 +200,7 @@ class NodeSim implements NodeWorld {
     this.isStormy = true;
     const work = Promise.all(this.clients.map((client) => client.work()));
     const formWork = this.forms?.work().catch((error: unknown) => this.fail(error));
+    const companionWork = this.companion?.play().catch((error: unknown) => this.fail(error));
     this.operator.begin();
     this.nemesis.begin();
     if (plan.isUpgraded) this.scheduleUpgrade(stormMs / 2);
@@ -200,6 +212,7 @@ class NodeSim implements NodeWorld {
     );
     await this.until('the clients end', healMaxMs, Promise.all([work, formWork]));
     await this.until('the operator settles', healMaxMs, this.operator.settle());
+    if (companionWork) await this.until('the companion ends', healMaxMs, companionWork);
     await this.while(healMaxMs, 'whole again', () => this.convergence.missing());
     await this.until('new writes in every slot', concludeMaxMs, this.conclude());
     if (this.script?.conclude !== undefined)
@@ -260,7 +273,7 @@ class NodeSim implements NodeWorld {
     // A node survives these faults of its own, for example by giving up a migration whose copy differs.
     if (/a bug, please report it|a collection is damaged/.test(message))
       this.fail(new Error(`node ${node.id}: ${message} ${JSON.stringify(fields)}`));
-    if (message === 'hashed its state') {
+    if (message === 'hashed its state' && this.companion?.damagesReplicas !== true) {
       const { group, index, hash } = fields;
       this.guard(() => this.checks.hashed(group as never, Number(index), String(hash)));
     } else if (message === 'snapshot installed') coverage.count('snapshot installed');

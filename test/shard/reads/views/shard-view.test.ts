@@ -114,6 +114,13 @@ describe('a view of a shard', () => {
     expect((await errorOf(open(served, 'p'))).code).to.equal('KV_UNAVAILABLE');
   });
 
+  it('D640: ends with a quarantine, even if the replica is repaired before the next page', async () => {
+    const view = await open(served, 'p');
+    await served.group.quarantine();
+    await served.group.endQuarantine();
+    expect((await errorOf(view.read(1000))).code).to.equal('KV_UNAVAILABLE');
+  });
+
   it('hides expired keys, and judges a frozen slot by the time of its freeze', async () => {
     const shards = new TwoShards([slotOf(bytes('frozen'))]);
     await shards.source.write(['frozen', 'owned'].map((key) => write(put(key, '', { ttlMs: 50 }))));
