@@ -141,6 +141,7 @@ const releaseOnlyFiles: readonly string[] = [
   'processes/cluster/lock-rpcs',
   'processes/cluster/metadata-group',
   'processes/cluster/nodes',
+  'processes/cluster/quarantine',
   'processes/cluster/seeds',
   'processes/migration/commands',
   'processes/migration/control',

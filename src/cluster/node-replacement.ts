@@ -140,7 +140,7 @@ function findObstacle(
     if (role === 'leader' && quarantine)
       return (
         `its disk may hold the only intact copy of ${id === metadataGroup ? 'the metadata group' : `shard ${id}`}: ` +
-        'start it with its data, or release a quarantined replica with `quorate shard repair`'
+        'start it with its data, or release a quarantined replica with `quorate shard repair --release`'
       );
     const voters = reported.length > 0 ? reported : nodes;
     const missing = voters.filter((node) => !reports.has(node));

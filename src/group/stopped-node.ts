@@ -155,7 +155,7 @@ export class StoppedNode {
     if (marker === undefined) return '';
     return (
       `it is quarantined (${marker.reason}); to recover from its damaged data, start its node and ` +
-      'release it with `quorate shard repair`'
+      'release it with `quorate shard repair --release`'
     );
   }
 

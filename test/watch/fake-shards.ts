@@ -330,7 +330,10 @@ export class FakeCluster {
       topology: () => this.topology,
       getAccessRules: () => undefined,
       findAddress: String,
-      findReplica: (shard) => this.shards.get(shard)?.replicas[node - 1],
+      findReplica: (shard) => {
+        const replica = this.shards.get(shard)?.replicas[node - 1];
+        return replica?.group.isQuarantined === true ? undefined : replica;
+      },
       starts: {
         readWithMetadata: () => Promise.resolve(undefined),
         locate: (keys) => Promise.resolve(this.locate(keys)),

@@ -65,6 +65,18 @@ describe('the backfill of the watch history', () => {
 
   beforeEach(() => start());
 
+  it('replaces the events of a damaged replica that has discarded them for its rebuild', async () => {
+    const [damaged, intact] = shard.replicas;
+    intact.state = 'lagging';
+    shard.commit('k=wrong');
+    shard.log[0] = ['k=right'];
+    intact.apply();
+    await cluster.disks[0].engine.clear(damaged.history.stored?.discard() ?? expect.fail());
+    await damaged.installSnapshot();
+    await keepOnly(0);
+    expect(await resume()).to.equal('k=right');
+  });
+
   it('D572: loses nothing if both replicas install a snapshot before either has copied', async () => {
     shard.commit('k=1');
     await miss(0, 'k=2', 'other=1');

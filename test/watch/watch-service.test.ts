@@ -33,6 +33,18 @@ for (const [node, place] of [
       [a, b] = [cluster.addShard(), cluster.addShard()];
     });
 
+    it('D640: a waiting poll delivers no event of a replica that has been quarantined', async () => {
+      const sink = await open();
+      const [damaged, intact] = a.replicas;
+      damaged.group.isQuarantined = true;
+      intact.state = 'lagging';
+      a.commit('k=wrong');
+      a.log[0] = ['k=right'];
+      intact.apply();
+      await cluster.run(1000);
+      expect(sink.events).to.deep.equal(['k=right']);
+    });
+
     it("W1: a key's events from its old shard come first, even if that shard lags", async () => {
       const sinks = [await open(), await open({ key: bytes('k'), prefix: false })];
       a.setState('lagging');

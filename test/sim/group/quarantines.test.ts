@@ -14,7 +14,12 @@ function drawPlan(seed: number): SwarmPlan {
   for (const fault of ['replace', 'lostMajority', 'engineDamage'] as const) faults.delete(fault);
   const operations = new Map(plan.operations);
   operations.delete('membership');
-  return { ...plan, voters: Math.max(3, plan.voters), faults, operations };
+  // A third of the seeds has a permanent learner, like that of a read replica.
+  const learner = seed % 3 === 0 && {
+    learners: 1,
+    options: { ...plan.options, promoteLagMax: -1 },
+  };
+  return { ...plan, ...learner, voters: Math.max(3, plan.voters), faults, operations };
 }
 
 /** Quarantines random members of a minority, and returns how many rebuilds it has requested. */
