@@ -233,6 +233,14 @@ groups:
           summary: Stalls of {{ $labels.instance }} reach half an election timeout
           description: The node has too much load or too few cores. Remove any CPU limit.
 
+      - alert: QuorateHotKey
+        expr: quorate_hot_key_operations_per_second > 5000 and quorate_hot_key_share_ratio >= 0.25
+        for: 5m
+        labels: { severity: info }
+        annotations:
+          summary: The clients of {{ $labels.instance }} use one key {{ $value | humanize }} times a second
+          description: Run `quorate kv hot`, which names the key and its remedy.
+
       - alert: QuorateMemoryNearLimit
         expr: process_resident_memory_bytes / quorate_memory_limit_bytes > 0.9
         for: 5m

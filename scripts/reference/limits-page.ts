@@ -28,7 +28,7 @@ import { openMigrationsMax } from '../../src/meta/commands/migration-commands.js
 import { labelBytesMax, labelsMax, nodesMax } from '../../src/meta/commands/node-commands.js';
 import { shardsMax } from '../../src/meta/commands/shard-commands.js';
 import * as permissions from '../../src/meta/commands/permission-commands.js';
-import { pinKeyBytesMax, pinsMax, pinsPerSlotMax } from '../../src/meta/topology/pins.js';
+import { pinsMax, pinsPerSlotMax } from '../../src/meta/topology/pins.js';
 import { shardGibMax } from '../../src/node/node-status.js';
 import { connectionsMax, unreadReplyBytesPerClientMax } from '../../src/node/redis-port.js';
 import { keysReplyBytesMax } from '../../src/resp/commands/generic/scan-in-job.js';
@@ -80,6 +80,7 @@ import {
   readBytesPerWritingJobMax,
 } from '../../src/shard/values/stored-elements.js';
 import { databaseCount } from '../../src/slots/databases.js';
+import { pinKeyBytesMax } from '../../src/slots/pins.js';
 import { pinSlotMax, slotCount } from '../../src/slots/slot.js';
 import { admissionShares, lockWaitersMax, queueShare } from '../../src/locks/queue-mirrors.js';
 import { keyWatchersMax } from '../../src/watch/watch-service.js';

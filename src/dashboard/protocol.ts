@@ -28,6 +28,10 @@ export interface Routes {
   'POST api/key': { readonly request: { readonly key: Base64 }; readonly reply: KeyDetail };
   /** A long poll: the reply waits up to 20 s for a change. */
   'POST api/key-changes': { readonly request: KeyWatch; readonly reply: KeyChanges };
+  /** The node caches the rates of the keys for 2 s. */
+  'GET api/hot-keys': { readonly reply: HotKeys };
+  /** Each request starts a search, which takes up to about 15 s. */
+  'POST api/big-keys': { readonly request: object; readonly reply: BigKeys };
   'POST api/preview': { readonly request: { readonly action: Action }; readonly reply: Preview };
   'POST api/confirm': { readonly request: Confirmation; readonly reply: ActionResult };
   'POST api/add-node': { readonly request: NewNode; readonly reply: { readonly command: string } };
@@ -241,6 +245,35 @@ export interface Pin extends SlotLoad {
   readonly hashSlot: number;
   /** `pinning`, `pinned` or `unpinning`. */
   readonly state: string;
+}
+
+export interface HotKeys {
+  readonly keys: readonly HotKey[];
+  /** Each warning gives a reason why the list may be incomplete. */
+  readonly warnings: readonly string[];
+}
+
+export interface HotKey {
+  readonly key: Base64;
+  readonly shard: number;
+  readonly readsPerSecond: number;
+  readonly writesPerSecond: number;
+  /** The key's share of the operations of its shard, from 0 to 1. */
+  readonly share: number;
+  /** Only a key that dominates its shard has advice. The command is '' if the key cannot be pinned. */
+  readonly advice: { readonly remedy: string; readonly command: string } | null;
+}
+
+export interface BigKeys extends Pick<HotKeys, 'warnings'> {
+  readonly keys: readonly BigKey[];
+}
+
+export interface BigKey {
+  readonly key: Base64;
+  readonly shard: number;
+  readonly type: KeyType;
+  readonly elements: number;
+  readonly bytes: number;
 }
 
 export interface Migrations extends Gathered {

@@ -15,6 +15,7 @@ import { ChartsPage } from './charts-page.js';
 import type { ClusterSource } from './cluster-source.js';
 import { ClusterStatus } from './cluster-status.js';
 import { mayReadKey, type Viewer } from './guards.js';
+import { HotspotsPage } from './hotspots-page.js';
 import { KeyBrowser } from './key-browser.js';
 import { waitForChanges, waitingRequestsMax } from './key-changes.js';
 import { MigrationsPage } from './migrations-page.js';
@@ -51,6 +52,9 @@ export interface RouteOptions {
   readonly log: Log;
 }
 
+/** A node runs at most this many searches for big keys for its viewers at once. */
+const bigKeySearchesMax = 2;
+
 const bytesSchema = z.base64().transform((text) => Buffer.from(text, 'base64'));
 const nodeQuerySchema = z.coerce.number().int().min(0);
 const searchSchema = z.strictObject({
@@ -84,6 +88,8 @@ export function createRoutes(source: ClusterSource, options: RouteOptions): Rout
   const migrations = new MigrationsPage(status, clock);
   const slots = new SlotsPage(status, clock);
   const charts = new ChartsPage(source, clock);
+  const hotspots = new HotspotsPage(source, clock);
+  const bigKeySearches = new RequestLimit(bigKeySearchesMax);
   const actions = new Actions(source, status, clock);
   const keyReads = new RequestLimit();
   const keyWatches = new RequestLimit(waitingRequestsMax);
@@ -112,6 +118,10 @@ export function createRoutes(source: ClusterSource, options: RouteOptions): Rout
       const context = { source, clock, signal, access: () => authorize().access };
       return keyWatches.run(() => waitForChanges(changesSchema.parse(body), context));
     }),
+    'GET api/hot-keys': full(rpc.hotKeys, ({ viewer }) => hotspots.listHotKeys(viewer)),
+    'POST api/big-keys': full(rpc.bigKeys, ({ authorize, signal }) =>
+      bigKeySearches.run(() => hotspots.findBigKeys(authorize, signal)),
+    ),
     'POST api/preview': full(rpc.previewChange, ({ body }) =>
       previews.run(() => actions.preview(previewSchema.parse(body).action)),
     ),

@@ -223,6 +223,7 @@ export class ClientPort {
         redis_connections: () => this.redis.connections,
         admission_delay_seconds: () => services.admission.delayMs / 1000,
         redis_buffer_bytes: () => this.redis.buffers.bytes,
+        ...services.keyStatistics.gauges,
         redis_tracking_clients: () => this.redis.tracker.clientCount,
         redis_tracking_keys: () => this.redis.tracker.table.keyCount,
         redis_tracking_bytes: () => this.redis.tracker.table.bytes,

@@ -28,13 +28,14 @@ import { ScanService } from '../api/services/scan-service.js';
 import type { TopologyFeed } from '../api/services/topology-feed.js';
 import type { TopologyService } from '../api/services/topology-service.js';
 import type { LeaderCalls } from '../router/admin/leader-calls.js';
-import type { UnaryMethods } from '../router/calls/unary.js';
+import type { UnaryMethod, UnaryMethods } from '../router/calls/unary.js';
 import type { ClusterFeatures } from '../config/level.js';
 import { noClusterMessage, unavailableError, type KvError } from '../runtime/errors.js';
 import type { NodeComponents } from './components.js';
 import { KeyspaceNotifications } from './keyspace-notifications.js';
 import type { MetadataCalls } from '../router/admin/metadata-calls.js';
 import { startHistoryBackfill } from './backfill-setup.js';
+import { KeyStatistics } from './key-statistics.js';
 import { KeyCounts } from './key-counts.js';
 import type { Slot } from '../slots/slot.js';
 import { iterateSlots, mergeSpans, type SlotSpan } from '../slots/slot-spans.js';
@@ -91,6 +92,7 @@ export class ClientServices {
   /** Serves the requests that other nodes forward on their peer connections. */
   readonly peerEndpoint: PeerEndpoint;
   readonly keyCounts: KeyCounts;
+  readonly keyStatistics: KeyStatistics;
   /** Opens the views of shards that ranges and watches read. */
   readonly views: RangeViews;
   readonly watches: WatchService;
@@ -116,9 +118,11 @@ export class ClientServices {
     const txnAdmission = new TxnAdmission(memory.bytesMax / 2, clock);
     const { meters } = components.infrastructure;
     const onUnsafeRetry = createUnsafeRetryReporter(meters, components.log, clock);
-    const kv = new KvService({ router, limits, clock, txnAdmission, replyMemory, onUnsafeRetry });
+    this.keyStatistics = new KeyStatistics(components);
+    const observers = { onUnsafeRetry, keySampler: this.keyStatistics.sampler };
+    const kv = new KvService({ router, limits, clock, txnAdmission, replyMemory, ...observers });
     const admission = (this.admission = new AdmissionQueue(clock, () => measureIdleMs(clock)));
-    const terms = { router, limits, clock, deadlines, memory, admission, onUnsafeRetry };
+    const terms = { router, limits, clock, deadlines, memory, admission, ...observers };
     const batches = new BatchService({ ...terms, onBatch: () => meters.startBatch() });
     const scans = new ScanService(terms);
     const relay = this.createRelay(features);
@@ -147,21 +151,7 @@ export class ClientServices {
       [rpc.shardView.path, views.server.handle] as const,
       [rpc.readEvents.path, this.watches.handleReadEvents] as const,
       [rpc.readHistory.path, this.backfill.handleReadHistory] as const,
-      [
-        rpc.command.path,
-        createCommandMethod({
-          router,
-          jobs: this.jobs,
-          limits,
-          broker: messages,
-          replyMemory,
-          notifier: this.notifications.notifier,
-          info: () => this.buildRedisInfo(),
-          getPeers: () => this.redisPeers,
-          onDenied: components.accessControl.options.onDenied,
-          features,
-        }),
-      ] as const,
+      [rpc.command.path, this.createCommandHandler()] as const,
     ]);
     this.streamMethods = {
       scan: (request, sink) => scans.scan(request, sink),
@@ -171,6 +161,23 @@ export class ClientServices {
       watchKeys: (request, sink) => this.watches.open(request, sink),
     };
     this.peerEndpoint = this.createPeerEndpoint();
+  }
+
+  private createCommandHandler(): UnaryMethod {
+    const { accessControl, view } = this.options.components;
+    return createCommandMethod({
+      router: this.router,
+      jobs: this.jobs,
+      limits: this.limits,
+      broker: this.messages,
+      replyMemory: this.replyMemory,
+      notifier: this.notifications.notifier,
+      keySampler: this.keyStatistics.sampler,
+      info: () => this.buildRedisInfo(),
+      getPeers: () => this.redisPeers,
+      onDenied: accessControl.options.onDenied,
+      features: view.features,
+    });
   }
 
   private createLockService(): LockService {

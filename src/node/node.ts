@@ -437,6 +437,7 @@ export class QuorateNode {
   private buildAdminMethods(): AdminMethods {
     const { components, metadataCalls, admission } = this;
     const { view, permissions, clock } = components;
+    const { keyStatistics } = this.services;
     const topologies: TopologySource = {
       topology: () => view.topology,
       patchesSince: (version, digest) => this.topologyService.patchesSince(version, digest),
@@ -446,11 +447,14 @@ export class QuorateNode {
         ...this.readStatus(),
         autopilot: this.controller.describeAutopilot() ?? null,
         cpuLoad: this.cpuLoad.read() ?? null,
+        hotKey: keyStatistics.sampler.describeHottest() ?? null,
       }),
       stats: ({ afterMs }) => this.history.read(afterMs),
       repairReplica: (request) => this.replicaAdmin.repairReplica(request),
       replicaHash: (request) => this.replicaAdmin.replicaHash(request),
       getTopology: (request) => buildTopologyUpdate(topologies, request),
+      hotKeys: (_request, _forwarded, access) => keyStatistics.listHotKeys(access),
+      bigKeys: (request, _forwarded, access) => keyStatistics.findBigKeys(request, access),
       getRights: () => ({ document: JSON.stringify(permissions.current) }),
       planRebalance: async (request) => {
         const owners = new Set(view.topology.slots.map(({ shard }) => shard));

@@ -109,6 +109,7 @@ export class RedisPorts {
       parameters,
       clients: this.clients,
       slowLog: new SlowLog(parameters),
+      keySampler: services.keyStatistics.sampler,
       defaultDatabase: 0,
       plainOrder: 'slot',
       accessControl: components.accessControl,

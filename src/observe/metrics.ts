@@ -101,6 +101,9 @@ export const nodeGaugeHelp = {
   watchers_stalled: 'Watches that are paused because their client has not read its replies',
   admission_delay_seconds: 'The wait of the oldest new request that the node has not yet started',
   redis_buffer_bytes: 'Memory of the input, running commands and unread replies of Redis clients',
+  hot_key_operations_per_second: "Reads and writes of the key that this node's clients use most",
+  hot_key_share_ratio:
+    "The busiest key's share of the operations of this node's clients on its shard",
   redis_tracking_clients: 'Redis connections with CLIENT TRACKING on',
   redis_tracking_keys: 'Keys in the tracking table of client-side caching',
   redis_tracking_bytes: 'Estimated size of the tracking table (--redis-tracking-mib)',

@@ -3,13 +3,15 @@
  * (problems.ts), so this advice affects neither the cluster's health nor its alerts.
  */
 import { busyUtilization } from '../config/autopilot.js';
+import { ClusterFeatures } from '../config/level.js';
 import { isUp } from './failure-domains.js';
 import { countNoun, formatNames } from './format.js';
 import { withoutReaders } from './readers.js';
+import { dominatesShard } from './hot-keys.js';
 import { metadataGroupId, type ClusterOverview } from './overview.js';
 
 export interface Advice {
-  readonly kind: 'split_shard' | 'add_instances';
+  readonly kind: 'hot_key' | 'split_shard' | 'add_instances';
   /** One line that says what was measured. */
   readonly text: string;
   /** What to do, in full sentences with commands in backticks. */
@@ -31,7 +33,37 @@ export function listLoadAdvice(overview: ClusterOverview): readonly Advice[] {
       const { eventLoopPercent, spareCores } = reply.cpuLoad;
       return [{ id: node.nodeId, eventLoopPercent, spareCores }];
     });
-  return [...adviseSplit(overview, measured), ...adviseInstances(measured)];
+  return [
+    ...adviseOnHotKey(overview, measured),
+    ...adviseSplit(overview, measured),
+    ...adviseInstances(measured),
+  ];
+}
+
+/** Points to a key that dominates its shard, if a busy node receives its requests or leads that shard. */
+function adviseOnHotKey(
+  { topology, nodes, groups }: ClusterOverview,
+  measured: readonly MeasuredNode[],
+): Advice[] {
+  if (!ClusterFeatures.at(topology.level ?? 0).has('keyStatistics')) return [];
+  const busy = new Set(measured.filter(isBusy).map(({ id }) => id));
+  for (const { node, reply } of nodes) {
+    if (!reply?.hotKey) continue;
+    const { shardId, share, operationsPerSecond } = reply.hotKey;
+    const leader = groups.find(({ id }) => id === shardId)?.leader?.node ?? 0;
+    const busyNode = [leader, node.nodeId].find((id) => busy.has(id));
+    if (busyNode === undefined || !dominatesShard(share, operationsPerSecond)) continue;
+    return [
+      {
+        kind: 'hot_key',
+        text:
+          `node ${busyNode} is busy, and one key gets ${Math.round(100 * share)} % of the operations ` +
+          `that the clients of node ${node.nodeId} send to shard ${shardId}`,
+        remedy: 'Run `quorate kv hot`, which names the key and its remedy.',
+      },
+    ];
+  }
+  return [];
 }
 
 /** Advises a split for the busiest leader, if another node has at most half of its load. */

@@ -3,7 +3,7 @@
  * writes, reads, scans, jobs and transactions to their own classes.
  */
 import type { GroupId, LogIndex, NodeId } from '../../raft/index.js';
-import type { ShardUsage } from '../../proto/messages.js';
+import type { BigKeysReply, BigKeysRequest, ShardUsage } from '../../proto/messages.js';
 import { toKvError } from '../wire/status.js';
 import type { ClusterFeatures } from '../config/level.js';
 import type { KvError } from '../runtime/errors.js';
@@ -23,6 +23,7 @@ import { ExpirySweep, type ExpirySweepOptions } from './expiry/expiry-sweep.js';
 import { LeaseCheckpointer } from './expiry/leases/lease-checkpointer.js';
 import { LeaseTimers } from './expiry/leases/lease-timers.js';
 import { UnloggedRenewals } from './expiry/leases/unlogged-renewals.js';
+import { readBigKeysPage } from './reads/big-keys.js';
 import { beginKeyCheck, type KeyCheck } from './reads/key-check.js';
 import { KeyCounter, type ShardKeys } from './reads/key-counter.js';
 import { LogTime } from './base/log-time.js';
@@ -30,7 +31,7 @@ import { listStepSlots, type MigrationStep } from './migration/migration-step.js
 import type { PinStep } from './migration/pin-step.js';
 import { BackupSnapshot } from './export/backup-snapshot.js';
 import { ReadGate, type ReadLevel } from './reads/read-gate.js';
-import { notBootstrappedError, notLeadingError } from './base/shard-errors.js';
+import { notBootstrappedError, notLeadingError, readError } from './base/shard-errors.js';
 import type { ShardMachine } from './apply/shard-machine.js';
 import { ShardReads, type ReadCallback } from './reads/shard-reads.js';
 import { ShardScans, type ScanCallback, type ScanPageRequest } from './reads/shard-scans.js';
@@ -488,6 +489,17 @@ export class Shard {
 
   countKeys(withExpiring = false): Promise<Required<ShardKeys>> {
     return this.keyCounter.count(withExpiring);
+  }
+
+  /** Reads one page of a search for the largest keys, on any replica. Rejects with KvError. */
+  async findBigKeys(request: BigKeysRequest): Promise<BigKeysReply> {
+    const { machine, clock, gate } = this;
+    await gate.waitForReadIndex();
+    const { loadCount } = machine;
+    const logTimeMs = Math.max(machine.logTimeMs, this.nowMs);
+    const reply = await readBigKeysPage({ machine, clock, logTimeMs }, request);
+    if (gate.wasStateReplacedSince(loadCount)) throw readError('restoring');
+    return reply;
   }
 
   /** Counts, linearizably, the slots and decision records that prevent removal (T6). Rejects with KvError. */

@@ -8,6 +8,9 @@
  */
 import { slotCount, slotOf, type Slot } from './slot.js';
 
+/** The maximum length of a pinned key or prefix, equal to the default key size limit. */
+export const pinKeyBytesMax = 4096;
+
 export interface PinRule {
   /** The pin's slot number, which is never reused for another pin. */
   readonly slot: Slot;

@@ -100,6 +100,8 @@ export const rpc = {
   takeHash: defineRpc('Admin/TakeHash', { permission: 'operate', leaderOf: 'groupId' }),
   replicaHash: defineRpc('Admin/ReplicaHash', { permission: 'operate' }),
   shardFigures: defineRpc('Admin/ShardFigures', { permission: 'user', leaderOf: 'shardId' }),
+  hotKeys: defineRpc('Admin/HotKeys', { permission: 'keys' }),
+  bigKeys: defineRpc('Admin/BigKeys', { permission: 'keys', timeoutMs: 4000 }),
   flushShard: defineRpc('Admin/FlushShard', {
     permission: 'node',
     leaderOf: 'shardId',

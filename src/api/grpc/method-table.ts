@@ -61,7 +61,7 @@ export type MethodTable = ReadonlyMap<string, MethodRow>;
  * resolves to the reply, or rejects with KvError.
  */
 export type AdminMethods = Readonly<
-  Record<string, (request: object, forwarded: boolean) => Promise<object>>
+  Record<string, (request: object, forwarded: boolean, access?: Call['access']) => Promise<object>>
 >;
 
 export interface MethodTableOptions {
@@ -136,7 +136,7 @@ function* listAdminRows(options: MethodTableOptions): Iterable<[string, AdminRow
       const request = decodeRequest({ request: requests }, bytes);
       if (accessControl?.isEnabled === true && audited === true && !forwarded)
         onChange?.(access?.user, name, request);
-      return replies.encode(await method(request, forwarded));
+      return replies.encode(await method(request, forwarded, access));
     };
     yield [path, { kind: 'admin', servedBy: 'grpc-js', messageBytesMax, handle }];
   }

@@ -3,6 +3,7 @@
  * describe the topology.
  */
 import { invalid, noClusterMessage } from '../../runtime/errors.js';
+import type { UserPermissions } from '../../auth/access.js';
 import { formatClusterIdentity } from '../../router/admission/cluster-guard.js';
 import type {
   GetTopologyRequest,
@@ -31,10 +32,14 @@ import {
 import { rpc, type RpcKey, type RpcReply, type RpcRequest } from '../../wire/rpc.js';
 import type { AdminMethods } from '../grpc/method-table.js';
 
-/** Handles a decoded request, and fails with KvError. `forwarded` is true if a node relayed it. */
+/**
+ * Handles a decoded request, and fails with KvError. `forwarded` is true if a node relayed it.
+ * `access` is undefined if the caller is a node, or if access control is off.
+ */
 type AdminHandler<Key extends RpcKey> = (
   request: RpcRequest<Key>,
   forwarded: boolean,
+  access?: UserPermissions,
 ) => DeepReadonly<RpcReply<Key>> | Promise<DeepReadonly<RpcReply<Key>>>;
 
 /** A reply is only encoded, so it may share immutable data. */
@@ -68,12 +73,13 @@ export function createAdminMethods(
   // The cast is safe, because each request was decoded with the codec of its handler's row.
   const all = [...Object.entries(handlers), ...viaLeader] as [
     RpcKey,
-    (request: object, forwarded: boolean) => object,
+    (request: object, forwarded: boolean, access?: UserPermissions) => object,
   ][];
   return Object.fromEntries(
     all.map(([key, handle]) => [
       rpc[key].name.slice('Admin/'.length),
-      async (request: object, forwarded: boolean) => Promise.resolve(handle(request, forwarded)),
+      async (request: object, forwarded: boolean, access?: UserPermissions) =>
+        Promise.resolve(handle(request, forwarded, access)),
     ]),
   );
 }

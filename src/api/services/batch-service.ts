@@ -18,6 +18,7 @@ import {
 } from '../../../proto/messages.js';
 import type { KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
+import type { KeySampler } from '../../observe/key-sampler.js';
 import type { UnsafeRetryReporter } from '../../observe/unsafe-retries.js';
 import type { Call } from '../../shard/base/call.js';
 import { adaptRetriedResult } from '../grpc/retried-call.js';
@@ -100,6 +101,7 @@ export interface BatchServiceOptions extends RpcEnvironment {
   /** Called when a client's batch starts. Returns a callback for the end of the batch. */
   readonly onBatch?: () => (operations: number, errors: number) => void;
   readonly onUnsafeRetry?: UnsafeRetryReporter;
+  readonly keySampler?: KeySampler;
 }
 
 function isReadOperation(operation: Parameters<typeof unwrapOperation>[0]): boolean {
@@ -184,7 +186,7 @@ export class BatchService {
     } else if (call.reservation?.isRefused === true) {
       reject(call.reservation.createError(), undefined);
     } else {
-      const { router, limits, clock, onBatch } = this.options;
+      const { clock, onBatch } = this.options;
       const record = call.forwarded ? undefined : onBatch?.();
       const onReply = (reply: BatchReply): void => {
         let [answered, errors] = [operations.length, 0];
@@ -196,7 +198,7 @@ export class BatchService {
         record?.(answered, errors);
         done(reply);
       };
-      new BatchExecution(router, limits, request, call, onReply).start(clock, (error) => {
+      new BatchExecution(this.options, request, call, onReply).start(clock, (error) => {
         if (!isRedirect(error?.code ?? '', error?.fields ?? {}))
           record?.(operations.length, operations.length);
         reject(error, undefined);
@@ -231,20 +233,22 @@ class BatchExecution {
   private readonly replyPositions = new Map<Slot, SlotPosition>();
   private readonly router: Router;
   private readonly limits: ApiLimits;
+  /** A forwarded batch has no sampler, because the node that sent it has counted its keys. */
+  private readonly keySampler: KeySampler | undefined;
   private readonly operations: readonly OperationMessage[];
   private readonly request: BatchRequest;
   private readonly call: Call;
   private readonly onReply: (reply: BatchReply) => void;
 
   constructor(
-    router: Router,
-    limits: ApiLimits,
+    { router, limits, keySampler }: BatchServiceOptions,
     request: BatchRequest,
     call: Call,
     done: (reply: BatchReply) => void,
   ) {
     this.router = router;
     this.limits = limits;
+    this.keySampler = call.forwarded ? undefined : keySampler;
     this.request = request;
     this.isMerged = request.merged === true;
     this.operations = request.operations ?? [];
@@ -306,6 +310,7 @@ class BatchExecution {
     const body = requireOperationBody(message);
     if (this.call.access !== undefined) authorizeOperation(this.call.access, body);
     const { key, header } = body.request;
+    this.keySampler?.count(key, isWrite(body));
     const home = slotOf(key);
     const slot = this.router.findSlot(key);
     const own = decodeToken(header, this.router.clusterId, home);

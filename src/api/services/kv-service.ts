@@ -6,6 +6,7 @@
 import { type RpcMethod } from '../../../proto/definitions.js';
 import type { ReplyHeader, RequestHeader } from '../../../proto/messages.js';
 import type { Clock } from '../../runtime/clock.js';
+import type { KeySampler } from '../../observe/key-sampler.js';
 import type { UnsafeRetryReporter } from '../../observe/unsafe-retries.js';
 import type { Write } from '../../shard/apply/command.js';
 import { listWriteKeys, readsLeaseMembers } from '../../shard/apply/commands/write-slot.js';
@@ -99,6 +100,7 @@ export class KvService {
   private readonly limits: ApiLimits;
   private readonly clock: Clock;
   private readonly onUnsafeRetry: UnsafeRetryReporter | undefined;
+  private readonly keySampler: KeySampler | undefined;
 
   constructor(options: {
     readonly router: Router;
@@ -107,6 +109,7 @@ export class KvService {
     readonly txnAdmission?: TxnAdmission;
     readonly replyMemory?: ReplyMemory;
     readonly onUnsafeRetry?: UnsafeRetryReporter;
+    readonly keySampler?: KeySampler;
   }) {
     this.router = options.router;
     this.txnAdmission = options.txnAdmission;
@@ -114,6 +117,7 @@ export class KvService {
     this.limits = options.limits;
     this.clock = options.clock;
     this.onUnsafeRetry = options.onUnsafeRetry;
+    this.keySampler = options.keySampler;
     const guarded = (method: UnaryMethod): UnaryMethod => catchErrors(method.bind(this));
     this.unaryMethods = new Map([
       [rpc.get.path, guarded(this.handleGet)],
@@ -136,6 +140,8 @@ export class KvService {
     const { redirect, mapVersion, wantPositions } = readRequestOptions(request.header, call);
     if (call.forwarded) call.isReadOnly = true;
     if (request.withoutValue === true) call.ignoresValues = true;
+    const asksOnlyForTime = request.withoutValue === true && request.header?.wantLogTime === true;
+    if (!asksOnlyForTime) this.countKey(call, request.key, false);
     this.router.read(
       {
         // List the fields explicitly: an object spread here costs 8 % of a read's CPU time.
@@ -167,6 +173,11 @@ export class KvService {
     );
   }
 
+  /** Counts an operation for `quorate kv hot`, unless the node that forwarded it has done so. */
+  private countKey(call: Call, key: Uint8Array, isWrite: boolean): void {
+    if (!call.forwarded) this.keySampler?.count(key, isWrite);
+  }
+
   /** Creates the handler of the Put, Delete or Increment RPC. */
   private createWriteHandler(kind: WriteKind): UnaryMethod {
     const { reply, ...codecs } = writeRpcs[kind];
@@ -177,6 +188,7 @@ export class KvService {
       const body = { kind, request } as WriteBody;
       const write = parseWrite(body, this.limits);
       if (call.access !== undefined) authorizeOperation(call.access, body);
+      this.countKey(call, request.key, true);
       this.dispatchWrite(
         call,
         { header: request.header, write, key: request.key, reply: encode },
@@ -206,6 +218,9 @@ export class KvService {
       key,
       reply: (result, header, send) => {
         const { succeeded, results, revision } = expectKind(result, 'transaction');
+        for (const each of request.compare ?? []) this.countKey(call, each.key, false);
+        for (const each of succeeded ? operation.then : operation.else)
+          this.countKey(call, each.key, each.kind !== 'get');
         const messages = results.map((each) => toResultMessage(each, undefined));
         const reply = { header, succeeded, results: messages, revision };
         // The values count toward the call's memory, because a large reply is encoded over several

@@ -9,6 +9,7 @@ import {
   putCommand,
   scanCommand,
 } from './kv-commands.js';
+import { bigCommand, hotCommand } from './key-statistics.js';
 import { addLoadAndDumpCommands } from './load-dump.js';
 import { withClientFlags, type ClientFlags } from '../options.js';
 import { runShell } from './shell.js';
@@ -27,6 +28,8 @@ export function kvCommand(): Command {
   kv.addCommand(scanCommand());
   kv.addCommand(countCommand());
   kv.addCommand(watchCommand());
+  kv.addCommand(hotCommand());
+  kv.addCommand(bigCommand());
   addLoadAndDumpCommands(kv);
   withClientFlags(
     kv.command('shell').description('open an interactive prompt for these commands'),

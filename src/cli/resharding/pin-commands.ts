@@ -28,6 +28,7 @@ const propagationTimeoutMs = 10_000;
 
 interface PinFlags extends ClientFlags {
   readonly prefix?: string;
+  readonly base64?: boolean;
   readonly shard: string;
   readonly wait?: boolean;
 }
@@ -44,6 +45,7 @@ export function addPinCommands(slot: Command): void {
       '--prefix <prefix>',
       "pin all keys with this prefix instead of one key; it must contain a complete hash tag such as '{user:42}'",
     )
+    .option('--base64', 'the key or prefix is given in base64')
     .requiredOption('--shard <id>', 'target shard')
     .option('--wait', 'wait until the target shard has the keys')
     .addHelpText(
@@ -54,7 +56,7 @@ lock's queue.
 With --wait the exit code is 3 if the keys could not be moved.`,
     )
     .action((key: string | undefined, flags: PinFlags) => {
-      const named = parsePinTarget(key, flags.prefix);
+      const named = parsePinTarget(key, flags);
       const shard = parseInteger('--shard', flags.shard, 1, 0xffff_ffff);
       return withClient(flags, async (client) => {
         const { pin } = await submitMetadataChange(client, flags, {
@@ -67,9 +69,10 @@ With --wait the exit code is 3 if the keys could not be moved.`,
     });
   withClientFlags(slot.command('unpin [key]').description('return pinned keys to their hash slot'))
     .option('--prefix <prefix>', 'pinned prefix, instead of a key')
+    .option('--base64', 'the key or prefix is given in base64')
     .option('--wait', 'wait until the hash slot has the keys')
     .action((key: string | undefined, flags: UnpinFlags) => {
-      const named = parsePinTarget(key, flags.prefix);
+      const named = parsePinTarget(key, flags);
       return withClient(flags, async (client) => {
         const { pin } = await submitMetadataChange(client, flags, { kind: 'unpinKeys', ...named });
         if (flags.wait === true) await waitForPin(client, pin, (each) => each === undefined);
@@ -79,14 +82,18 @@ With --wait the exit code is 3 if the keys could not be moved.`,
 
 function parsePinTarget(
   key: string | undefined,
-  prefix: string | undefined,
+  { prefix, base64 = false }: UnpinFlags,
 ): { readonly key: string; readonly isPrefix: boolean } {
   const named = key ?? prefix;
   if (named === undefined || (key !== undefined && prefix !== undefined))
     throw new UsageError(
       'name a key or a prefix, e.g. quorate slot pin user:42, or --prefix {user:42}',
     );
-  const bytes = Buffer.from(named, 'utf8');
+  const bytes = Buffer.from(named, base64 ? 'base64' : 'utf8');
+  if (base64 && bytes.toString('base64') !== named)
+    throw new UsageError(
+      `with --base64, the name must be padded base64 such as /wA=, got '${named}'`,
+    );
   return { key: bytes.toString('base64'), isPrefix: prefix !== undefined };
 }
 

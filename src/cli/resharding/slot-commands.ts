@@ -78,7 +78,7 @@ function addHotSlotsCommand(slot: Command): void {
     .option('--by <what>', `sort order: ${hotSlotSortOrders.join(', ')}`, 'operations')
     .addHelpText(
       'after',
-      '\nCounts the operations that the leader of each shard answered in its last full ten seconds.',
+      '\nCounts the operations that the leader of each shard answered in its last full ten seconds.\n`quorate kv hot` and `quorate kv big` name the keys.',
     )
     .action((flags: HotSlotFlags) => {
       const limit = parseInteger('--limit', flags.limit, 1, slotCount);

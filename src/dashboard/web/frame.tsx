@@ -7,6 +7,7 @@ import { Age, Badge, Empty, Notice } from './components/status.js';
 import { Sentence } from './components/text.js';
 import { ChartsPage } from './pages/charts.js';
 import { NodePage, NotFound, ShardPage } from './pages/details.js';
+import { HotspotsPage } from './pages/hotspots.js';
 import { KeysPage } from './pages/keys.js';
 import { MigrationsPage } from './pages/migrations.js';
 import { OverviewPage } from './pages/overview.js';
@@ -25,6 +26,7 @@ const sections = {
   migrations: MigrationsPage,
   charts: ChartsPage,
   keys: KeysPage,
+  hotspots: HotspotsPage,
 } satisfies Partial<Record<IconName, () => JSX.Element>>;
 type Section = keyof typeof sections;
 const sectionNames = Object.keys(sections) as readonly Section[];

@@ -3,6 +3,7 @@
  * prefix, which can move to another shard on its own. topology/pins.ts describes the states of a
  * pin.
  */
+import { pinKeyBytesMax } from '../../slots/pins.js';
 import { slotCount, pinSlotMax, type Slot } from '../../slots/slot.js';
 import type { CommandOf, Rejection } from './schema.js';
 import {
@@ -25,7 +26,6 @@ import {
   describePin,
   findOverlappingPin,
   findSlotOwner,
-  pinKeyBytesMax,
   pinsMax,
   pinsPerSlotMax,
   findPinInTransition,

@@ -20,8 +20,6 @@ import type { PinRecord, Topology } from './topology.js';
  */
 export const pinsMax = 1000;
 export const pinsPerSlotMax = 16;
-/** The maximum length of a pinned key or prefix, equal to the default key size limit. */
-export const pinKeyBytesMax = 4096;
 
 export function decodePinKey({ key }: Pick<PinRecord, 'key'>): Uint8Array {
   return Buffer.from(key, 'base64');

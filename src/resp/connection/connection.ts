@@ -42,6 +42,7 @@ import {
 } from '../commands/command-table.js';
 import { dispatchCommand } from '../execution/dispatch.js';
 import { findDatabaseLevelError } from '../definition/database-level.js';
+import { isRedirectCode, sampleKeys } from '../definition/key-samples.js';
 import { keepsConnectionOrder } from '../definition/plain-port.js';
 import { formatEndpoint } from '../clients/client-registry.js';
 import { WaitingCommands } from './waiting-commands.js';
@@ -425,6 +426,11 @@ export class RespConnection implements ConnectedClient {
   private passToTransaction(command: Command, argv: Argv): void {
     const { memoryBytes } = this.transaction;
     const decision = this.transaction.handleCommand(command, argv, this.context);
+    this.countKeys(
+      command,
+      extractKeys(command, argv),
+      decision.kind === 'reply' ? decision.reply : noReply,
+    );
     if (decision.kind === 'reply') this.queueReply(decision.reply);
     else
       this.startCommand(decision.command, argv, decision.keys, {
@@ -478,6 +484,8 @@ export class RespConnection implements ConnectedClient {
     const done = (answer: Reply): void => {
       const { slowLog, wallMs } = this.context;
       const durationMs = recordResult(this.countError(answer));
+      // The commands of a transaction were counted when they were queued.
+      if (queued === undefined) this.countKeys(command, keys, answer);
       // The time that a blocking command waits for data is not a latency.
       if (slowLog.isSlow(durationMs) && !isBlocked)
         slowLog.add({ command, argv, client: this, user, durationMs, wallMs: wallMs() });
@@ -525,6 +533,12 @@ export class RespConnection implements ConnectedClient {
       this.flow.replies.finish(barrier, noBytes);
       this.scheduleFlush();
     });
+  }
+
+  /** Counts a command's keys for `quorate kv hot`, unless the reply sends the client to another node. */
+  private countKeys(command: Command, keys: readonly Buffer[], reply: Reply): void {
+    if (!isRedirectCode(getErrorCode(reply)))
+      sampleKeys(this.context.keySampler, command, keys, this.database);
   }
 
   /** Counts the reply if it is an error. Returns its error code, or ''. */

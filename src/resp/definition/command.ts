@@ -7,6 +7,7 @@
 import type { AccessControl, UserPermissions } from '../../auth/access.js';
 import type { ClusterFeatures } from '../../config/level.js';
 import type { ApiLimits } from '../../config/limits.js';
+import type { PendingSamples, SampleSink } from '../../observe/key-sampler.js';
 import type { ClientState } from '../clients/client-state.js';
 import type { Argv } from '../protocol/arguments.js';
 import type { KeyspaceNotifier } from '../pubsub/keyspace-notifier.js';
@@ -86,6 +87,8 @@ export interface CommandContext {
   /** The connections of this node. */
   readonly clients: ClientRegistry;
   readonly slowLog: SlowLog;
+  /** Samples the keys of commands for `quorate kv hot`. */
+  readonly keySampler: SampleSink;
   /** Counts followers for WAIT. */
   readonly replicaWaits: ReplicaWaits;
   /**
@@ -275,7 +278,7 @@ export type SlotHandler = (
 /** What the node that executes a job provides to it. */
 export type JobHost = Pick<
   CommandContext,
-  'broker' | 'notifier' | 'info' | 'features' | 'replyMemory' | 'peers'
+  'broker' | 'notifier' | 'info' | 'features' | 'replyMemory' | 'peers' | 'keySampler'
 >;
 
 /** Describes the plain port to the node that executes a job of one of its clients. */
@@ -292,6 +295,8 @@ export interface JobContext {
   readonly limits: ApiLimits;
   readonly info: CommandContext['info'];
   readonly outbox: Outbox;
+  /** Holds the sampled keys of the commands that scripts call, until the job commits. */
+  readonly samples: PendingSamples;
   /** The scripts of the whole cluster. Undefined for a client of the cluster port. */
   readonly scripts?: Peers['scripts'] | undefined;
   /** Undefined for a client of the cluster port. */

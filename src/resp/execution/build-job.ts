@@ -5,6 +5,7 @@
 import type { UserPermissions } from '../../auth/access.js';
 import { ClusterFeatures } from '../../config/level.js';
 import { type ApiLimits, defaultRequestBytesMax } from '../../config/limits.js';
+import { PendingSamples } from '../../observe/key-sampler.js';
 import { invalid } from '../../runtime/errors.js';
 import { checkKey, isValidKey, overLimitError } from '../../router/messages/convert.js';
 import { ReplyReservation } from '../../router/memory/reply-memory.js';
@@ -101,6 +102,7 @@ export function buildJobRequest(
       onCommitted: (position) => {
         job?.outbox.send(position);
         appendReport?.();
+        job?.samples.commit();
       },
       isExclusive: slotJob.watchedAt?.some((position) => position !== '') === true,
       blocking,
@@ -119,12 +121,14 @@ export function buildJobRequest(
 
 function createJobContext(
   { plainPort }: SlotJob,
-  { broker, notifier, info, peers }: JobHost,
+  { broker, notifier, info, peers, keySampler }: JobHost,
   permissions: UserPermissions | undefined,
   limits: ApiLimits,
 ): JobContext {
   const outbox = new Outbox(broker, notifier, limits.redisRequestBytesMax);
-  return { permissions, limits, plainPort, scripts: plainPort && peers?.scripts, info, outbox };
+  const scripts = plainPort && peers?.scripts;
+  const samples = new PendingSamples(keySampler);
+  return { permissions, limits, plainPort, scripts, info, outbox, samples };
 }
 
 /** Throws KvError if a job declares too many keys. */

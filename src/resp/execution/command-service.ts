@@ -20,7 +20,8 @@ import { databaseCount } from '../../slots/databases.js';
 import { rpc } from '../../wire/rpc.js';
 import { toKvError } from '../../wire/status.js';
 import { checkPermission } from '../definition/permissions.js';
-import { matchesArity, type JobHost } from '../definition/command.js';
+import { sampleKeys } from '../definition/key-samples.js';
+import { extractKeys, matchesArity, type JobHost } from '../definition/command.js';
 import { findCommand } from '../commands/command-table.js';
 import { findDatabaseLevelError } from '../definition/database-level.js';
 import type { Argv } from '../protocol/arguments.js';
@@ -101,6 +102,7 @@ export function createCommandMethod(options: CommandMethodOptions): UnaryMethod 
         return;
       }
       resolved.add(argv);
+      if (!call.forwarded) sampleCommand(options, argv, database);
       if (work.charge(argv.length * cheapStepUnits)) await work.pause();
     }
     const registerWait: ReceivedJob['registerWait'] = () =>
@@ -112,6 +114,11 @@ export function createCommandMethod(options: CommandMethodOptions): UnaryMethod 
       done(toKvError(error), undefined);
     });
   };
+}
+
+function sampleCommand({ keySampler }: JobHost, argv: Argv, database: number): void {
+  const command = findCommand(argv[0]);
+  if (command !== undefined) sampleKeys(keySampler, command, extractKeys(command, argv), database);
 }
 
 function decodeSmallRequest(bytes: Uint8Array): readonly [CommandRequest, readonly Argv[]] {
@@ -138,10 +145,18 @@ function executeJob(
   done: UnaryDone,
 ): void {
   const { router, jobs, limits, broker, notifier, info, onDenied, features } = options;
-  const { replyMemory } = options;
+  const { replyMemory, keySampler } = options;
   const ticket = decodeTicket(request);
   const built = buildJobRequest(slotJob, limits, {
-    host: { broker, notifier, info, features, replyMemory, peers: options.getPeers?.() },
+    host: {
+      broker,
+      notifier,
+      info,
+      features,
+      replyMemory,
+      keySampler,
+      peers: options.getPeers?.(),
+    },
     getPermissions: () => findPermissions(call, request.grant, onDenied),
   });
   if (call.forwarded) call.isReadOnly = built.isRead;

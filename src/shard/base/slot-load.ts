@@ -2,12 +2,10 @@
  * Counts the reads and writes of each slot in fixed time windows, so that the leader can report hot
  * slots.
  */
+import { loadWindowMs } from '../../observe/key-sampler.js';
 import type { Clock } from '../../runtime/clock.js';
 import type { Slot } from '../../slots/slot.js';
 import { SlotTable } from '../../slots/slot-table.js';
-
-/** The length of the window over which rates are computed. */
-const windowMs = 10_000;
 
 export class SlotLoad {
   private readonly clock: Clock;
@@ -34,14 +32,14 @@ export class SlotLoad {
    */
   rotateWindow(): void {
     const elapsedMs = this.clock.monotonicMs() - this.windowStartMs;
-    if (elapsedMs < windowMs) return;
-    this.previousCounts = elapsedMs < 2 * windowMs ? this.currentCounts : new SlotTable();
+    if (elapsedMs < loadWindowMs) return;
+    this.previousCounts = elapsedMs < 2 * loadWindowMs ? this.currentCounts : new SlotTable();
     this.currentCounts = new SlotTable();
-    this.windowStartMs += Math.floor(elapsedMs / windowMs) * windowMs;
+    this.windowStartMs += Math.floor(elapsedMs / loadWindowMs) * loadWindowMs;
   }
 
   /** Returns a slot's operations per second in the last complete window. */
   getRate(slot: Slot): number {
-    return ((this.previousCounts.get(slot) ?? 0) * 1000) / windowMs;
+    return ((this.previousCounts.get(slot) ?? 0) * 1000) / loadWindowMs;
   }
 }

@@ -98,6 +98,9 @@ const cases: Readonly<Record<string, readonly [firing: Series, silent: Series]>>
     [`${syncBucket}{le="+Inf"}`]: '0+100x9',
   }),
   EventLoopStalls: vary('quorate_event_loop_delay_seconds{quantile="0.999"}', '0.3x9', '0.1x9'),
+  HotKey: vary('quorate_hot_key_share_ratio', '0.3x9', '0.2x9', {
+    quorate_hot_key_operations_per_second: '5001x9',
+  }),
   MemoryNearLimit: vary('process_resident_memory_bytes', '91x9', '90x9', {
     quorate_memory_limit_bytes: '100x9',
   }),

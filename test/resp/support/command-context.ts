@@ -70,6 +70,7 @@ export function createTestContext(overrides: Partial<TestContext> = {}): TestCon
     scanCursors: new ScanCursors(),
     clients: new ClientRegistry(() => ++lastClientId),
     slowLog: new SlowLog(parameters),
+    keySampler: { drawWeight: () => 0, add: notTested },
     replicaWaits: new ReplicaWaits({ clock, listShards: () => [], fetchReplication: notTested }),
     accessControl: new AccessControl({
       permissions: () => emptyPermissions,

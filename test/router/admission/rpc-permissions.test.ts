@@ -44,6 +44,8 @@ const expected: Readonly<Record<string, RpcPermission>> = {
   'Admin/Status': 'user',
   'Admin/GetTopology': 'user',
   'Admin/PlanRebalance': 'user',
+  'Admin/HotKeys': 'keys',
+  'Admin/BigKeys': 'keys',
   'Admin/ShardFigures': 'user',
   'Admin/Stats': 'user',
   'Admin/PreviewChange': 'operate',

@@ -43,22 +43,35 @@ export function KeysPage(): JSX.Element {
       {mode === 'full' && readablePrefixes.length > 0 ? (
         <KeyBrowser prefixes={readablePrefixes} />
       ) : (
-        <div class="card">
-          <Empty icon="lock" title="Keys are hidden">
-            {mode === 'full' ? (
-              'Your roles do not allow reading any key. An administrator can change that.'
-            ) : (
-              <>
-                This dashboard is view-only. It shows keys once the cluster has access control (
-                <code>quorate auth enable</code>), or if the node runs with{' '}
-                <code>--dashboard full</code>.
-              </>
-            )}
-          </Empty>
-        </div>
+        <HiddenKeys />
       )}
     </>
   );
+}
+
+/** Explains why the viewer sees no keys. */
+export function HiddenKeys(): JSX.Element {
+  const { mode } = useDashboard().session;
+  return (
+    <div class="card">
+      <Empty icon="lock" title="Keys are hidden">
+        {mode === 'full' ? (
+          'Your roles do not allow reading any key. An administrator can change that.'
+        ) : (
+          <>
+            This dashboard is view-only. It shows keys once the cluster has access control (
+            <code>quorate auth enable</code>), or if the node runs with{' '}
+            <code>--dashboard full</code>.
+          </>
+        )}
+      </Empty>
+    </div>
+  );
+}
+
+/** Shows a key in a list, where a long one is cut off. */
+export function KeyName({ name }: { readonly name: Base64 }): JSX.Element {
+  return <Bytes base64={name.slice(0, listedBase64Max)} isCutOff={name.length > listedBase64Max} />;
 }
 
 function KeyBrowser({ prefixes }: { readonly prefixes: readonly Base64[] }): JSX.Element {
@@ -144,7 +157,7 @@ function Results({ search, liveness, selected, onSelect, onMore }: ResultsProps)
           aria-current={key === selected}
           onClick={() => onSelect(key)}
         >
-          <Bytes base64={key.slice(0, listedBase64Max)} isCutOff={key.length > listedBase64Max} />
+          <KeyName name={key} />
         </button>
       ),
       'wrap',

@@ -23,6 +23,7 @@ import {
   rethrowForClient,
 } from '../support/undeclared-keys.js';
 import { countKeyLookups } from '../../definition/key-lookups.js';
+import { sampleKeys } from '../../definition/key-samples.js';
 import { checkPermission, hasPermission } from '../../definition/permissions.js';
 import type { Reply } from '../../protocol/reply.js';
 
@@ -68,6 +69,7 @@ export function callCommand(argv: Argv, scope: CallScope): Awaitable<Reply> {
     } catch (cause) {
       rethrowForClient(cause);
     }
+  if (job !== undefined) sampleKeys(job.samples, command, keys, keyspace.database);
   const args = argv.slice(1);
   const run = (): Awaitable<Reply> => {
     keyspace.useTimeOf?.(keys[0], command.group === 'stream');
