@@ -28,6 +28,14 @@ export const dashboardMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: "configuredMode ?? 'full'",
   },
   {
+    file: 'src/shard/reads/big-keys.ts',
+    checks: [tests('shard/reads/big-keys')],
+    name: 'big-keys-resume-anywhere',
+    breaks: 'A search for big keys resumes at a key that the caller may not read (D660)',
+    find: 'this.skipToPrefix(keySuccessor(decodeSlotKey(last.key).userKey))',
+    replace: 'keySuccessor(decodeSlotKey(last.key).userKey)',
+  },
+  {
     ...actions,
     name: 'dashboard-stale-preview',
     breaks: 'An action runs although the cluster has changed since its preview (D106)',
