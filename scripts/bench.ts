@@ -26,6 +26,7 @@ import { compareRedisWithCommit, compareWithRedis } from './bench/compare/redis-
 import { compareWithCommit, compareWithEtcd } from './bench/compare/grpc-comparisons.js';
 import { measureScale } from './bench/scenarios/scale-cluster.js';
 import { measureTopologies } from './bench/scenarios/scale-topology.js';
+import { measureKeySampling } from './bench/scenarios/key-sampling.js';
 import { measureLargeWrites } from './bench/scenarios/large-writes.js';
 import { measureStreams } from './bench/scenarios/streams.js';
 import { measureImport } from './bench/scenarios/redis-import.js';
@@ -102,6 +103,7 @@ const scenarios: Readonly<Record<string, (options: BenchOptions) => Promise<void
   sizes: measureLargeValues,
   'large-writes': measureLargeWrites,
   streams: measureStreams,
+  sampling: measureKeySampling,
   history: measureHistoryCost,
   watch: measureWatchLatency,
   watchers: measureWatchCost,
