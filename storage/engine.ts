@@ -177,6 +177,11 @@ export interface EngineScan {
   close(): Promise<void>;
 }
 
+export interface ScanOptions {
+  /** If true, a bad block fails only the scan, with `ScanCorrupt`, and does not break the engine (D634). */
+  readonly toleratesCorruption?: boolean;
+}
+
 export interface Engine {
   /** Reads the values of `keys` atomically and in order. A missing key yields undefined. */
   getMany(keys: readonly Uint8Array[]): Promise<readonly (Uint8Array | undefined)[]>;
@@ -204,7 +209,7 @@ export interface Engine {
    * Opens a scan of `range`. The scan's point in time lies between this call and its result, so the caller
    * must keep the range unchanged until then (D82).
    */
-  openScan(range: KeyRange): Promise<EngineScan>;
+  openScan(range: KeyRange, options?: ScanOptions): Promise<EngineScan>;
   /**
    * Runs a task, and resolves once its writes are visible to all reads (D83). Until then, the caller must
    * neither read nor change the keys that the task writes. An exception of the task does not break the engine.
@@ -248,6 +253,11 @@ export interface Engine {
 /** A read or write failed, or data is corrupt, so the node must stop. `cause` holds the original error. */
 export class EngineFailure extends Error {
   override readonly name = 'EngineFailure';
+}
+
+/** Thrown when a scan that tolerates corruption reads a bad block. The scan must not be read further. */
+export class ScanCorrupt extends Error {
+  override readonly name = 'ScanCorrupt';
 }
 
 /** Thrown when an engine, iterator or engine snapshot is used after `close()`. */

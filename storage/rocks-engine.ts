@@ -25,6 +25,7 @@ import {
   type TaskOptions,
   type KeyRange,
   type ReclaimOptions,
+  type ScanOptions,
   type SnapshotOptions,
   type SnapshotPageOptions,
 } from './engine.js';
@@ -280,9 +281,9 @@ export class RocksEngine implements Engine {
     return this.runSync('read', () => this.reads.monitor.watch(keys, read));
   }
 
-  async openScan(range: KeyRange): Promise<EngineScan> {
+  async openScan(range: KeyRange, options: ScanOptions = {}): Promise<EngineScan> {
     this.flushBuffer();
-    return this.tasks.openScan(range);
+    return this.tasks.openScan(range, options);
   }
 
   async runTask<I, O>(task: EngineTask<I, O>, input: I, options: TaskOptions): Promise<O> {

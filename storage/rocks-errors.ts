@@ -1,6 +1,6 @@
 /** Turns the errors of the RocksDB binding into errors that name the directory and a remedy. */
 import { join } from 'node:path';
-import { EngineFailure } from './engine.js';
+import { EngineFailure, ScanCorrupt } from './engine.js';
 import { findLockHolder } from './lock-holder.js';
 
 /** Thrown when another running process has locked the engine's directory. */
@@ -23,6 +23,12 @@ export const fileLimitRemedy =
 function describeError(error: unknown): string {
   if (!(error instanceof Error)) return String(error);
   return error.cause instanceof Error ? `${error.message}: ${error.cause.message}` : error.message;
+}
+
+/** Returns a `ScanCorrupt` if RocksDB has reported a bad block, and otherwise undefined. */
+export function findCorruption(cause: unknown): ScanCorrupt | undefined {
+  const text = describeError(cause);
+  return /\bCorruption\b/.test(text) ? new ScanCorrupt(text, { cause }) : undefined;
 }
 
 export function createLockedError(directory: string, options?: ErrorOptions): EngineLocked {

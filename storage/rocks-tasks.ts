@@ -14,6 +14,7 @@ import {
   type TaskOptions,
   type KeyRange,
   type Pair,
+  type ScanOptions,
   type ScanTask,
 } from './engine.js';
 import {
@@ -26,6 +27,7 @@ import {
   type TaskOutcome,
   type TaskWrites,
 } from './rocks-task-runner.js';
+import { findCorruption } from './rocks-errors.js';
 import { RocksRangeReader } from './rocks-range-reader.js';
 import { WorkerPool } from './worker-pool.js';
 
@@ -84,10 +86,13 @@ export class RocksTasks {
     return output as O;
   }
 
-  async openScan(range: KeyRange): Promise<EngineScan> {
+  async openScan(range: KeyRange, options: ScanOptions): Promise<EngineScan> {
     this.host.assertUsable();
-    const pairs = this.unwrap(catchBindingError(() => this.readIfSmall(range)));
-    if (pairs === undefined) return this.openThreadScan(range);
+    const pairs = this.unwrap(
+      catchBindingError(() => this.readIfSmall(range)),
+      options,
+    );
+    if (pairs === undefined) return this.openThreadScan(range, options);
     return createArrayScan(pairs, () => {
       this.host.assertUsable();
     });
@@ -114,7 +119,7 @@ export class RocksTasks {
     }
   }
 
-  private async openThreadScan(range: KeyRange): Promise<EngineScan> {
+  private async openThreadScan(range: KeyRange, options: ScanOptions): Promise<EngineScan> {
     const id = ++scansOpened;
     const lease = this.pool.lease();
     let closing: Promise<void> | undefined;
@@ -129,7 +134,7 @@ export class RocksTasks {
       }
     };
     try {
-      this.unwrap(await lease.call(openScanInThread, { id, range }));
+      this.unwrap(await lease.call(openScanInThread, { id, range }), options);
     } catch (error) {
       lease.release();
       throw error;
@@ -139,14 +144,15 @@ export class RocksTasks {
         this.host.assertUsable();
         if (closing !== undefined) throw new EngineClosed('the scan is closed');
         const call = { id, task: registerExport(task), input };
-        return this.unwrap(await lease.call(stepScanInThread, call)) as O;
+        return this.unwrap(await lease.call(stepScanInThread, call), options) as O;
       },
       close: () => (closing ??= close()),
     };
   }
 
-  private unwrap<O>(outcome: TaskOutcome<O>): O {
+  private unwrap<O>(outcome: TaskOutcome<O>, { toleratesCorruption }: ScanOptions = {}): O {
     if (outcome.kind === 'done') return outcome.result;
-    throw this.host.fail('bulk work', outcome.cause);
+    const corruption = toleratesCorruption === true ? findCorruption(outcome.cause) : undefined;
+    throw corruption ?? this.host.fail('bulk work', outcome.cause);
   }
 }

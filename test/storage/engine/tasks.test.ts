@@ -11,6 +11,7 @@ import {
   EngineFailure,
   MemoryEngine,
   RocksEngine,
+  ScanCorrupt,
   type Engine,
 } from '../../../storage/index.js';
 import { toBindingOptions } from '../../../storage/rocks-options.js';
@@ -285,6 +286,25 @@ describe('engine tasks and scans', function () {
     expect(String(error)).to.match(/bulk work failed: .*(orruption|checksum)/);
     expect(await catchError(put(engine, { a: '1' }))).to.equal(error);
   });
+
+  for (const place of [0, 0.7])
+    it(`D634: survives a bad block at ${place} of a table in a scan that tolerates corruption`, async () => {
+      const options = createOptions();
+      const writer = await openRocks(options);
+      await fill(writer, 10_000);
+      await writer.close();
+      await (await openRocks(options)).close();
+      for (const name of readdirSync(options.directory).filter((file) => file.endsWith('.sst'))) {
+        const table = readFileSync(join(options.directory, name));
+        const at = Math.floor(place * table.length);
+        writeFileSync(join(options.directory, name), table.fill(0x55, at, at + 100));
+      }
+      const engine = await openRocks(options);
+      const opening = engine.openScan(all, { toleratesCorruption: true });
+      const error = await catchError(opening.then((scan) => scan.run(listScan, all)));
+      expect(error).to.be.instanceOf(ScanCorrupt);
+      await put(engine, { a: '1' });
+    });
 
   it('closes with an open scan, after the tasks in flight and its threads have ended', async () => {
     const options = createOptions();
