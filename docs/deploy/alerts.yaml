@@ -23,7 +23,7 @@ groups:
 
       # These four rules cover every problem of `cluster status`, also a shard with no replica left.
       - alert: QuorateClusterCritical
-        expr: max by (job, kind) (quorate_problems{severity="critical"}) > 0
+        expr: max by (job, kind) (quorate_problems{severity="critical",kind!="replicas_differ"}) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -45,6 +45,14 @@ groups:
         annotations:
           summary: The cluster {{ $labels.job }} needs attention because of {{ $labels.kind }}
           description: Run `quorate cluster status`, which names each problem and its remedy.
+
+      - alert: QuorateReplicasDiffer
+        expr: max by (job) (quorate_problems{kind="replicas_differ"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: Replicas of {{ $labels.job }} are damaged, and the cluster cannot repair them by itself
+          description: Run `quorate cluster status`, which names the slots, the intact replicas and the remedy.
 
       - alert: QuorateBackupsFailing
         expr: max by (job) (quorate_problems{kind=~"backup_.*"}) > 0

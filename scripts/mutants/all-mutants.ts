@@ -5,6 +5,7 @@ import { clientMutants } from './client-mutants.js';
 import { chunkMutants } from './chunk-mutants.js';
 import { collectionMutants } from './collection-mutants.js';
 import { coordinatorMutants } from './coordinator-mutants.js';
+import { verificationMutants } from './verification-mutants.js';
 import { damageMutants } from './damage-mutants.js';
 import { dashboardMutants } from './dashboard-mutants.js';
 import { eventMutants } from './event-mutants.js';
@@ -82,6 +83,7 @@ export const allMutants: readonly Mutant[] = [
   ...largeValueMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...quarantineMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...damageMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...verificationMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...rangeMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...lockGateMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...watchServiceMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

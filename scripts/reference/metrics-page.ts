@@ -23,6 +23,7 @@ export const emptyMetricsSource: MetricsSource = {
     Object.keys(nodeGaugeHelp).map((name) => [name, (): number => 0]),
   ) as MetricsSource['gauges'],
   forwarded: () => 0,
+  checkCounts: () => ({ checks: 0, differences: 0 }),
   watchCounts: () => ({ events: 0, resets: 0 }),
   storedHistory: () => emptyHistorySample,
   watchHistory: () => ({ end: 0, oversizedEntries: 0 }),

@@ -24,6 +24,8 @@ export interface DecisionInput extends ClusterFacts {
   readonly reports: ReadonlyMap<GroupId, MembershipReport>;
   /** The timestamp to put into the commands, in Unix milliseconds. */
   readonly wallMs: number;
+  /** The replicas of these shards differ, and it is unknown which of them is right. */
+  readonly disputedShards?: ReadonlySet<number>;
 }
 
 /** Accumulates the commands of one decision, and tracks the topology that they will produce. */
@@ -40,6 +42,7 @@ export class CommandPlan {
   }
 
   tryCommand(command: MetaCommand): boolean {
+    if (mayMoveDisputedData(command, this.input)) return false;
     const { topology, result } = applyCommand(this.topology, { command });
     if (result.kind === 'refused' || !result.changed) return false;
     this.topology = topology;
@@ -90,6 +93,17 @@ export class CommandPlan {
     const running = runningReplacements(this.topology).length + building.length;
     return getRepairsMax(this.topology) - running;
   }
+}
+
+/**
+ * Returns true if a command could discard or outvote the only right copy of a shard (D633). The actions of
+ * the autopilot are optional, so all of them wait.
+ */
+function mayMoveDisputedData(command: MetaCommand, { disputedShards }: DecisionInput): boolean {
+  if (disputedShards === undefined || disputedShards.size === 0) return false;
+  if (command.kind === 'replaceReplica' || command.kind === 'addReplica')
+    return disputedShards.has(command.shard);
+  return command.kind === 'automaticChange' && command.change.kind !== 'setLeaders';
 }
 
 /**

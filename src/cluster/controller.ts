@@ -20,6 +20,7 @@ import { decide, listGroupsNeedingReports, type MembershipReport } from './decis
 import type { ConnectionState, ClusterFacts } from './failure-detection.js';
 import type { MetadataService } from './metadata-service.js';
 import { MigrationStallDetector } from './migration/stall-detector.js';
+import type { Verifier } from './verification/verifier.js';
 
 /**
  * The interval between controller rounds. Rounds never overlap: a tick is skipped while the
@@ -56,6 +57,7 @@ export interface ControllerOptions {
    */
   readonly requestReport: (group: GroupId) => Promise<MembershipReport | undefined>;
   readonly figureSource: FigureSource;
+  readonly verifier: Pick<Verifier, 'tick' | 'stop' | 'disputedShards'>;
 }
 
 export class Controller {
@@ -90,6 +92,7 @@ export class Controller {
    */
   close(): void {
     this.ticks.stop();
+    this.options.verifier.stop();
     this.resetObservations();
   }
 
@@ -117,7 +120,7 @@ export class Controller {
   }
 
   private tick(): void {
-    const { clock, metadata, log, view } = this.options;
+    const { clock, metadata, log, view, verifier } = this.options;
     const nowMs = clock.monotonicMs();
     const pauseMs = nowMs - this.lastTickMs;
     this.lastTickMs = nowMs;
@@ -125,6 +128,7 @@ export class Controller {
       this.resetObservations();
       this.loggedWarnings.clear();
       this.sampler = undefined;
+      verifier.stop();
       return;
     }
     if (this.leadingSinceMs !== undefined && pauseMs > 2 * roundIntervalMs)
@@ -138,6 +142,7 @@ export class Controller {
       .catch((error: unknown) => {
         this.warnOnce({}, `the figures were not sampled: ${messageOf(error)}`);
       });
+    verifier.tick();
     if (this.isRoundRunning) return;
     this.isRoundRunning = true;
     this.runRound()
@@ -193,7 +198,8 @@ export class Controller {
       // changed while it ran.
       const now = this.collectFacts();
       if (now === undefined) break;
-      const command = decide({ ...now, reports, wallMs }).find(
+      const { disputedShards } = this.options.verifier;
+      const command = decide({ ...now, reports, wallMs, disputedShards }).find(
         (each) => !tried.has(JSON.stringify(each)),
       );
       if (command === undefined) break;

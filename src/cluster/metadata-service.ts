@@ -16,6 +16,7 @@ import {
   unknownOutcomeError,
   type KvError,
 } from '../runtime/errors.js';
+import { noCheckResults, type CheckResults } from '../meta/commands/check-commands.js';
 import type { CommandOf } from '../meta/commands/schema.js';
 import type { Group, ProposeOutcome } from '../group/group.js';
 import type { Host } from '../group/host.js';
@@ -121,6 +122,11 @@ export class MetadataService implements MetadataReplica {
    */
   get hasKnownLeader(): boolean {
     return this.group?.leaderNode !== undefined && !this.group.isQuarantined;
+  }
+
+  /** The results of verification are empty unless this node has a metadata replica. */
+  get checks(): CheckResults {
+    return this.machine?.checks ?? noCheckResults;
   }
 
   get isLeader(): boolean {

@@ -7,6 +7,7 @@ import { KvError } from '../runtime/errors.js';
 import type { Clock } from '../runtime/clock.js';
 import { describePlan, findTarget, summarizeAutopilot } from '../overview/autopilot.js';
 import { describeBackups } from '../overview/backups.js';
+import { describeVerification } from '../overview/verification.js';
 import { findLabel } from '../overview/failure-domains.js';
 import { computeFaultTolerance } from '../overview/fault-tolerance.js';
 import { listLoadAdvice } from '../overview/load-advice.js';
@@ -117,6 +118,7 @@ export class ClusterStatus {
       runningOperations: topology.operations.filter(({ state }) => state === 'running').length,
       faultTolerance: computeFaultTolerance(overview).text,
       backups: describeBackups(overview),
+      verification: describeVerification(overview),
       diskPercentMax: findTarget(topology, 'diskPercentMax') ?? 100,
       autopilot: autopilot && {
         mode: autopilot.mode,

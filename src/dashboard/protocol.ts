@@ -114,6 +114,8 @@ export interface Overview extends Gathered {
   readonly faultTolerance: string;
   /** One sentence that gives the time of the last good backup. */
   readonly backups: string;
+  /** These sentences say when the replicas were last compared. They are empty before the first check. */
+  readonly verification: string;
   /** The disk usage, in percent, above which the page highlights a disk. */
   readonly diskPercentMax: number;
   readonly autopilot: Autopilot | null;

@@ -188,7 +188,9 @@ export class Applier<R> {
     for (const range of clears) await engine.clear(range);
     // Start computing the state hash before reporting the index as applied. Otherwise a client
     // could ask for the hash and be told that it is missing.
-    const scanOpened = endsWithHash ? this.hashes.startHash(last.index) : undefined;
+    const scanOpened = endsWithHash
+      ? (machine.handleHashRequest?.(last) ?? this.hashes.startHash(last.index))
+      : undefined;
     this.advanceApplied(entries, last.index);
     this.resolveIndexWaiters(last.index);
     this.driver.onApplied(entries, results);

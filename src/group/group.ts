@@ -177,10 +177,12 @@ export interface ReplicaHash {
  * The result of looking up a state hash by index.
  *
  * - `pending`: the index is not applied yet, or the hash is being computed.
+ * - `unreadable`: the scan has met a bad block.
  * - `missing`: a restart or a snapshot skipped the index, or the hash was evicted, or it was
  *   abandoned because no client polled for it.
  */
 export type HashAt =
   | { readonly kind: 'hash'; readonly hash: ReplicaHash }
   | { readonly kind: 'pending'; readonly appliedIndex: LogIndex; readonly hashedBytes: number }
+  | { readonly kind: 'unreadable' }
   | { readonly kind: 'missing' };

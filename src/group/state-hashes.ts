@@ -9,7 +9,7 @@
  * snapshot, has no hash for it.
  */
 import type { LogIndex } from '../../raft/index.js';
-import { hashScan } from '../../storage/index.js';
+import { hashScan, ScanCorrupt } from '../../storage/index.js';
 import { timeSlice } from '../runtime/time-slice.js';
 import type { GroupContext } from './group-context.js';
 import type { HashAt, ReplicaHash } from './group.js';
@@ -38,6 +38,8 @@ export class StateHashes<R> {
   private readonly completedHashes = new Map<LogIndex, ReplicaHash>();
   private readonly context: GroupContext<R>;
   private closed = false;
+  /** The hash of this index is the latest that has failed at a bad block, which must not stop the node (D634). */
+  private badBlockIndex: LogIndex | undefined;
 
   constructor(context: GroupContext<R>) {
     this.context = context;
@@ -64,7 +66,7 @@ export class StateHashes<R> {
       running.isAbandoned ||= clock.monotonicMs() - running.polledAtMs > hashPollTimeoutMs;
       if (running.isAbandoned) throw new HashAbandoned();
     };
-    const opening = engine.openScan(range);
+    const opening = engine.openScan(range, { toleratesCorruption: true });
     const ended = opening
       .then((scan) => hashScan(scan, range, onProgress))
       .then(({ hash, pairs }) => {
@@ -72,7 +74,14 @@ export class StateHashes<R> {
         dependencies.logLine('info', { group: id, index, hash, keys }, 'hashed its state');
       })
       .catch((error: unknown) => {
-        if (!(error instanceof HashAbandoned)) throw error;
+        if (error instanceof HashAbandoned) return;
+        if (!(error instanceof ScanCorrupt)) throw error;
+        this.badBlockIndex = index;
+        dependencies.logLine(
+          'error',
+          { group: id, error: error.message },
+          'a check could not read the replica',
+        );
       })
       .finally(() => {
         this.runningHashes.delete(index);
@@ -107,6 +116,7 @@ export class StateHashes<R> {
   getHashAt(index: LogIndex): HashAt {
     const hash = this.completedHashes.get(index);
     if (hash !== undefined) return { kind: 'hash', hash };
+    if (index === this.badBlockIndex) return { kind: 'unreadable' };
     const { appliedIndex, dependencies } = this.context;
     const running = this.runningHashes.get(index);
     if (running?.isAbandoned === false) {

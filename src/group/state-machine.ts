@@ -75,6 +75,11 @@ export interface StateMachine<R> {
    */
   isHashRequest(command: Uint8Array): boolean;
   /**
+   * Called right after a hash request was applied. A machine that scans its state by itself returns a
+   * promise, for which the next batch waits. Otherwise the group computes its flat state hash.
+   */
+  handleHashRequest?(request: Entry): Promise<void> | undefined;
+  /**
    * Returns true if the command must be the only one of its batch, because `apply` changes the
    * engine directly. Such changes must be idempotent, since a crash replays the command (D87).
    */

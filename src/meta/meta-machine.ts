@@ -15,6 +15,16 @@ import {
 import { emptyPermissions, type Permissions } from '../auth/permissions.js';
 import type { Applied, Leadership, StateMachine } from '../group/state-machine.js';
 import { applyCommand } from './commands/apply-command.js';
+import {
+  applyCheckCommand,
+  checkKeysEnd,
+  checkKeysStart,
+  decodeCheckResults,
+  diffCheckRecords,
+  noCheckResults,
+  type CheckResults,
+} from './commands/check-commands.js';
+import { isCheckCommand } from './commands/check-schema.js';
 import { decodeMetaCommand, type MetaResult } from './commands/schema.js';
 import {
   permissionKeysEnd,
@@ -47,6 +57,8 @@ export class MetaMachine implements StateMachine<MetaResult> {
   topology: Topology = emptyTopology;
   /** The users, roles and tokens as of the same batch as `topology`. */
   rights: Permissions = emptyPermissions;
+  /** The results of verification change without a new topology, so `onTopology` does not report them. */
+  checks: CheckResults = noCheckResults;
   /** Called when this replica's leadership status changes. */
   onLeading: (leadership: Leadership) => void = () => undefined;
   /**
@@ -61,6 +73,7 @@ export class MetaMachine implements StateMachine<MetaResult> {
   /** The topology that becomes visible once the current batch has been written. */
   private pendingTopology: Topology = emptyTopology;
   private pendingPermissions: Permissions = emptyPermissions;
+  private pendingChecks: CheckResults = noCheckResults;
 
   constructor(engine: Engine, prefix: Uint8Array) {
     this.engine = engine;
@@ -72,6 +85,7 @@ export class MetaMachine implements StateMachine<MetaResult> {
     this.pendingPermissions = decodePermissions(
       await this.readRecords(permissionKeysStart, permissionKeysEnd),
     );
+    this.pendingChecks = decodeCheckResults(await this.readRecords(checkKeysStart, checkKeysEnd));
     this.pendingTopology = decodeTopology(
       await this.readRecords(topologyKeysStart, topologyKeysEnd),
     );
@@ -106,14 +120,18 @@ export class MetaMachine implements StateMachine<MetaResult> {
   }
 
   apply(entries: readonly Entry[], batch: EngineBatch): Promise<Applied<MetaResult>> {
-    let { topology, rights } = this;
+    let { topology, rights, checks } = this;
     const results = entries.map(({ data }): MetaResult => {
-      const application = applyCommand(topology, decodeMetaCommand(data), rights);
+      const decoded = decodeMetaCommand(data);
+      const application = applyCommand(topology, decoded, rights);
       ({ topology, rights } = application);
+      if (application.result.kind === 'done' && isCheckCommand(decoded.command))
+        checks = applyCheckCommand(checks, topology, decoded.command);
       return application.result;
     });
     const records = [
       ...diffPermissionRecords(this.rights, rights),
+      ...diffCheckRecords(this.checks, checks),
       ...diffTopologyRecords(this.topology, topology),
     ];
     for (const [name, text] of records) {
@@ -122,6 +140,7 @@ export class MetaMachine implements StateMachine<MetaResult> {
     }
     this.pendingTopology = topology;
     this.pendingPermissions = rights;
+    this.pendingChecks = checks;
     return Promise.resolve({ results, clears: [] });
   }
 
@@ -138,6 +157,7 @@ export class MetaMachine implements StateMachine<MetaResult> {
   }
 
   private publishPendingState(): void {
+    this.checks = this.pendingChecks;
     if (this.topology === this.pendingTopology) return;
     this.topology = this.pendingTopology;
     this.rights = this.pendingPermissions;

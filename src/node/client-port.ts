@@ -213,6 +213,7 @@ export class ClientPort {
       shardLocks: () => status.shardLocks,
       watchHistory: () => historyRing,
       storedHistory: () => components.retention.takeSample(),
+      checkCounts: () => components.metadata.checks,
       watchCounts: () => services.watches.counts,
       gauges: {
         watchers: () => services.watches.watcherCount,
@@ -234,6 +235,8 @@ export class ClientPort {
         backup_last_good_timestamp_seconds: () =>
           (status.backupHealth?.lastGood?.takenMs ?? 0) / 1000,
         backups_damaged: () => status.backupHealth?.damaged ?? 0,
+        oldest_check_age_seconds: () =>
+          (status.describeVerification()?.oldestCheckAgeMs ?? 0) / 1000,
         key_index_builds: () => status.countKeyIndexes(({ phase }) => phase !== 'complete'),
         key_index_sweeps: () => status.countKeyIndexes(({ hasStaleEntries }) => hasStaleEntries),
         slots_in_migration: () => status.slotsInMigration,

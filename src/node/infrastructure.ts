@@ -307,6 +307,7 @@ export function createMetricsSource(
     | 'watchHistory'
     | 'storedHistory'
     | 'watchCounts'
+    | 'checkCounts'
     | 'problems'
   >,
 ): MetricsSource {

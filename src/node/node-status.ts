@@ -4,7 +4,7 @@
  */
 import type { LocalShard } from '../cluster/local-shards.js';
 import { groupId, replicaId, isReader, type GroupId } from '../../raft/index.js';
-import type { GroupStatusMessage, StatusReply } from '../../proto/messages.js';
+import type { GroupStatusMessage, StatusReply, VerificationStatus } from '../../proto/messages.js';
 import { replicaPrefix } from '../../storage/index.js';
 import { MiB } from '../runtime/bytes.js';
 import { buildBackupStatus } from '../api/services/backup-metadata.js';
@@ -61,6 +61,8 @@ export class NodeStatus {
   listOptionWarnings: () => readonly string[] = () => [];
   /** Lists the locks that are held without a lease. The node sets this function. */
   listLockWarnings: () => readonly string[] = () => [];
+  /** Returns the state of verification if this node leads the metadata group. The node sets this function. */
+  describeVerification: () => VerificationStatus | undefined = () => undefined;
   private readonly components: NodeComponents;
   private readonly listMigrationStats: MigrationStatsSource;
   private readonly startedMs: number;

@@ -36,6 +36,12 @@ import { listSplitWarnings, toSlotSizes } from '../overview/large-slots.js';
 import { rpc } from '../wire/rpc.js';
 import { parseLabels } from './seeds/report.js';
 import type { PreviewChangeReply, StatusReply } from '../../proto/messages.js';
+import type { Verifier } from '../cluster/verification/verifier.js';
+import {
+  checkLocalReplica,
+  createVerifier,
+  describeVerificationFor,
+} from './verification-setup.js';
 import { Controller } from '../cluster/controller.js';
 import { MigrationDrivers, type MigrationDriversOptions } from '../cluster/migration/drivers.js';
 import { AddressAnnouncer } from '../cluster/address-announcer.js';
@@ -79,6 +85,7 @@ export class QuorateNode {
   private readonly services: ClientServices;
   private readonly clientPort: ClientListeners;
   private readonly controller: Controller;
+  private readonly verifier: Verifier;
   private readonly recoveryReporter: RecoveryReporter;
   private readonly addressAnnouncer: AddressAnnouncer;
   private readonly labelAnnouncer: LabelAnnouncer;
@@ -157,6 +164,8 @@ export class QuorateNode {
     status.listLockWarnings = () =>
       services.locks.mirrors.listWarnings({ namesKeys: !components.accessControl.isEnabled });
     this.clientPort = createPort({ components, status, services, adminMethods, http });
+    this.verifier = createVerifier(components, this.replicaAdmin, leaderCalls, this.figureSource);
+    status.describeVerification = () => this.verifier.describe(() => false);
     this.controller = this.createController();
     this.addressAnnouncer = this.createAddressAnnouncer();
     this.priorityAnnouncer = this.createPriorityAnnouncer();
@@ -315,6 +324,7 @@ export class QuorateNode {
         transport.peers().some((peer) => peer.node === other && peer.connected),
       requestReport: (shard) => this.status.fetchMembershipReport(shard),
       figureSource: this.figureSource,
+      verifier: this.verifier,
     });
   }
 
@@ -443,8 +453,10 @@ export class QuorateNode {
       patchesSince: (version, digest) => this.topologyService.patchesSince(version, digest),
     };
     const handlers: AdminHandlers = {
-      status: () => ({
+      checkReplica: (request, _, access) => checkLocalReplica(components, request, access),
+      status: (_request, _forwarded, access) => ({
         ...this.readStatus(),
+        verification: describeVerificationFor(access, this.verifier, components) ?? null,
         autopilot: this.controller.describeAutopilot() ?? null,
         cpuLoad: this.cpuLoad.read() ?? null,
         hotKey: keyStatistics.sampler.describeHottest() ?? null,

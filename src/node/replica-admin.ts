@@ -82,7 +82,10 @@ export class ReplicaAdmin implements LeaderHandlers {
     );
   }
 
-  async takeHash({ groupId: id }: TakeHashRequest): Promise<TakeHashReply> {
+  async takeHash({ groupId: id, asTree = false }: TakeHashRequest): Promise<TakeHashReply> {
+    if (asTree) this.components.view.features.require('verification', 'a hash tree');
+    if (asTree && id === metadataGroup)
+      throw invalid('only shards have hash trees: name one, from 1 up');
     if (id === metadataGroup) return { index: await this.components.metadata.proposeHash() };
     return new Promise((resolve, reject) => {
       const local = this.components.shards.get(groupId(id));
@@ -90,7 +93,7 @@ export class ReplicaAdmin implements LeaderHandlers {
       local.shard.proposeHash((error, index) => {
         if (error === undefined) resolve({ index });
         else reject(error);
-      });
+      }, asTree);
     });
   }
 
@@ -100,6 +103,8 @@ export class ReplicaAdmin implements LeaderHandlers {
     if (atIndex === 0) return toHashReply(await group.hash());
     const found = group.hashAt(atIndex);
     if (found.kind === 'hash') return toHashReply(found.hash);
+    if (found.kind === 'unreadable')
+      throw invalid(`a file of this replica of group ${id} has a bad block: replace the node`);
     if (found.kind === 'pending') {
       const { appliedIndex, hashedBytes } = found;
       return { appliedIndex, hashedBytes, hash: '', keys: 0, pending: true };
@@ -187,12 +192,16 @@ export class ReplicaAdmin implements LeaderHandlers {
   }
 
   startCollectionCheck(request: StartCollectionCheckRequest): Promise<StartCollectionCheckReply> {
-    const { shardId, checkId, repair, skippedSlots } = request;
+    const { shardId, checkId, repair, skippedSlots, inBackground = false } = request;
     if (checkId.length === 0 || checkId.length > checkIdLengthMax)
       throw invalid(`check_id has 1 to ${checkIdLengthMax} characters`);
     checkSkippedSlots(skippedSlots);
     const checks = this.requireCollectionChecks(shardId);
-    checks.start(checkId, { shouldRepair: repair, skippedSlots: mergeSpans(skippedSlots) });
+    checks.start(checkId, {
+      shouldRepair: repair,
+      inBackground,
+      skippedSlots: mergeSpans(skippedSlots),
+    });
     return Promise.resolve({});
   }
 

@@ -82,6 +82,7 @@ export interface MetricsSource {
   /** Returns the counters of the history that watches read. */
   readonly watchHistory: () => { readonly end: number; readonly oversizedEntries: number };
   readonly storedHistory: () => StoredHistorySample;
+  readonly checkCounts: () => { readonly checks: number; readonly differences: number };
   readonly watchCounts: () => { readonly events: number; readonly resets: number };
   /** Returns the identity of the node's cluster, or an empty string while it knows none. */
   readonly clusterIdentity: () => string;
@@ -115,6 +116,8 @@ export const nodeGaugeHelp = {
   backup_last_good_timestamp_seconds:
     'Time of the newest scheduled backup without known damage, or 0 if there is none',
   backups_damaged: 'Backups in the location of `backup run` that are known to be damaged',
+  oldest_check_age_seconds:
+    'Longest time for which the replicas of a group have not been compared; 0 except on the metadata leader',
   key_index_builds:
     'Replicas on this node whose key index is incomplete, which makes their ranges slow',
   key_index_sweeps: 'Replicas on this node whose key index has stale entries that wait for a sweep',
@@ -273,6 +276,7 @@ export class Metrics {
       },
     });
     this.registerRedisCounters();
+    this.registerCheckCounters(source);
     this.addCounter(
       'forwarded_requests_total',
       'Requests that this node forwarded to other nodes',
@@ -568,6 +572,19 @@ export class Metrics {
         }
       },
     });
+  }
+
+  private registerCheckCounters({ checkCounts }: MetricsSource): void {
+    this.addCounter(
+      'replica_checks_total',
+      'Comparisons of replicas that the cluster has completed; every metadata replica reports the same count',
+      () => checkCounts().checks,
+    );
+    this.addCounter(
+      'replica_differences_total',
+      'Differences between replicas that the cluster has found; every metadata replica reports the same count',
+      () => checkCounts().differences,
+    );
   }
 
   private registerRedisCounters(): void {

@@ -12,6 +12,7 @@ import {
 } from './overview.js';
 import { listPlacementProblems } from './placement-problems.js';
 import { listPriorityProblems } from './priority-problems.js';
+import { listVerificationProblems } from './verification.js';
 
 /**
  * `critical` means that requests or cluster changes fail, and `degraded` that redundancy is reduced.
@@ -25,13 +26,18 @@ const severityByKind = {
   no_quorum: 'critical',
   slots_not_served: 'critical',
   slots_locked: 'critical',
+  replicas_differ: 'critical',
   node_unreachable: 'degraded',
   disk_full: 'degraded',
+  replica_damaged: 'degraded',
   replicas_missing: 'degraded',
   node_warning: 'warning',
   backup_failed: 'warning',
   backup_missed: 'warning',
   backup_damaged: 'warning',
+  replica_repaired: 'warning',
+  collections_damaged: 'warning',
+  check_overdue: 'warning',
   replication_low: 'warning',
   zone_labels_missing: 'warning',
   zones_too_few: 'warning',
@@ -92,6 +98,7 @@ export function listProblems(overview: ClusterOverview): readonly Problem[] {
     ...listReaderProblems(overview).map((problem) => ({ ...problem, ...classify(problem.kind) })),
     ...groups.flatMap((group) => listGroupProblems(group, silent, blocked.has(group.id))),
     ...groups.flatMap(listLockProblems),
+    ...listVerificationProblems(overview).map((each) => ({ ...each, ...classify(each.kind) })),
     ...nodes.flatMap(listNodeWarnings),
     ...reported.map(convertAutopilotProblem),
     ...clusterWide.map((problem): Problem => ({

@@ -10,6 +10,7 @@ import {
   encodeBootstrap,
   encodeFlushCommand,
   encodeHashCommand,
+  encodeVerifyCommand,
   encodeMigrationStep,
   encodePinCommand,
 } from './apply/codecs/command-codec.js';
@@ -161,12 +162,13 @@ export class ShardCommands {
    * Proposes a hash request, and calls `done` with the index at which every replica hashes its
    * state.
    */
-  proposeHash(done: (error: KvError | undefined, index: LogIndex) => void): void {
+  proposeHash(done: (error: KvError | undefined, index: LogIndex) => void, asTree: boolean): void {
     if (!this.options.isLeading()) {
       done(notLeadingError(), 0);
       return;
     }
-    this.group.propose(encodeHashCommand(this.options.nowMs()), (outcome) => {
+    const encode = asTree ? encodeVerifyCommand : encodeHashCommand;
+    this.group.propose(encode(this.options.nowMs()), (outcome) => {
       if (outcome.kind === 'applied') done(undefined, outcome.index);
       else done(writeError(outcome), 0);
     });

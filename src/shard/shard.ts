@@ -19,6 +19,7 @@ import { encodeCommitsCommand, encodeTimeCommand } from './apply/codecs/command-
 import type { CommandResult, CommitResult, Write } from './apply/command.js';
 import { Call } from './base/call.js';
 import { CheckRuns } from './checking/check-runs.js';
+import { ReplicaChecks } from './checking/replica-checks.js';
 import { ExpirySweep, type ExpirySweepOptions } from './expiry/expiry-sweep.js';
 import { LeaseCheckpointer } from './expiry/leases/lease-checkpointer.js';
 import { LeaseTimers } from './expiry/leases/lease-timers.js';
@@ -101,6 +102,7 @@ export class Shard {
   readonly fences: Fences;
   readonly leases: LeaseCheckpointer;
   readonly collectionChecks: CheckRuns;
+  readonly replicaChecks: ReplicaChecks;
   /** Receives the keyspace notifications for the hash fields that the expiry sweep expires. */
   onFieldEvent: SweepEventListener | undefined;
   private readonly turns: SlotTurns;
@@ -178,6 +180,7 @@ export class Shard {
     const hooks = { ...common, ...this.createSweepHooks() };
     this.expirySweep = new ExpirySweep(hooks);
     this.collectionChecks = new CheckRuns({ ...hooks, gate });
+    this.replicaChecks = new ReplicaChecks(base);
     this.leaseTimers = new LeaseTimers({ ...common, shard: this });
     this.executor = new OptimisticExecutor({
       ...common,
@@ -309,6 +312,7 @@ export class Shard {
     this.expirySweep.close();
     this.keyCounter.close();
     this.collectionChecks.close();
+    this.replicaChecks.close();
     this.history.close();
     this.leaseTimers.setLeading(false);
     this.leases.setLeading(false);
@@ -446,8 +450,8 @@ export class Shard {
     return this.commands.advanceRevisions(skipped);
   }
 
-  proposeHash(done: (error: KvError | undefined, index: LogIndex) => void): void {
-    this.commands.proposeHash(done);
+  proposeHash(done: (error: KvError | undefined, index: LogIndex) => void, asTree = false): void {
+    this.commands.proposeHash(done, asTree);
   }
 
   // ---- Migration support

@@ -97,6 +97,7 @@ export const rpc = {
     leaderOf: 'groupId',
   }),
   repairReplica: defineRpc('Admin/RepairReplica', { permission: 'operate', audited: true }),
+  checkReplica: defineRpc('Admin/CheckReplica', { permission: 'operate', timeoutMs: 5000 }),
   takeHash: defineRpc('Admin/TakeHash', { permission: 'operate', leaderOf: 'groupId' }),
   replicaHash: defineRpc('Admin/ReplicaHash', { permission: 'operate' }),
   shardFigures: defineRpc('Admin/ShardFigures', { permission: 'user', leaderOf: 'shardId' }),

@@ -46,6 +46,7 @@ async function withMetrics(run: (fixture: Fixture) => Promise<void>): Promise<vo
     engine: () => ({ 'block-cache-usage': 77, 'num-files-at-level0': 4 }),
     gauges: { ...emptyMetricsSource.gauges, disk_free_bytes: () => 5e9 },
     forwarded: () => 8,
+    checkCounts: () => ({ checks: 0, differences: 0 }),
     watchCounts: () => ({ events: 0, resets: 0 }),
     storedHistory: () => emptyHistorySample,
     watchHistory: () => ({ end: 0, oversizedEntries: 0 }),

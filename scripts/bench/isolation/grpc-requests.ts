@@ -419,6 +419,7 @@ export const requestsByRpc: Readonly<Record<RpcKey, readonly HeavyRequest[] | st
   bigKeys: 'It reads one page of a limited size and duration, and yields after every 256 keys.',
   advanceRevisions: 'It changes one counter for each slot of a shard.',
   startCollectionCheck: 'It only starts a check, which runs in the background at a limited pace.',
+  checkReplica: 'It reads one step of 1 MiB, in a worker thread.',
   pollCollectionCheck: 'It returns at most 50 findings.',
   drainShard: backupRequests,
   openView: backupRequests,

@@ -4,8 +4,12 @@
  * index, so the hashes are comparable while writes continue. With `--deep`, deep-check.ts follows.
  */
 import { createHash } from 'node:crypto';
-import { setTimeout as sleep } from 'node:timers/promises';
 import type { QuorateClient } from '../../client/index.js';
+import { decodeClusterLevel, hasFeature } from '../../config/level.js';
+import { compareHashTrees, waitForStateHash } from '../../overview/replica-comparison.js';
+import { describeLocation } from '../../overview/verification.js';
+import { processClock } from '../../runtime/clock.js';
+import { rpc } from '../../wire/rpc.js';
 import { sumBy } from '../../runtime/collections.js';
 import { KvError } from '../../runtime/errors.js';
 import { fetchClusterOverview } from './cluster-overview.js';
@@ -28,10 +32,6 @@ import { paint } from '../terminal.js';
  * all its data.
  */
 const concurrentGroupsMax = 4;
-/** The first polls are frequent, because the hash of a small group is ready soon. */
-const pollIntervalMsMin = 50;
-/** Each poll costs the node a millisecond, so the interval grows with the time that a hash has taken. */
-const pollIntervalMsMax = 500;
 const progressEveryMs = 500;
 const noProgressMessage =
   'did not reach the index in time, or stopped hashing: raise --within, or check its lag';
@@ -90,6 +90,7 @@ export async function runClusterCheck(
   const warnings = [
     ...findings.filter(({ state }) => state === 'repaired').map(describeFinding),
     ...overview.groups.flatMap(listLockProblems).map(({ text }) => text),
+    ...(await locateDifferences(client, overview, results, withinMs)),
     ...findRedisPortWarnings(overview),
     ...findPlainPortWarnings(overview),
   ];
@@ -118,6 +119,40 @@ export async function runClusterCheck(
   for (const warning of warnings) console.log(`${paint.yellow('!')} ${warning}`);
   console.log(formatSummary(overview, results, replicaProblems.length === 0));
   if (deep !== undefined) console.log(formatDeepSummary(deep));
+}
+
+/** Compares the hash trees of the shards that differ, and names their slots and keys. */
+async function locateDifferences(
+  client: QuorateClient,
+  { topology }: ClusterOverview,
+  results: readonly GroupResult[],
+  stallMsMax: number,
+): Promise<readonly string[]> {
+  if (!hasFeature(decodeClusterLevel(topology.level), 'verification')) return [];
+  const addresses = new Map(topology.nodes.map((node) => [node.nodeId, node.clientAddress]));
+  const lines: string[] = [];
+  for (const { id, name, replicas } of results.filter(
+    (each) => each.id > 0 && hasDivergentReplicas(each),
+  ))
+    try {
+      const { index: atIndex } = await client.takeHash({ groupId: id, asTree: true });
+      const comparison = await compareHashTrees({
+        clock: processClock,
+        stallMsMax,
+        shardId: id,
+        atIndex,
+        nodes: replicas.filter(({ hash }) => hash !== '').map(({ node }) => node),
+        checkReplica: (node, request) =>
+          client.at(addresses.get(node) ?? '', rpc.checkReplica, request, {}),
+        pace: () => Promise.resolve(),
+      });
+      lines.push(
+        `${name}: ${[...describeLocation(comparison), `run quorate shard repair ${id}`].join('; ')}`,
+      );
+    } catch (error) {
+      lines.push(`${name}: the differing keys were not found: ${describeError(error)}`);
+    }
+  return lines;
 }
 
 /**
@@ -262,7 +297,12 @@ export class ReplicaCheck {
     for (let round = 0; round < attemptsPerGroupMax; round++) {
       try {
         const { index } = await this.client.takeHash({ groupId: id });
-        const members = group.leader?.status.voters ?? group.nodes;
+        const { voters = group.nodes, readers = [] } = group.leader?.status ?? {};
+        // A read replica that is absent or being rebuilt does not make the check incomplete.
+        const members = [
+          ...voters,
+          ...readers.filter((node) => group.replicas.get(node)?.restoring === false),
+        ];
         const replicas = await Promise.all(
           members.map((node) => this.waitForReplicaHash(id, index, node)),
         );
@@ -292,20 +332,14 @@ export class ReplicaCheck {
     const found = this.findNode(node);
     if (found?.reply === undefined)
       return { ...none, error: found?.error ?? 'was removed from the cluster' };
-    let seen = { appliedIndex: 0, hashedBytes: 0, atMs: performance.now() };
     try {
-      for (let pollMs = pollIntervalMsMin; ; pollMs = Math.min(1.2 * pollMs, pollIntervalMsMax)) {
-        const address = found.node.clientAddress;
-        const reply = await this.client.replicaHash(address, { groupId, atIndex });
-        if (!reply.pending) return { node, hash: reply.hash, keys: reply.keys, error: '' };
-        const { appliedIndex, hashedBytes = 0 } = reply;
-        if (appliedIndex > seen.appliedIndex || hashedBytes > seen.hashedBytes) {
-          this.hashedBytes += hashedBytes - seen.hashedBytes;
-          seen = { appliedIndex, hashedBytes, atMs: performance.now() };
-        } else if (performance.now() - seen.atMs > this.stallTimeoutMs)
-          return { ...none, error: noProgressMessage };
-        await sleep(pollMs);
-      }
+      const reply = await waitForStateHash(
+        { clock: processClock, stallMsMax: this.stallTimeoutMs },
+        () => this.client.replicaHash(found.node.clientAddress, { groupId, atIndex }),
+        (bytes) => (this.hashedBytes += bytes),
+      );
+      if (reply === undefined) return { ...none, error: noProgressMessage };
+      return { node, hash: reply.hash, keys: reply.keys, error: '' };
     } catch (error) {
       return { ...none, error: describeError(error) };
     }

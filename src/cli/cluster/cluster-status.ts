@@ -7,6 +7,7 @@ import { decodeClusterLevel } from '../../config/level.js';
 import { formatShardSlots, fetchClusterOverview } from './cluster-overview.js';
 import { describePlan, summarizeAutopilot } from '../../overview/autopilot.js';
 import { describeBackups, summarizeBackups } from '../../overview/backups.js';
+import { describeVerification, summarizeVerification } from '../../overview/verification.js';
 import { findLabel, hasZone } from '../../overview/failure-domains.js';
 import { computeFaultTolerance } from '../../overview/fault-tolerance.js';
 import { listLoadAdvice } from '../../overview/load-advice.js';
@@ -97,6 +98,8 @@ function printStatus(overview: ClusterOverview, problems: readonly Problem[]): v
     console.log(
       `Add --expect-cluster ${topology.identity} to the servers' options, so that they create no new cluster if all seeds lose their disks.`,
     );
+  const verification = describeVerification(overview);
+  if (verification !== '') console.log(verification);
   console.log(describeBackups(overview));
   console.log(computeFaultTolerance(overview).text);
   console.log(
@@ -264,6 +267,7 @@ function formatStatusJson(overview: ClusterOverview, problems: readonly Problem[
     advice: listLoadAdvice(overview),
     survives: computeFaultTolerance(overview),
     backups: summarizeBackups(overview),
+    verification: summarizeVerification(overview),
     autopilot: summarizeAutopilot(overview),
     nodes: nodes.map(({ node, reply, error }) => ({
       node: node.nodeId,

@@ -19,6 +19,7 @@ import {
   type ClientFlags,
 } from '../options.js';
 import { ExitCode, formatCount, printJson, printTable } from '../output.js';
+import { addRepairCommand } from './shard-repair.js';
 import { addSplitMergeCommands } from './split-merge.js';
 import { transferLeadership } from './transfer-leader.js';
 
@@ -54,6 +55,7 @@ Examples:
   addTransferLeaderCommand(shard);
   addCreateAndReplicaCommands(shard);
   addSplitMergeCommands(shard);
+  addRepairCommand(shard);
   return shard;
 }
 

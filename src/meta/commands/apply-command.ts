@@ -10,6 +10,7 @@
 import { emptyPermissions, type Permissions } from '../../auth/permissions.js';
 import { applyRecordBackup } from './backup-command.js';
 import { recordAutomaticChange, recordManualChange } from './change-origin.js';
+import { validateCheckCommand } from './check-commands.js';
 import { applyInit } from './init-command.js';
 import {
   commandVersion,
@@ -234,6 +235,9 @@ function applyTopologyCommand(
       return applyPinFilled(topology, command);
     case 'pinGone':
       return applyPinGone(topology, command);
+    case 'recordCheck':
+    case 'requestRepair':
+      return validateCheckCommand(topology, command);
     case 'recordBackup':
       return applyRecordBackup(topology, command);
     case 'setLevel':

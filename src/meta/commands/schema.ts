@@ -8,6 +8,7 @@
  * node, so the encoder also checks the shape, and a malformed command never reaches the log.
  */
 import { z } from 'zod';
+import { checkCommandSchemas, isCheckCommand } from './check-schema.js';
 import { isPermissionCommand, permissionCommandSchemas } from './permission-schema.js';
 import { backupReportFields } from '../topology/backup-schedule.js';
 import { getSettingVersion } from '../topology/settings.js';
@@ -432,6 +433,7 @@ const commandSchema = z
     manualChangeCommandSchema,
     automaticChangeCommandSchema,
     ...permissionCommandSchemas,
+    ...checkCommandSchemas,
   ])
   .readonly();
 
@@ -600,6 +602,7 @@ export function requiredCommandVersion(command: MetaCommand): number {
 function requiresVersion7(command: MetaCommand): boolean {
   if (command.kind === 'setPriority') return true;
   if (concernsReaders(command)) return true;
+  if (isCheckCommand(command)) return true;
   return command.kind === 'setSetting' && getSettingVersion(command.name) >= 7;
 }
 

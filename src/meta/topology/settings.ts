@@ -204,6 +204,16 @@ const settingDefinitions: ReadonlyMap<string, Setting> = new Map([
       meaning: 'time for which the balancer and the autopilot keep what an operator placed by hand',
     },
   ],
+  [
+    'checkEveryMs',
+    {
+      min: 0,
+      max: 3650 * dayMs,
+      first: dayMs,
+      since: 7,
+      meaning: 'time between two comparisons of the replicas of each shard; 0 turns them off',
+    },
+  ],
 ]);
 
 /** Lists all settings with their current values. */

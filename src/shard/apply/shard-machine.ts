@@ -39,6 +39,7 @@ import {
   isFlushCommand,
   isHashCommand,
   isPieceCommand,
+  isVerifyCommand,
   type Command,
 } from './codecs/command-codec.js';
 import type { CommandResult } from './command.js';
@@ -160,6 +161,8 @@ export class ShardMachine implements StateMachine<CommandResult> {
   onStreamsDropped: (keys: readonly Uint8Array[] | 'any') => void = () => undefined;
   /** Called before this leader hands its leadership over. */
   beforeTransfer: () => void = () => undefined;
+  /** Called right after a `verify` command. The state stays unchanged until the promise resolves. */
+  onVerifyCommand: (index: LogIndex) => Promise<void> = resolveImmediately;
   leaseListener: LeaseListener | undefined;
   /** Called with the log time after each batch and during `load`. */
   onLogTime: (logTimeMs: number) => void = () => undefined;
@@ -556,7 +559,11 @@ export class ShardMachine implements StateMachine<CommandResult> {
   }
 
   isHashRequest(command: Uint8Array): boolean {
-    return isHashCommand(command);
+    return isHashCommand(command) || isVerifyCommand(command);
+  }
+
+  handleHashRequest({ index, data }: Entry): Promise<void> | undefined {
+    return isVerifyCommand(data) ? this.onVerifyCommand(index) : undefined;
   }
 
   needsOwnBatch(command: Uint8Array): boolean {

@@ -29,6 +29,8 @@ const pollWaitMs = 500;
 const findingsPerPollMax = 50;
 /** A run rests for as long as it has worked, but no longer than this. */
 const restMsMax = 50;
+/** A run in the background rests this many times as long, because nobody waits for it. */
+const backgroundRestFactor = 9;
 
 export interface CheckProgress {
   readonly findings: readonly Finding[];
@@ -42,7 +44,9 @@ export interface CheckProgress {
   readonly error: string;
 }
 
-type RunRequest = Pick<CheckTask, 'shouldRepair' | 'skippedSlots'>;
+interface RunRequest extends Pick<CheckTask, 'shouldRepair' | 'skippedSlots'> {
+  readonly inBackground?: boolean;
+}
 
 export class CheckRuns {
   private readonly options: CollectionCheckerOptions;
@@ -99,12 +103,14 @@ class CheckRun {
   private error = '';
   private isClosed = false;
   private restedAtMs: number;
+  private readonly restFactor: number;
   private cancelIdleTimer: Cancel;
   private readonly finished = new AbortController();
 
   constructor(options: CollectionCheckerOptions, request: RunRequest, onClosed: () => void) {
     this.clock = options.clock;
     this.onClosed = onClosed;
+    this.restFactor = request.inBackground === true ? backgroundRestFactor : 1;
     this.restedAtMs = this.clock.monotonicMs();
     this.cancelIdleTimer = this.clock.after(idleMsMax, () => this.close());
     void checkCollections(options, {
@@ -153,7 +159,7 @@ class CheckRun {
     const { clock } = this;
     const workedMs = clock.monotonicMs() - this.restedAtMs;
     if (workedMs < timeSliceMs) await nextTick(clock);
-    else await this.rest(Math.min(workedMs, restMsMax));
+    else await this.rest(this.restFactor * Math.min(workedMs, restMsMax));
     while (this.unreadFindings.length > findingsPerPollMax && !this.isClosed)
       await this.rest(restMsMax);
     if (this.isClosed) throw abandonedError();

@@ -55,6 +55,7 @@ class Stage {
       log: (level, _, message) => this.lines.push({ level, message }),
       // A node has no connection to itself.
       isConnected: (node) => node !== 1 && !this.away.has(node),
+      verifier: { tick: () => undefined, stop: () => undefined, disputedShards: new Set() },
       figureSource: { fetchStatus: () => this.fetchStatus(), fetchSlots: refuse },
       requestReport: (shard) => {
         this.asked.push(shard);

@@ -44,6 +44,7 @@ const cases: Readonly<Record<string, readonly [firing: Series, silent: Series]>>
   }),
   ClusterDegraded: vary('quorate_problems{severity="degraded"}', '2x9', '0x6 2 2 2'),
   ClusterNeedsAttention: vary('quorate_problems{severity="warning"}', '1x9', '0x9'),
+  ReplicasDiffer: vary('quorate_problems{kind="replicas_differ"}', '1x9', '0x9'),
   // The alert must not start over when a failing backup becomes a missed one.
   BackupsFailing: vary('quorate_problems{kind="backup_missed"}', '0x7 1 1', '0x9', {
     'quorate_problems{kind="backup_failed"}': '1x7 0 0',

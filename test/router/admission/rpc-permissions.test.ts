@@ -59,6 +59,7 @@ const expected: Readonly<Record<string, RpcPermission>> = {
   'Admin/AdvanceRevisions': 'operate',
   'Admin/RepairReplica': 'operate',
   'Admin/StartCollectionCheck': 'operate',
+  'Admin/CheckReplica': 'operate',
   'Admin/PollCollectionCheck': 'operate',
   'KV/ShareScripts': 'node',
   'KV/FindScripts': 'node',

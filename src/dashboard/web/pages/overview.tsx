@@ -70,11 +70,12 @@ const healthBySeverity = {
 } as const;
 
 function Health(): JSX.Element {
-  const { problems, faultTolerance, backups } = useDashboard().overview;
+  const { problems, faultTolerance, backups, verification } = useDashboard().overview;
   const [tone, title] = healthBySeverity[problems[0]?.severity ?? 'none'];
   return (
     <Notice tone={tone} title={title}>
       <Sentence text={faultTolerance.replace(/^The cluster /, 'It ')} /> {backups}
+      {verification && ` ${verification}`}
     </Notice>
   );
 }

@@ -83,6 +83,7 @@ export const commandKind = {
   decide: 17,
   finishPiece: 18,
   checkpoints: 19,
+  verify: 20,
 } as const;
 const operationKind = {
   put: 1,
@@ -154,6 +155,8 @@ export type Command =
   | { readonly kind: 'found'; readonly logTimeMs: number; readonly slots: readonly SlotSpan[] }
   /** Makes every replica hash its state at this log index. Changes only the log time. */
   | { readonly kind: 'hash'; readonly logTimeMs: number }
+  /** Makes every replica open a scan for its hash tree at this log index. Requires cluster level 7. */
+  | { readonly kind: 'verify'; readonly logTimeMs: number }
   | { readonly kind: 'step'; readonly logTimeMs: number; readonly step: MigrationStep }
   | { readonly kind: 'pin'; readonly logTimeMs: number; readonly step: PinStep }
   /**
@@ -325,6 +328,10 @@ export function encodeHashCommand(logTimeMs: number): Uint8Array {
   return beginCommand(commandKind.hash, logTimeMs).finish();
 }
 
+export function encodeVerifyCommand(logTimeMs: number): Uint8Array {
+  return beginCommand(commandKind.verify, logTimeMs).finish();
+}
+
 export function encodeMigrationStep(step: MigrationStep, logTimeMs: number): Uint8Array {
   const writer = beginCommand(commandKind.step, logTimeMs);
   encodeStep(writer, step);
@@ -351,6 +358,11 @@ export function encodeCommitsCommand(
 /** Returns whether this is a `hash` command, reading only its first two bytes. */
 export function isHashCommand(command: Uint8Array): boolean {
   return command[0] === formatVersion && command[1] === commandKind.hash;
+}
+
+/** Returns whether this is a `verify` command, reading only its first two bytes. */
+export function isVerifyCommand(command: Uint8Array): boolean {
+  return command[0] === formatVersion && command[1] === commandKind.verify;
 }
 
 /** Returns whether this is a `flush` command, reading only its first two bytes. */
@@ -416,6 +428,8 @@ function decodeBody(reader: ByteReader, kind: number, logTimeMs: number): Comman
       return { kind: 'checkpoints', logTimeMs, changes: reader.list(() => decodeChange(reader)) };
     case commandKind.hash:
       return { kind: 'hash', logTimeMs };
+    case commandKind.verify:
+      return { kind: 'verify', logTimeMs };
     case commandKind.step:
       return { kind: 'step', logTimeMs, step: decodeStep(reader) };
     case commandKind.pin:

@@ -99,6 +99,7 @@ export class CommandApplier {
         return { logTimeMs, results: [] };
       case 'time':
       case 'hash':
+      case 'verify':
       case 'flush': // `ShardMachine` deletes the keys, because that takes engine calls.
         return { logTimeMs, results: [] };
       case 'journal':

@@ -1,0 +1,98 @@
+/**
+ * Decides from the hash trees of a shard's replicas which of them are damaged, and what happens to them.
+ *
+ * Invariant (D631): a replica is overwritten only if a majority of the voters agrees and matches its own
+ * checksums, or if an operator has named the right replica. For example, a damaged leader may have
+ * seeded a second replica. Those two agree, but contradict their checksums, so the third one stays.
+ */
+import type { HashTreeRoot } from '../../../proto/messages.js';
+import type { Difference } from '../../meta/commands/check-schema.js';
+import { groupBy } from '../../runtime/collections.js';
+
+export interface CheckedReplica {
+  readonly node: number;
+  readonly isVoter: boolean;
+  readonly isQuarantined: boolean;
+  /** The root is undefined if the replica has no result, because it is down, has restarted or lags. */
+  readonly root: Pick<HashTreeRoot, 'hash' | 'damage'> | undefined;
+}
+
+export interface Evidence {
+  readonly replicas: readonly CheckedReplica[];
+  readonly hasMixedVersions: boolean;
+  /** True if a difference would be a new one within a day of a repair. */
+  readonly followsRepair: boolean;
+  readonly isAutopilotOn: boolean;
+  /** An operator's request overrides the three fields above. Its `fromNode`, unless 0, replaces the majority. */
+  readonly request: { readonly fromNode: number } | undefined;
+}
+
+export interface DamageVerdict extends Pick<Difference, 'state' | 'damagedNodes' | 'intactNodes'> {
+  readonly kind: 'different';
+  /** The replicas on these nodes must stop serving. */
+  readonly quarantine: readonly number[];
+  /** The replicas on these nodes are then replaced by a snapshot. */
+  readonly rebuild: readonly number[];
+}
+
+export type Verdict = { readonly kind: 'equal' } | { readonly kind: 'incomplete' } | DamageVerdict;
+
+const listNodes = (replicas: readonly CheckedReplica[]): readonly number[] =>
+  replicas.map(({ node }) => node);
+
+export function decideVerdict(evidence: Evidence): Verdict {
+  const { replicas, request } = evidence;
+  const answered = replicas.filter(({ root }) => root !== undefined);
+  const isComplete = replicas.every(({ isVoter, root }) => !isVoter || root !== undefined);
+  const isSource = ({ node }: CheckedReplica): boolean => node === request?.fromNode;
+  const intact = answered.filter((each) => each.root?.damage === '' && !each.isQuarantined);
+  const broken = answered.filter((each) => !intact.includes(each));
+  if (broken.length === 0 && new Set(intact.map(({ root }) => root?.hash)).size <= 1)
+    return { kind: isComplete ? 'equal' : 'incomplete' };
+  const intactVoters = intact.filter(({ isVoter }) => isVoter);
+  const hold = (state: Difference['state']): DamageVerdict => ({
+    kind: 'different',
+    state,
+    damagedNodes: listNodes(broken),
+    intactNodes: listNodes(intactVoters),
+    // Without an intact voter, a quarantine would stop the whole shard, and nothing could end it (D632).
+    quarantine: intactVoters.length > 0 ? listNodes(broken) : [],
+    rebuild: [],
+  });
+  if (intactVoters.length === 0) return hold(isComplete ? 'noIntactReplica' : 'noMajority');
+  const voterCount = replicas.filter(({ isVoter }) => isVoter).length;
+  const hasSource = (request?.fromNode ?? 0) !== 0;
+  const right = [...groupBy(intactVoters, ({ root }) => root?.hash).values()].find((equal) =>
+    hasSource ? equal.some(isSource) : 2 * equal.length > voterCount,
+  );
+  if (right === undefined) return hold(hasSource ? 'unfitSource' : 'noMajority');
+  const wrong = answered.filter(
+    (each) => broken.includes(each) || each.root?.hash !== right[0]?.root?.hash,
+  );
+  // A rebuild would leave a bad block in its file, and write the new copy to the same failing disk.
+  const rebuildable = wrong.filter(({ root }) => root?.hash !== '');
+  const state = rebuildable.length === 0 ? 'unreadable' : chooseRepairState(evidence, isComplete);
+  const named = { ...hold(state), damagedNodes: listNodes(wrong), intactNodes: listNodes(right) };
+  if (state === 'mixedVersions' || state === 'repeated') return named;
+  const rebuild = state === 'rebuilding' ? listNodes(rebuildable) : [];
+  return { ...named, quarantine: listNodes(wrong), rebuild };
+}
+
+function chooseRepairState(evidence: Evidence, isComplete: boolean): Difference['state'] {
+  if (evidence.request === undefined) {
+    if (evidence.hasMixedVersions) return 'mixedVersions';
+    if (evidence.followsRepair) return 'repeated';
+    if (!evidence.isAutopilotOn) return 'awaitsOperator';
+  }
+  return isComplete ? 'rebuilding' : 'awaitsVoters';
+}
+
+/** Returns true if a move could discard the only right copy of a shard in this state (D633). */
+export function forbidsMoves(state: Difference['state'] | undefined): boolean {
+  return (
+    state === 'noMajority' ||
+    state === 'unfitSource' ||
+    state === 'repeated' ||
+    state === 'mixedVersions'
+  );
+}

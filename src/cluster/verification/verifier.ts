@@ -1,0 +1,285 @@
+/**
+ * Schedules the verification of replicas (anti-entropy) on the leader of the metadata group. It checks
+ * one group at a time: first those that need a repair, and then the one whose last check is oldest, once
+ * that is `checkEveryMs` ago. While nothing is due, it sends no request.
+ */
+import type { VerificationStatus } from '../../../proto/messages.js';
+import { hasFeature } from '../../config/level.js';
+import { hasOpenDifference, uncheckedRecord } from '../../meta/commands/check-commands.js';
+import type { CheckRecord } from '../../meta/commands/check-schema.js';
+import { getAutopilotMode, getSetting } from '../../meta/topology/settings.js';
+import { metadataGroup } from '../../meta/topology/topology.js';
+import { nameGroups, type ClusterOverview, type GroupOverview } from '../../overview/overview.js';
+import { MiB } from '../../runtime/bytes.js';
+import { sumBy } from '../../runtime/collections.js';
+import { messageOf } from '../../runtime/errors.js';
+import { TokenBucket } from '../../runtime/token-bucket.js';
+import { sleep } from '../../runtime/waits.js';
+import { runningReplacements } from '../command-plan.js';
+import { listFindings } from './findings.js';
+import { describeMembers, GroupCheck, type CheckServices } from './group-check.js';
+import { forbidsMoves } from './verdict.js';
+
+/** A replica reads at this rate, unless the cluster is too large to be checked in time that way. */
+const bytesPerSecondMin = 8 * MiB;
+/** The rate lets the stored bytes be read this often per interval. Indexes and the deep check need the rest. */
+const passesPerInterval = 4;
+/** A group's first check waits this long after an election, so that a new or upgraded cluster can settle. */
+const firstCheckDelayMs = 600_000;
+/** A check without a result is repeated after this time. */
+const retryDelayMs = 60_000;
+/** The check of a group that needs a repair is repeated after this time if it has no result. */
+const repairRetryDelayMs = 5000;
+/** A group with a known difference is checked again after this time, even if nothing has changed. */
+const recheckDelayMs = 3_600_000;
+/** While the schedule is held up, the nodes are asked for their status at this interval. */
+const blockedPollMs = 10_000;
+const pauseBetweenChecksMs = 100;
+
+/** The verifier keeps this state only while its node leads the metadata group. */
+interface Tenure {
+  /** Holds the monotonic time at which each group was first seen without a check. */
+  readonly firstSeenMs: Map<number, number>;
+  readonly ended: AbortController;
+  /** A group is not checked again before `untilMs`, unless its situation has changed. */
+  readonly delays: Map<number, { readonly situation: string; readonly untilMs: number }>;
+  /** Holds, for each group whose last check had no result, the reason. */
+  readonly failures: Map<number, string>;
+  blockedUntilMs: number;
+  obstacle: string;
+}
+
+export class Verifier {
+  private readonly services: CheckServices;
+  private tenure: Tenure | undefined;
+  private isRunning = false;
+
+  constructor(services: CheckServices) {
+    this.services = services;
+  }
+
+  /** The controller calls this once a second while its node leads the metadata group. */
+  tick(): void {
+    const { view, log } = this.services;
+    if (!hasFeature(view.topology.level, 'verification')) return;
+    this.tenure ??= {
+      firstSeenMs: new Map(),
+      ended: new AbortController(),
+      delays: new Map(),
+      failures: new Map(),
+      blockedUntilMs: -Infinity,
+      obstacle: '',
+    };
+    if (this.isRunning || !this.hasWork(this.tenure)) return;
+    this.isRunning = true;
+    this.runChecks(this.tenure)
+      .catch((error: unknown) => log('error', { error: messageOf(error) }, 'verification failed'))
+      .finally(() => (this.isRunning = false));
+  }
+
+  /** Ends the running check. The controller calls this when its node stops leading. */
+  stop(): void {
+    this.tenure?.ended.abort();
+    this.tenure = undefined;
+  }
+
+  /** The controller must move no replica of these shards, because it is unknown which one is right. */
+  get disputedShards(): ReadonlySet<number> {
+    const isDisputed = (id: number): boolean => forbidsMoves(this.getRecord(id).difference?.state);
+    return new Set(this.listGroups().filter(isDisputed));
+  }
+
+  /** Returns the status, or undefined unless this node leads the metadata group at cluster level 7. */
+  describe(mayRead: (key: Uint8Array) => boolean): VerificationStatus | undefined {
+    const { metadata, view, clock } = this.services;
+    if (!metadata.isLeader || !hasFeature(view.topology.level, 'verification')) return undefined;
+    const groups = this.listGroups();
+    const failure = groups.map((id) => this.tenure?.failures.get(id)).find(Boolean);
+    return {
+      checks: metadata.checks.checks,
+      differences: metadata.checks.differences,
+      everyMs: this.everyMs,
+      oldestCheckAgeMs: Math.floor(Math.max(...groups.map((id) => this.measureAgeMs(id)))),
+      uncheckedGroups: groups.filter((id) => this.getRecord(id).checkedMs === 0).length,
+      obstacle: this.tenure?.obstacle || (failure ?? ''),
+      requestedShards: groups.filter((id) => this.getRecord(id).request !== undefined),
+      findings: groups.flatMap((id) =>
+        listFindings(id, this.getRecord(id), clock.wallMs(), mayRead),
+      ),
+    };
+  }
+
+  private get everyMs(): number {
+    return getSetting(this.services.view.topology.settings, 'checkEveryMs');
+  }
+
+  /** Shortens a delay to `checkEveryMs`, so that a small interval makes checks run all the time. */
+  private limitDelay(delayMs: number): number {
+    return Math.min(delayMs, this.everyMs || Infinity);
+  }
+
+  private listGroups(): readonly number[] {
+    return [...this.services.view.topology.shards.map(({ id }) => id), metadataGroup];
+  }
+
+  private getRecord(group: number): CheckRecord {
+    return this.services.metadata.checks.records.get(group) ?? uncheckedRecord;
+  }
+
+  /** Returns the time since a group's last check, or since this node first saw it without one. */
+  private measureAgeMs(group: number): number {
+    const { clock } = this.services;
+    const { checkedMs } = this.getRecord(group);
+    // A leader whose clock was far ahead must not postpone the group's next check.
+    if (checkedMs > 0) return Math.abs(clock.wallMs() - checkedMs);
+    const seenMs = this.tenure?.firstSeenMs.get(group) ?? clock.monotonicMs();
+    this.tenure?.firstSeenMs.set(group, seenMs);
+    return clock.monotonicMs() - seenMs;
+  }
+
+  /** Lists the groups whose scheduled check is due, the oldest first. */
+  private listDueGroups(): readonly number[] {
+    const { everyMs } = this;
+    if (everyMs === 0) return [];
+    const getIntervalMs = (id: number): number =>
+      this.getRecord(id).checkedMs > 0 ? everyMs : this.limitDelay(firstCheckDelayMs);
+    return this.listGroups()
+      .filter((id) => this.measureAgeMs(id) >= getIntervalMs(id))
+      .sort((a, b) => this.measureAgeMs(b) - this.measureAgeMs(a));
+  }
+
+  private hasWork(tenure: Tenure): boolean {
+    const records = this.listGroups().map((id) => this.getRecord(id));
+    const isDue = this.listDueGroups().length > 0;
+    if (!isDue) tenure.obstacle = '';
+    if (records.some((each) => each.request || each.difference?.state === 'rebuilding'))
+      return true;
+    if (this.services.clock.monotonicMs() < tenure.blockedUntilMs) return false;
+    return isDue || records.some(hasOpenDifference);
+  }
+
+  private async runChecks(tenure: Tenure): Promise<void> {
+    const { clock, fetchOverview } = this.services;
+    const { signal } = tenure.ended;
+    while (!signal.aborted && this.hasWork(tenure)) {
+      const overview = await fetchOverview();
+      const group = this.chooseGroup(tenure, overview);
+      if (group === undefined || signal.aborted) {
+        tenure.blockedUntilMs = clock.monotonicMs() + this.limitDelay(blockedPollMs);
+        return;
+      }
+      await this.checkGroup(tenure, group, overview);
+      await sleep(clock, pauseBetweenChecksMs, signal);
+    }
+  }
+
+  private chooseGroup(tenure: Tenure, overview: ClusterOverview): GroupOverview | undefined {
+    const due = this.listDueGroups();
+    const [oldest] = due;
+    tenure.obstacle = oldest === undefined ? '' : this.findObstacle(overview, oldest);
+    const ready = overview.groups.filter((group) => this.isReady(tenure, group));
+    const scheduled = new Map(ready.map((group) => [group.id, group]));
+    const next = tenure.obstacle === '' ? due.find((id) => scheduled.has(id)) : undefined;
+    const repairs = ready
+      .filter((group) => this.needsRepair(group))
+      .sort((a, b) => this.measureAgeMs(b.id) - this.measureAgeMs(a.id));
+    // A difference that persists must not starve the other groups, so it goes first only after a change.
+    const changed = repairs.find(
+      (group) => tenure.delays.get(group.id)?.situation !== this.describeSituation(group),
+    );
+    return changed ?? (next === undefined ? repairs[0] : scheduled.get(next));
+  }
+
+  private needsRepair({ id, replicas }: GroupOverview): boolean {
+    const record = this.getRecord(id);
+    const hasQuarantine = [...replicas.values()].some(({ quarantine }) => quarantine);
+    return hasQuarantine || record.request !== undefined || hasOpenDifference(record);
+  }
+
+  private isReady({ delays }: Tenure, group: GroupOverview): boolean {
+    const isRebuilding = [...group.replicas.values()].some(
+      ({ quarantine }) => quarantine?.rebuildRequested,
+    );
+    if (isRebuilding && this.getRecord(group.id).request === undefined) return false;
+    const delay = delays.get(group.id);
+    if (delay?.situation !== this.describeSituation(group)) return true;
+    return this.services.clock.monotonicMs() >= delay.untilMs;
+  }
+
+  /** Describes everything besides the data that could change the outcome of a group's check. */
+  private describeSituation(group: GroupOverview): string {
+    const mode = getAutopilotMode(this.services.view.topology.settings);
+    const { request, repairedMs } = this.getRecord(group.id);
+    return [describeMembers(group), mode, this.everyMs, request?.atMs, repairedMs].join();
+  }
+
+  /** Says why no scheduled check may start, or returns '' if one may. */
+  private findObstacle({ groups }: ClusterOverview, oldest: number): string {
+    const { topology } = this.services.view;
+    for (const { id, leader, replicas } of groups) {
+      if (leader === undefined) return `${nameGroups([id])} has no leader`;
+      for (const node of leader.status.voters) {
+        const replica = replicas.get(node);
+        if (replica === undefined || replica.restoring || replica.quarantine)
+          return `the replica of ${nameGroups([id])} on node ${node} is not in service`;
+      }
+    }
+    // Moves may go on for days, so a check gives way to them only for half an interval.
+    if (this.measureAgeMs(oldest) >= 1.5 * this.everyMs) return '';
+    if (runningReplacements(topology).length > 0) return 'replicas are being moved';
+    return topology.migrations.some(({ state }) => state === 'running')
+      ? 'slots are migrating'
+      : '';
+  }
+
+  private async checkGroup(
+    tenure: Tenure,
+    group: GroupOverview,
+    overview: ClusterOverview,
+  ): Promise<void> {
+    const { clock, log } = this.services;
+    const situation = this.describeSituation(group);
+    const pace = this.createPace(tenure, group, overview);
+    let delayMs = recheckDelayMs;
+    try {
+      await new GroupCheck(this.services, { group, record: this.getRecord(group.id), pace }).run();
+      tenure.failures.delete(group.id);
+    } catch (error) {
+      const failure = `${nameGroups([group.id])} was not checked: ${messageOf(error)}`;
+      if (!tenure.failures.has(group.id)) log('info', { group: group.id }, failure);
+      tenure.failures.set(group.id, failure);
+      const hasAllVoters = group.leader?.status.voters.every((node) => group.replicas.has(node));
+      // The return of a missing voter changes the situation, so an early retry would only repeat the scan.
+      if (hasAllVoters === true)
+        delayMs = this.needsRepair(group) ? repairRetryDelayMs : retryDelayMs;
+    }
+    const untilMs = clock.monotonicMs() + this.limitDelay(delayMs);
+    tenure.delays.set(group.id, { situation, untilMs });
+  }
+
+  private createPace(
+    { ended: { signal } }: Tenure,
+    group: GroupOverview,
+    { groups }: ClusterOverview,
+  ): (bytes: number) => Promise<void> {
+    const { clock, metadata } = this.services;
+    const storedBytes = sumBy(groups, ({ leader }) => leader?.status.bytes ?? 0);
+    const neededRate = (passesPerInterval * storedBytes * 1000) / (this.everyMs || Infinity);
+    const perSecond = Math.max(bytesPerSecondMin, neededRate);
+    const bucket = new TokenBucket(clock, { perSecond, burst: MiB });
+    const isRepair = this.getRecord(group.id).request !== undefined;
+    const isScheduled = !this.needsRepair(group);
+    const hadRequests = this.hasRequests();
+    return async (bytes) => {
+      const delayMs = isRepair ? 0 : Math.floor(bucket.take(bytes));
+      if (delayMs > 0) await sleep(clock, delayMs, signal);
+      if (signal.aborted || !metadata.isLeader) throw new Error('the metadata leader has changed');
+      if (isScheduled && bytes > 0 && (this.everyMs === 0 || (!hadRequests && this.hasRequests())))
+        throw new Error('an operator has turned the schedule off, or has requested a repair');
+    };
+  }
+
+  private hasRequests(): boolean {
+    return this.listGroups().some((id) => this.getRecord(id).request !== undefined);
+  }
+}

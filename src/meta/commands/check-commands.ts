@@ -1,0 +1,105 @@
+/**
+ * Applies the commands of verification. Their results are kept beside the topology and not in it,
+ * because every change of the topology is sent to all nodes and clients.
+ */
+import { findShard, metadataGroup, type Topology } from '../topology/topology.js';
+import {
+  checkRecordSchema,
+  checkTotalsSchema,
+  type CheckCommand,
+  type CheckRecord,
+} from './check-schema.js';
+import { rejected, unchanged, type CommandEffect } from './effect.js';
+
+export interface CheckResults {
+  /** The cluster has completed this many checks. */
+  readonly checks: number;
+  /** The checks have found this many differences. One that several checks see counts once. */
+  readonly differences: number;
+  /** Holds the last result of each group. A removed shard keeps its entry until the next command. */
+  readonly records: ReadonlyMap<number, CheckRecord>;
+}
+
+export const noCheckResults: CheckResults = { checks: 0, differences: 0, records: new Map() };
+export const uncheckedRecord: CheckRecord = { checkedMs: 0, repairedMs: 0 };
+
+/** The stored results have keys with this prefix. */
+export const checkKeysStart = 'checks/';
+/** The keys of the stored results all sort before this one. */
+export const checkKeysEnd = 'checks0';
+const totalsKey = `${checkKeysStart}totals`;
+
+export function hasOpenDifference({ difference }: Pick<CheckRecord, 'difference'>): boolean {
+  return difference !== undefined && difference.state !== 'resolved';
+}
+
+/** Rejects a command for an unknown shard or replica. A valid one leaves the topology unchanged. */
+export function validateCheckCommand(topology: Topology, command: CheckCommand): CommandEffect {
+  if (command.kind === 'recordCheck' && command.group === metadataGroup) return unchanged();
+  const id = command.kind === 'recordCheck' ? command.group : command.shard;
+  const nodes = findShard(topology, id)?.replicas.map(({ node }): number => node);
+  if (nodes === undefined)
+    return rejected('unknownShard', `there is no shard ${id}: see quorate shard list`);
+  if (command.kind === 'recordCheck' || [0, ...nodes].includes(command.fromNode))
+    return unchanged();
+  return rejected(
+    'unknownReplica',
+    `node ${command.fromNode} has no voting replica of shard ${id}: name one of ${nodes.join(', ')}`,
+  );
+}
+
+/** Applies a command that `validateCheckCommand` has accepted. */
+export function applyCheckCommand(
+  results: CheckResults,
+  topology: Topology,
+  command: CheckCommand,
+): CheckResults {
+  const groups = new Set<number>([metadataGroup, ...topology.shards.map(({ id }) => id)]);
+  const records = new Map([...results.records].filter(([group]) => groups.has(group)));
+  if (command.kind === 'requestRepair') {
+    const { shard, fromNode, nowMs: atMs } = command;
+    records.set(shard, { ...(records.get(shard) ?? uncheckedRecord), request: { atMs, fromNode } });
+    return { ...results, records };
+  }
+  const { group, difference, collections, requestMs, nowMs } = command;
+  const before = records.get(group) ?? uncheckedRecord;
+  const { request } = before;
+  records.set(group, {
+    checkedMs: nowMs,
+    repairedMs: difference?.state === 'rebuilding' ? nowMs : before.repairedMs,
+    ...(request && request.atMs !== requestMs && { request }),
+    ...(difference && { difference }),
+    ...(collections && { collections }),
+  });
+  const isNew = hasOpenDifference(command) && !hasOpenDifference(before);
+  return { checks: results.checks + 1, differences: results.differences + Number(isNew), records };
+}
+
+/** Lists the stored records that have changed. The text of a deleted record is undefined. */
+export function* diffCheckRecords(
+  before: CheckResults,
+  after: CheckResults,
+): Generator<readonly [name: string, text: string | undefined]> {
+  if (before === after) return;
+  yield [totalsKey, JSON.stringify({ checks: after.checks, differences: after.differences })];
+  for (const group of new Set([...before.records.keys(), ...after.records.keys()])) {
+    const record = after.records.get(group);
+    // Parsing puts the fields into a fixed order, so a restarted replica stores the same bytes (R41).
+    if (record !== before.records.get(group))
+      yield [
+        `${checkKeysStart}${group}`,
+        record && JSON.stringify(checkRecordSchema.parse(record)),
+      ];
+  }
+}
+
+export function decodeCheckResults(stored: readonly (readonly [string, string])[]): CheckResults {
+  const records = new Map<number, CheckRecord>();
+  let totals = { checks: 0, differences: 0 };
+  for (const [name, text] of stored) {
+    const json: unknown = JSON.parse(text);
+    if (name === totalsKey) totals = checkTotalsSchema.parse(json);
+    else records.set(Number(name.slice(checkKeysStart.length)), checkRecordSchema.parse(json));
+  }
+  return { ...totals, records };
+}

@@ -1,0 +1,79 @@
+/** Connects the verification of replicas with this node's replicas, and with the other nodes. */
+import type {
+  CheckReplicaReply,
+  CheckReplicaRequest,
+  VerificationStatus,
+} from '../../proto/messages.js';
+import type { RpcMethod } from '../../proto/rpc-method.js';
+import { groupId, nodeId } from '../../raft/index.js';
+import { buildOperatorReply } from '../api/services/admin-service.js';
+import type { UserPermissions } from '../auth/access.js';
+import type { FigureSource } from '../cluster/autopilot/sampler.js';
+import type { ReplicaRpc } from '../cluster/verification/group-check.js';
+import { Verifier } from '../cluster/verification/verifier.js';
+import { gatherOverview } from '../overview/overview.js';
+import type { LeaderCalls } from '../router/admin/leader-calls.js';
+import { invalid } from '../runtime/errors.js';
+import { rpc, type RpcReply, type RpcRequest } from '../wire/rpc.js';
+import type { NodeComponents } from './components.js';
+import type { ReplicaAdmin } from './replica-admin.js';
+
+export function createVerifier(
+  components: NodeComponents,
+  replicaAdmin: ReplicaAdmin,
+  leaderCalls: LeaderCalls,
+  figureSource: FigureSource,
+): Verifier {
+  const { clock, log, metadata, view, infrastructure, findClientAddress } = components;
+  const methods: { [Key in ReplicaRpc]: RpcMethod<RpcRequest<Key>, RpcReply<Key>> } = rpc;
+  const local: { [Key in ReplicaRpc]: (request: RpcRequest<Key>) => Promise<RpcReply<Key>> } = {
+    checkReplica: (request) => checkLocalReplica(components, request, undefined),
+    replicaHash: (request) => replicaAdmin.replicaHash(request),
+    repairReplica: (request) => replicaAdmin.repairReplica(request),
+  };
+  return new Verifier({
+    clock,
+    log,
+    metadata,
+    view,
+    callNode: (node, key, request) =>
+      node === infrastructure.node
+        ? local[key](request)
+        : infrastructure.link.call(findClientAddress(node) ?? '', methods[key], request),
+    callLeader: (key, request) => leaderCalls.call(key, request),
+    fetchOverview: () =>
+      gatherOverview(buildOperatorReply(view.topology), (node) =>
+        figureSource.fetchStatus(nodeId(node.nodeId)),
+      ),
+  });
+}
+
+/**
+ * Returns the status with the keys that the caller may read (D635). With access control, another node gets
+ * no keys, because its dashboard shows one status to all users.
+ */
+export function describeVerificationFor(
+  access: UserPermissions | undefined,
+  verifier: Verifier,
+  { accessControl }: NodeComponents,
+): VerificationStatus | undefined {
+  return verifier.describe((key) => access?.covers('read', key) ?? !accessControl.isEnabled);
+}
+
+/** Handles CheckReplica. A user gets no engine keys, and only the user keys that it may read (D635). */
+export async function checkLocalReplica(
+  { shards, view, infrastructure }: NodeComponents,
+  request: CheckReplicaRequest,
+  access: UserPermissions | undefined,
+): Promise<CheckReplicaReply> {
+  view.features.require('verification', 'the verification of replicas');
+  const local = shards.get(groupId(request.shardId));
+  if (local === undefined) throw invalid(`this node has no replica of shard ${request.shardId}`);
+  const reply = await local.shard.replicaChecks.read(request);
+  if (reply.readBytes > 0) await infrastructure.host.bulkRate.wait(reply.readBytes);
+  if (access === undefined) return reply;
+  const nodes = reply.nodes.map(({ id, hash, key }) =>
+    key !== undefined && access.covers('read', key) ? { id, hash, key } : { id, hash },
+  );
+  return { ...reply, nodes };
+}

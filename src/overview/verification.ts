@@ -1,0 +1,202 @@
+/** Describes the verification of replicas and its findings, for `cluster status` and the dashboard. */
+import type { CheckFinding, VerificationStatus } from '../../proto/messages.js';
+import { asBuffer } from '../runtime/bytes.js';
+import { findDatabase, getDatabasePrefix } from '../slots/databases.js';
+import { countNoun, formatDuration, formatNames } from './format.js';
+import { metadataGroupId, type ClusterOverview, type GroupOverview } from './overview.js';
+
+export interface VerificationProblem {
+  readonly kind:
+    | 'replicas_differ'
+    | 'replica_damaged'
+    | 'replica_repaired'
+    | 'collections_damaged'
+    | 'check_overdue';
+  readonly subject: { readonly kind: 'cluster' } | { readonly kind: 'group'; readonly id: number };
+  readonly text: string;
+  readonly remedy: string;
+}
+
+/** A check is never overdue sooner than this, however small `checkEveryMs` is. */
+const overdueMsMin = 3_600_000;
+const keyBytesShownMax = 128;
+
+/** Returns the status from the metadata leader. There is none below cluster level 7. */
+export function findVerificationStatus({
+  nodes,
+  groups,
+}: ClusterOverview): VerificationStatus | undefined {
+  const leader = groups.find(({ id }) => id === metadataGroupId)?.leader?.node;
+  return nodes.find(({ node }) => node.nodeId === leader)?.reply?.verification ?? undefined;
+}
+
+/** Describes the schedule in one line. Returns '' until the cluster has completed a check. */
+export function describeVerification(overview: ClusterOverview): string {
+  const status = findVerificationStatus(overview);
+  if (status === undefined || status.checks === 0) return '';
+  const { everyMs, oldestCheckAgeMs, uncheckedGroups, obstacle } = status;
+  const age =
+    uncheckedGroups > 0
+      ? `The replicas of ${countNoun(uncheckedGroups, 'group')} have not been compared yet.`
+      : `All replicas were compared within the last ${formatDuration(oldestCheckAgeMs)}.`;
+  if (everyMs === 0) return `${age} Scheduled checks are off.`;
+  return obstacle === '' ? age : `${age} Checks are delayed because ${obstacle}.`;
+}
+
+/** Returns the counters and times for JSON output, or null without a status. The findings are among the problems. */
+export function summarizeVerification(
+  overview: ClusterOverview,
+): Omit<VerificationStatus, 'findings' | 'requestedShards'> | null {
+  const status = findVerificationStatus(overview);
+  if (status === undefined) return null;
+  const { checks, differences, everyMs, oldestCheckAgeMs, uncheckedGroups, obstacle } = status;
+  return { checks, differences, everyMs, oldestCheckAgeMs, uncheckedGroups, obstacle };
+}
+
+export function listVerificationProblems(
+  overview: ClusterOverview,
+): readonly VerificationProblem[] {
+  const status = findVerificationStatus(overview);
+  const problems = overview.groups.flatMap((group) => {
+    const findings = status?.findings.filter(({ groupId }) => groupId === group.id) ?? [];
+    return [
+      ...findings.map((finding) => convertFinding(group, finding)),
+      ...listUnexplainedQuarantines(group, findings),
+    ];
+  });
+  if (!status?.everyMs || status.oldestCheckAgeMs <= Math.max(2 * status.everyMs, overdueMsMin))
+    return problems;
+  const overdue: VerificationProblem = {
+    kind: 'check_overdue',
+    subject: { kind: 'cluster' },
+    text: `some replicas have not been compared for ${formatDuration(status.oldestCheckAgeMs)}`,
+    remedy:
+      status.obstacle === ''
+        ? 'The checks take longer than their interval. Raise the setting `checkEveryMs`.'
+        : `Checks are delayed because ${status.obstacle}. They continue once that is solved.`,
+  };
+  return [...problems, overdue];
+}
+
+/** Reports replicas that are out of service without a finding, for example while the metadata group has no leader. */
+function listUnexplainedQuarantines(
+  { id, name, replicas }: GroupOverview,
+  findings: readonly CheckFinding[],
+): readonly VerificationProblem[] {
+  const explained = findings.flatMap((each) =>
+    each.state === 'resolved' ? [] : each.damagedNodes,
+  );
+  return [...replicas].flatMap(([node, { quarantine }]): VerificationProblem[] => {
+    if (!quarantine || explained.includes(node)) return [];
+    const text = `${name}: the replica on node ${node} is out of service: ${quarantine.reason}`;
+    const repair =
+      id === metadataGroupId ? replaceNodeRemedy : `Run \`quorate shard repair ${id}\`.`;
+    const remedy = quarantine.rebuildRequested ? 'Wait until it is rebuilt.' : repair;
+    return [{ kind: 'replica_damaged', subject: { kind: 'group', id }, text, remedy }];
+  });
+}
+
+const replaceNodeRemedy =
+  'Replace the node: stop it, move its data directory away, and start it on an empty one.';
+const damagedLeaderWarning =
+  ' A damaged replica was the leader, so it may have served wrong reads and computed Redis writes from them.';
+
+function convertFinding({ id, name }: GroupOverview, finding: CheckFinding): VerificationProblem {
+  const { state, damagedNodes, reason, wasLeader } = finding;
+  const [kind, remedy] = chooseRemedy(finding);
+  const place = damagedNodes.length > 0 ? `on ${formatNames('node', damagedNodes)}` : '';
+  const damage = place === '' ? reason : `damaged ${place}: ${reason}`;
+  const summary = state === 'resolved' ? `was repaired ${place}`.trimEnd() : damage;
+  return {
+    kind,
+    subject: { kind: 'group', id },
+    text: [`${name}: ${summary}`, ...describeLocation(finding)].join('; '),
+    remedy: wasLeader && id !== metadataGroupId ? remedy + damagedLeaderWarning : remedy,
+  };
+}
+
+function chooseRemedy(finding: CheckFinding): readonly [VerificationProblem['kind'], string] {
+  const repair = `\`quorate shard repair ${finding.groupId}\``;
+  switch (finding.state) {
+    case 'rebuilding':
+      return [
+        'replica_damaged',
+        'The damaged copy is out of service, and is being rebuilt from an intact one.',
+      ];
+    case 'awaitsVoters':
+      return [
+        'replica_damaged',
+        'The damaged copy is out of service. Start all nodes of the shard, so that it can be rebuilt.',
+      ];
+    case 'awaitsOperator':
+      return [
+        'replica_damaged',
+        `The damaged copy is out of service. Run ${repair} to rebuild it.`,
+      ];
+    case 'unreadable':
+      return [
+        'replica_damaged',
+        `The damaged copy is out of service, and its disk may be failing. ${replaceNodeRemedy}`,
+      ];
+    case 'resolved':
+      return [
+        'replica_repaired',
+        "The replicas agree again. Check the node's disk and memory. This warning ends after a day.",
+      ];
+    case 'collections':
+      return [
+        'collections_damaged',
+        `Run \`quorate cluster check --deep --repair\`, and then ${repair} to clear this warning.`,
+      ];
+    default:
+      return ['replicas_differ', `Nothing is repaired, because ${explainDispute(finding, repair)}`];
+  }
+}
+
+function explainDispute({ groupId, state, intactNodes }: CheckFinding, repair: string): string {
+  if (state === 'repeated')
+    return `the shard differs again within a day of a repair, which suggests a bug or bad hardware. Run ${repair} to repair it anyway.`;
+  if (state === 'mixedVersions')
+    return `the nodes run different releases, which suggests a bug. Install one release on all of them, then run ${repair}.`;
+  if (state === 'metadata')
+    return `the metadata group is only compared. Find the node that differs with \`quorate cluster check\`. ${replaceNodeRemedy}`;
+  if (intactNodes.length === 0)
+    return 'no intact replica was found. Start any stopped nodes of the shard, or else restore a backup.';
+  const cause =
+    state === 'unfitSource'
+      ? 'the replica that `--from` has named is not intact'
+      : 'no intact majority of the voters agrees';
+  const source = intactNodes.length === 1 ? intactNodes[0] : 'NODE';
+  return (
+    `${cause}. The data matches its checksums on ${formatNames('node', intactNodes)}. ` +
+    `Run \`quorate shard repair ${groupId} --from ${source}\` to overwrite the other replicas with that copy.`
+  );
+}
+
+/** Names the slots and keys of a difference, such as 'slot 7' and 'keys "a" and "b"'. */
+export function describeLocation(location: {
+  readonly slots: readonly number[];
+  readonly keys: readonly Uint8Array[];
+  readonly keyCount?: number;
+}): readonly string[] {
+  const { slots, keys, keyCount = 0 } = location;
+  return [
+    ...(slots.length > 0 ? [formatNames('slot', slots)] : []),
+    ...(keys.length > 0 ? [formatNames('key', keys.map(formatKey))] : []),
+    ...(keyCount > keys.length ? [`${countNoun(keyCount - keys.length, 'key')} not shown`] : []),
+  ];
+}
+
+/** Quotes a key, and escapes the bytes that a terminal or the dashboard could interpret. */
+function formatKey(storedKey: Uint8Array): string {
+  const database = findDatabase(storedKey);
+  const key = asBuffer(storedKey).subarray(getDatabasePrefix(database).length);
+  const text = key
+    .toString('latin1', 0, keyBytesShownMax)
+    .replaceAll(
+      /[^ -~]|["\\`]/g,
+      (byte) => `\\x${byte.charCodeAt(0).toString(16).padStart(2, '0')}`,
+    );
+  const ellipsis = key.length > keyBytesShownMax ? '...' : '';
+  return `"${text}"${ellipsis}${database === 0 ? '' : ` in database ${database}`}`;
+}

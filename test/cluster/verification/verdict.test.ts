@@ -1,0 +1,126 @@
+import { expect } from 'chai';
+import { decide } from '../../../src/cluster/decisions.js';
+import { decideVerdict, type Evidence } from '../../../src/cluster/verification/verdict.js';
+import { down, replaceAfterMs, situationOf, spareCluster } from '../controller/decision-cases.js';
+
+/**
+ * Each word describes the replica on the next node. A capital letter is its hash, `!` says that it contradicts
+ * its checksums, `q` that it is quarantined, `r` that it does not vote, and `-` that it has no result.
+ */
+function judge(text: string, more: Partial<Evidence> = {}): string {
+  const replicas = text.split(' ').map((word, at) => ({
+    node: at + 1,
+    isVoter: !word.includes('r'),
+    isQuarantined: word.includes('q'),
+    root: word.includes('-')
+      ? undefined
+      : { hash: word.replaceAll(/[^A-Z]/g, ''), damage: word.includes('!') ? 'wrong' : '' },
+  }));
+  const usual = {
+    hasMixedVersions: false,
+    followsRepair: false,
+    isAutopilotOn: true,
+    request: undefined,
+  };
+  const verdict = decideVerdict({ replicas, ...usual, ...more });
+  if (verdict.kind !== 'different') return verdict.kind;
+  return `${verdict.state}, stop [${verdict.quarantine.join()}], rebuild [${verdict.rebuild.join()}]`;
+}
+
+const request = (fromNode: number): Partial<Evidence> => ({ request: { fromNode } });
+
+describe('the verdict on the replicas of a shard', () => {
+  const cases: readonly (readonly [string, string, string, Partial<Evidence>?])[] = [
+    ['accepts equal replicas', 'A A A -r', 'equal'],
+    ['takes a missing result for no difference', 'A A -', 'incomplete'],
+    [
+      'repairs a replica that the majority contradicts',
+      'A B A',
+      'rebuilding, stop [2], rebuild [2]',
+    ],
+    ['repairs a damaged key index', 'A A A!', 'rebuilding, stop [3], rebuild [3]'],
+    ['repairs a read replica', 'A A A Br', 'rebuilding, stop [4], rebuild [4]'],
+    ['rebuilds a replica that is out of service', 'A Aq A', 'rebuilding, stop [2], rebuild [2]'],
+    [
+      'D631: distrusts a majority that contradicts its checksums',
+      'B! A B!',
+      'noMajority, stop [1,3], rebuild []',
+    ],
+    ['D631: changes nothing if all differ', 'A B C', 'noMajority, stop [], rebuild []'],
+    [
+      'D631: takes half of the voters for no majority',
+      'A A B B',
+      'noMajority, stop [], rebuild []',
+    ],
+    ['D631: counts no read replica', 'A B - Ar Ar', 'noMajority, stop [], rebuild []'],
+    [
+      'rebuilds nothing until all voters are verified',
+      'A A A B -',
+      'awaitsVoters, stop [4], rebuild []',
+    ],
+    [
+      'D632: keeps serving if all voters are damaged',
+      'A! A! A! Ar',
+      'noIntactReplica, stop [], rebuild []',
+    ],
+    ['D632: keeps a single replica in service', '!', 'noIntactReplica, stop [], rebuild []'],
+    ['does not rebuild on a disk with a bad block', 'A ! A', 'unreadable, stop [2], rebuild []'],
+    [
+      'suspects a bug after a repair',
+      'A A B!',
+      'repeated, stop [3], rebuild []',
+      { followsRepair: true },
+    ],
+    [
+      'suspects a bug between releases',
+      'A A B',
+      'mixedVersions, stop [], rebuild []',
+      { hasMixedVersions: true },
+    ],
+    [
+      'only stops the replica without the autopilot',
+      'A A B',
+      'awaitsOperator, stop [3], rebuild []',
+      { isAutopilotOn: false },
+    ],
+    [
+      'repairs on request despite a suspected bug',
+      'A A B',
+      'rebuilding, stop [3], rebuild [3]',
+      { followsRepair: true, ...request(0) },
+    ],
+    [
+      'D631: needs a majority on request too',
+      'B! A B!',
+      'noMajority, stop [1,3], rebuild []',
+      request(0),
+    ],
+    [
+      'copies the replica that an operator names',
+      'B!q A C',
+      'rebuilding, stop [1,3], rebuild [1,3]',
+      request(2),
+    ],
+    [
+      'D631: never copies a damaged replica',
+      'B! A A',
+      'unfitSource, stop [1], rebuild []',
+      request(1),
+    ],
+  ];
+  for (const [title, replicas, expected, more] of cases)
+    it(title, () => {
+      expect(judge(replicas, more)).to.equal(expected);
+    });
+
+  it('D633: keeps the controller from replacing a lost replica of a disputed shard', () => {
+    const input = situationOf({
+      topology: spareCluster(down(3)),
+      silent: { 3: 2 * replaceAfterMs },
+    });
+    const listKinds = (shard: number): string[] =>
+      decide({ ...input, disputedShards: new Set([shard]) }).map(({ kind }) => kind);
+    expect(listKinds(2)).to.include('replaceReplica');
+    expect(listKinds(1)).not.to.include('replaceReplica');
+  });
+});
