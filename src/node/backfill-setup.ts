@@ -28,8 +28,10 @@ export function startHistoryBackfill(components: NodeComponents): HistoryBackfil
       const group = shards.get(groupId(shard))?.group;
       const record = findShard(view.topology, shard);
       if (group === undefined || group.isRestoring || record === undefined) return undefined;
+      // A read replica is no source, because membership changes wait for the backfill (D666).
+      const members = group.membership.membership.members.filter(({ isReader }) => !isReader);
       // Only the Raft membership has a replica that is leaving, and only the topology may have a new one.
-      const replicas = [...group.membership.membership.members, ...record.replicas];
+      const replicas = [...members, ...record.replicas];
       return [...new Set(replicas.map(({ node }) => node))].filter((node) => node !== own);
     },
     call: (node, request) => {
