@@ -139,6 +139,7 @@ const releaseOnlyFiles: readonly string[] = [
   'processes/client/size-limits',
   'processes/cluster/autopilot',
   'processes/cluster/lock-rpcs',
+  'processes/cluster/lost-read-replica',
   'processes/cluster/metadata-group',
   'processes/cluster/nodes',
   'processes/cluster/quarantine',

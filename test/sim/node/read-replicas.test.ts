@@ -107,6 +107,26 @@ describe('a simulated read replica', function () {
       await script.conclude();
     }));
 
+  it('D666: does not slow a split down while it is paused', () =>
+    run(calm, async (script, reader) => {
+      const { operator, world } = script;
+      const measureSplit = async (first: number): Promise<number> => {
+        const startMs = world.timeline.now;
+        const shares = [[{ first, last: first + 255 }]];
+        await operator.insist({ kind: 'splitShard', shard: 1, into: 2, shares });
+        await script.until('the split is done', () =>
+          operator.topology.operations.every(({ state }) => state === 'done'),
+        );
+        return world.timeline.now - startMs;
+      };
+      await script.conclude();
+      const usualMs = await measureSplit(0);
+      reader.life?.pause();
+      // The time is virtual. The controller notices the end of a split within a second.
+      expect(await measureSplit(256)).to.be.at.most(usualMs + 1000);
+      expect(operator.topology.shards).to.have.length(3);
+    }));
+
   it('is replaced by an empty node at its address', () =>
     run(calm, async (script, reader) => {
       await script.conclude();
