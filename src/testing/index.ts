@@ -2,6 +2,7 @@
 export { startCluster, type StartClusterOptions } from './start-cluster.js';
 export type { SlowOptions, TestCluster, TestNode, WaitOptions } from './test-cluster.js';
 export type { ClientProxy, DropReplyOptions } from './network/client-proxy.js';
+export type { Distance } from './network/distances.js';
 export { FaultUnavailableError } from './network/network.js';
 export { checkLinearizable, LinearizabilityError } from './history/check-linearizable.js';
 export { checkStrictSerializable, type TxnStep } from './history/strict-serializability.js';

@@ -7,7 +7,14 @@ import { slotOf, type Slot } from '../slots/slot.js';
 import { keySchema, parseArgument } from './arguments.js';
 import { findConfirmedLeaders, HealthCheck, listReplicas, type Reachability } from './health.js';
 import type { LocalCluster } from './local-cluster.js';
-import { allLinks, FaultUnavailableError, type Network } from './network/network.js';
+import { allLinks, FaultUnavailableError, type ShapedNetwork } from './network/network.js';
+import {
+  delayMsSchema,
+  distancesSchema,
+  shapeLinks,
+  type Distance,
+  type SenderDelay,
+} from './network/distances.js';
 import { TcpClientProxy, type ClientProxy } from './network/client-proxy.js';
 
 export interface TestNode {
@@ -31,12 +38,21 @@ export interface WaitOptions {
 }
 
 export interface SlowOptions {
-  /** The bandwidth of each connection to another node. Default: 64. */
+  /** The bandwidth of each connection to another node. Default: 64, or no limit if a delay or jitter is given. */
   readonly kilobitsPerSecond?: number | undefined;
+  /** The time that every byte needs to reach another node. Default: 0. */
+  readonly delayMs?: number | undefined;
+  /** The most random delay that is added to `delayMs`. Bytes still arrive in order. Default: 0. */
+  readonly jitterMs?: number | undefined;
 }
 
 const waitOptionsSchema = z.strictObject({ timeoutMs: z.number().positive().default(30_000) });
-const slowOptionsSchema = z.strictObject({ kilobitsPerSecond: z.number().min(1).default(64) });
+const slowOptionsSchema = z.strictObject({
+  kilobitsPerSecond: z.number().min(1).optional(),
+  delayMs: delayMsSchema.optional(),
+  jitterMs: delayMsSchema.optional(),
+});
+const defaultKilobitsPerSecond = 64;
 const nodeListSchema = z.array(z.int()).min(1);
 
 export class TestCluster {
@@ -44,14 +60,16 @@ export class TestCluster {
   readonly endpoints: readonly string[];
   readonly nodes: readonly TestNode[];
   private readonly launcher: LocalCluster;
-  private readonly network: Network;
+  private readonly network: ShapedNetwork;
+  private distances: readonly Distance[] = [];
+  private senderDelay: SenderDelay | undefined;
   /** The sides of the current partition. Nodes that no side lists form one more side. */
   private sides: readonly (readonly number[])[] = [];
   private readonly clientProxies: TcpClientProxy[] = [];
   private closing: Promise<void> | undefined;
 
   /** Called by `startCluster()` and by `quorate dev --faults`. */
-  constructor(launcher: LocalCluster, network: Network) {
+  constructor(launcher: LocalCluster, network: ShapedNetwork) {
     this.launcher = launcher;
     this.network = network;
     this.endpoints = launcher.endpoints;
@@ -141,12 +159,35 @@ export class TestCluster {
     this.sides = parsed;
   }
 
-  /** Limits the rate at which these nodes send to other nodes, and replaces any earlier limit. */
+  /** Limits or delays what these nodes send to other nodes, and replaces any earlier call. */
   async slow(nodes: number | readonly number[], options: SlowOptions = {}): Promise<void> {
     const senders = parseArgument('slow', nodeListSchema, [nodes].flat());
-    const { kilobitsPerSecond } = parseArgument('slow', slowOptionsSchema, options);
+    const { kilobitsPerSecond, delayMs, jitterMs } = parseArgument(
+      'slow',
+      slowOptionsSchema,
+      options,
+    );
     for (const node of senders) this.requireNode('slow', node);
-    await this.network.throttle(senders, kilobitsPerSecond);
+    const isDelayed = delayMs !== undefined || jitterMs !== undefined;
+    const throttled = isDelayed && kilobitsPerSecond === undefined ? [] : senders;
+    await this.network.throttle(throttled, kilobitsPerSecond ?? defaultKilobitsPerSecond);
+    const delay = { senders, delayMs: delayMs ?? 0, jitterMs: jitterMs ?? 0 };
+    await this.shapeNetwork(this.distances, isDelayed ? delay : undefined);
+  }
+
+  /**
+   * Puts distance between pairs of nodes, and replaces all earlier distances. Distance is not a fault,
+   * so `heal` keeps it, and an empty list removes it. Clients reach every node without a delay.
+   *
+   * @example
+   * await cluster.setDistances([{ between: [1, 3], roundTripMs: 150, jitterMs: 5 }]);
+   */
+  async setDistances(distances: readonly Distance[]): Promise<void> {
+    this.requireOpen('setDistances');
+    const parsed = parseArgument('setDistances', distancesSchema, distances);
+    for (const node of parsed.flatMap(({ between }) => between))
+      this.requireNode('setDistances', node);
+    await this.shapeNetwork(parsed, this.senderDelay);
   }
 
   /**
@@ -181,6 +222,7 @@ export class TestCluster {
     await this.network.cut([]);
     this.sides = [];
     await this.network.throttle([], 0);
+    await this.shapeNetwork(this.distances, undefined);
   }
 
   /**
@@ -210,6 +252,15 @@ export class TestCluster {
   }
 
   private readonly canReach: Reachability = (a, b) => areOnSameSide(this.sides, a, b);
+
+  private async shapeNetwork(
+    distances: readonly Distance[],
+    senderDelay: SenderDelay | undefined,
+  ): Promise<void> {
+    await this.network.shape(shapeLinks(this.launcher.ids, distances, senderDelay));
+    this.distances = distances;
+    this.senderDelay = senderDelay;
+  }
 
   /** Returns a key's revision, or the content of a Redis collection, whose revision Get does not report. */
   private async readVersion(key: Uint8Array): Promise<string> {

@@ -95,6 +95,20 @@ describe('the fault-injecting loopback network of test clusters', function () {
     await waitUntil('the delayed bytes arrive', () => received.length === 10_000);
   });
 
+  it('delivers the last bytes of a delayed connection after their sender has closed it', async () => {
+    await becomeNode1();
+    await network.shape([
+      { from: 2, to: 1, delayMs: 100, jitterMs: 10, kilobitsPerSecond: Infinity },
+    ]);
+    server.on('connection', (socket) => socket.once('data', () => socket.end('reply')));
+    let reply = '';
+    await once(
+      send('request').on('data', (chunk) => (reply += chunk.toString())),
+      'close',
+    );
+    expect(reply).to.equal('reply');
+  });
+
   it('keeps relaying while the main thread is blocked', async () => {
     // With the server closed, only a running proxy can end the child's connection.
     await once(server.close(), 'close');

@@ -10,6 +10,7 @@ import { messageOf } from '../../runtime/errors.js';
 import { parseArgument } from '../../testing/arguments.js';
 import type { TestCluster } from '../../testing/test-cluster.js';
 import type { ClientProxy } from '../../testing/network/client-proxy.js';
+import { distancesSchema } from '../../testing/network/distances.js';
 
 const lineLengthMax = 65_536;
 
@@ -45,6 +46,13 @@ const requestSchema = z.discriminatedUnion('verb', [
     verb: z.literal('slow'),
     nodes: z.array(nodeIdSchema),
     kilobitsPerSecond: z.number().optional(),
+    delayMs: z.number().optional(),
+    jitterMs: z.number().optional(),
+  }),
+  z.strictObject({
+    id: requestIdSchema,
+    verb: z.literal('setDistances'),
+    distances: distancesSchema,
   }),
   z.strictObject({
     id: requestIdSchema,
@@ -124,8 +132,13 @@ async function executeRequest(
     case 'partition':
       await cluster.partition(...request.sides);
       break;
-    case 'slow':
-      await cluster.slow(request.nodes, { kilobitsPerSecond: request.kilobitsPerSecond });
+    case 'slow': {
+      const { nodes, kilobitsPerSecond, delayMs, jitterMs } = request;
+      await cluster.slow(nodes, { kilobitsPerSecond, delayMs, jitterMs });
+      break;
+    }
+    case 'setDistances':
+      await cluster.setDistances(request.distances);
       break;
     case 'waitUntilHealthy':
       await cluster.waitUntilHealthy({ timeoutMs: request.timeoutMs });

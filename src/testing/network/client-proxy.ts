@@ -74,7 +74,7 @@ export class TcpClientProxy implements ClientProxy {
       socket.on('close', () => this.sockets.delete(socket));
       const requests = this.createStream(() => Promise.resolve());
       const replies = this.createStream(() => this.dropIfKeyChanged());
-      relayConnection(socket, target, { requests, replies });
+      relayConnection(socket, target, { requests: [requests], replies: [replies] });
     });
     this.servers.push(server);
     await once(server.listen(0, host), 'listening');

@@ -12,9 +12,10 @@ import { host, parsePort } from '../ports.js';
 import {
   FaultUnavailableError,
   type Link,
+  type LinkShape,
   type ListenAddresses,
-  type Network,
   type NodeAddresses,
+  type ShapedNetwork,
 } from './network.js';
 import type { ProxyRequest } from './proxy-worker.js';
 
@@ -28,7 +29,7 @@ interface PendingRequest {
   readonly reject: (error: Error) => void;
 }
 
-export class LoopbackNetwork implements Network {
+export class LoopbackNetwork implements ShapedNetwork {
   readonly kind = 'loopback';
   /** The reason why this machine cannot cut links, or undefined if it can. */
   readonly cannotCut: string | undefined;
@@ -90,6 +91,12 @@ export class LoopbackNetwork implements Network {
     if (nodes.length > 0 && this.cannotSlow !== undefined)
       throw new FaultUnavailableError(this.cannotSlow);
     await this.request({ kind: 'throttle', nodes, kilobitsPerSecond });
+  }
+
+  async shape(links: readonly LinkShape[]): Promise<void> {
+    if (links.length > 0 && this.cannotSlow !== undefined)
+      throw new FaultUnavailableError(this.cannotSlow);
+    await this.request({ kind: 'shape', links });
   }
 
   /** Counts the stream chunks that faults have delayed so far. */

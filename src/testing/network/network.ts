@@ -23,6 +23,15 @@ export interface Link {
   readonly to: number;
 }
 
+/** The latency and bandwidth of one direction of a link. */
+export interface LinkShape extends Link {
+  readonly delayMs: number;
+  /** The most random delay that is added to `delayMs`. */
+  readonly jitterMs: number;
+  /** The bandwidth that the link's connections share, or Infinity. */
+  readonly kilobitsPerSecond: number;
+}
+
 /** Thrown when a fault cannot be injected, so that a test never passes without its fault. */
 export class FaultUnavailableError extends Error {
   override readonly name = 'FaultUnavailableError';
@@ -54,6 +63,12 @@ export interface Network {
   /** Counts the packets or stream chunks that faults have dropped or delayed so far. */
   countAffected(): Promise<number>;
   close(): Promise<void>;
+}
+
+/** A network that can also simulate distance. */
+export interface ShapedNetwork extends Network {
+  /** Gives these links their shapes, and removes the shapes of all others. */
+  shape(links: readonly LinkShape[]): Promise<void>;
 }
 
 export function allLinks(nodes: readonly number[]): readonly Link[] {

@@ -4,9 +4,11 @@
  */
 import { once } from 'node:events';
 import { createServer, type AddressInfo, type ListenOptions, type Socket } from 'node:net';
-import { Transform, type TransformCallback } from 'node:stream';
+import { Transform, type Duplex, type TransformCallback } from 'node:stream';
 import { parentPort } from 'node:worker_threads';
-import type { Link } from './network.js';
+import { processClock } from '../../runtime/clock.js';
+import { DelayLine, type Wire } from './delay-line.js';
+import type { Link, LinkShape } from './network.js';
 import { findSocketOwner } from './socket-owner.js';
 import { relayConnection } from './relay.js';
 
@@ -24,6 +26,7 @@ export type ProxyRequest =
       readonly nodes: readonly number[];
       readonly kilobitsPerSecond: number;
     }
+  | { readonly kind: 'shape'; readonly links: readonly LinkShape[] }
   | { readonly kind: 'count' };
 
 /**
@@ -33,6 +36,8 @@ const externalClientId = 0;
 
 const nodesByPid = new Map<number, number>();
 const streams = new Set<LinkStream>();
+const delayLines = new Map<DelayLine, Link>();
+let wires: readonly (Wire & Link)[] = [];
 let cutLinks: readonly Link[] = [];
 let throttled = { nodes: [] as readonly number[], kilobitsPerSecond: 0 };
 let delayedChunks = 0;
@@ -85,6 +90,19 @@ class LinkStream extends Transform {
   }
 }
 
+function findWire(link: Link): Wire | undefined {
+  return wires.find(({ from, to }) => from === link.from && to === link.to);
+}
+
+/** Creates one direction of a connection. The delay comes first, so that a cut also stops the bytes in transit. */
+function createStages(link: Link): readonly Duplex[] {
+  const line = new DelayLine(processClock, Math.random);
+  line.setWire(findWire(link));
+  delayLines.set(line, link);
+  line.on('close', () => delayLines.delete(line));
+  return [line, new LinkStream(link)];
+}
+
 function findCallingNode({ remotePort = 0, localPort = 0 }: Socket): number {
   if (nodesByPid.size === 0) return externalClientId;
   const pid = findSocketOwner([...nodesByPid.keys()], remotePort, localPort);
@@ -95,8 +113,8 @@ function findCallingNode({ remotePort = 0, localPort = 0 }: Socket): number {
 async function startProxy(node: number, target: string, at: ListenOptions): Promise<number> {
   const server = createServer((incoming) => {
     const caller = findCallingNode(incoming);
-    const requests = new LinkStream({ from: caller, to: node });
-    const replies = new LinkStream({ from: node, to: caller });
+    const requests = createStages({ from: caller, to: node });
+    const replies = createStages({ from: node, to: caller });
     relayConnection(incoming, target, { requests, replies });
   });
   await once(server.listen(at), 'listening');
@@ -113,6 +131,10 @@ async function handleRequest(request: ProxyRequest): Promise<number> {
       nodesByPid.set(request.pid, request.node);
       return delayedChunks;
     case 'count':
+      return delayedChunks;
+    case 'shape':
+      wires = request.links.map((link) => ({ ...link, freeAtMs: 0 }));
+      for (const [line, link] of delayLines) line.setWire(findWire(link));
       return delayedChunks;
     case 'cut':
       cutLinks = request.links;

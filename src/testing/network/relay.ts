@@ -1,12 +1,13 @@
 /** Forwards one TCP connection of a fault proxy. */
 import { connect, type Socket } from 'node:net';
-import type { Duplex } from 'node:stream';
+import type { Duplex, Readable } from 'node:stream';
 import { parsePort } from '../ports.js';
+import { DelayLine } from './delay-line.js';
 
-/** The streams through which the two directions of a connection pass, and which may delay them. */
+/** The streams through which each direction of a connection passes in turn, and which may delay it. */
 interface Directions {
-  readonly requests: Duplex;
-  readonly replies: Duplex;
+  readonly requests: readonly Duplex[];
+  readonly replies: readonly Duplex[];
 }
 
 export function relayConnection(
@@ -16,11 +17,19 @@ export function relayConnection(
 ): void {
   const outgoing = connect(parsePort(target), target.slice(0, target.lastIndexOf(':')));
   const destroyAll = (): void => {
-    for (const stream of [incoming, outgoing, requests, replies]) stream.destroy();
+    for (const stream of [incoming, outgoing, ...requests, ...replies]) stream.destroy();
   };
-  // A socket error reaches the other side as a closed connection.
-  for (const socket of [incoming, outgoing])
-    socket.setNoDelay(true).on('error', destroyAll).on('close', destroyAll);
-  incoming.pipe(requests).pipe(outgoing);
-  outgoing.pipe(replies).pipe(incoming);
+  const forward = (from: Socket, stages: readonly Duplex[], to: Socket): void => {
+    // A socket error reaches the other side as a closed connection.
+    from.setNoDelay(true).on('error', () => from.destroy());
+    from.on('close', () => {
+      const isDelayed = stages.some((stage) => stage instanceof DelayLine && stage.isDelaying);
+      // After an orderly close, the last bytes may still be in transit on a delayed link.
+      if (isDelayed && from.readableEnded && !to.destroyed) to.unpipe().resume();
+      else destroyAll();
+    });
+    stages.reduce<Readable>((source, stage) => source.pipe(stage), from).pipe(to);
+  };
+  forward(incoming, requests, outgoing);
+  forward(outgoing, replies, incoming);
 }

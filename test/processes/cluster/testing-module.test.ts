@@ -80,6 +80,11 @@ describe('a test cluster started with the quorate/testing module', function () {
   it('answers each fault-injection request (one JSON line), and keeps serving after an invalid one', async () => {
     const exchanges: readonly (readonly [string, RegExp])[] = [
       ['{"verb":"slow","nodes":[1],"id":1}', /^\{"id":1,"ok":true\}$/],
+      ['{"verb":"slow","nodes":[1],"delayMs":5,"jitterMs":1}', /^\{"ok":true\}$/],
+      ['{"verb":"slow","nodes":[1],"delayMs":-1}', /slow: delayMs/],
+      ['{"verb":"setDistances","distances":[{"between":[1,2],"roundTripMs":2}]}', /"ok":true/],
+      ['{"verb":"setDistances","distances":[{"between":[1,1],"roundTripMs":2}]}', /must differ/],
+      ['{"verb":"setDistances","distances":[{"between":[1,4],"roundTripMs":2}]}', /no node 4/],
       ['{"verb":"heal"}', /^\{"ok":true\}$/],
       ['{"verb":"leaderOf","key":"a"}', /^\{"ok":true,"node":[123]\}$/],
       ['kill 1', /"ok":false.*not JSON/],
