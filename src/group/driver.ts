@@ -159,6 +159,10 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     return leader === noReplica ? undefined : this.replicaNodes.findNode(leader);
   }
 
+  get distanceMs(): number {
+    return this.dependencies.transport.distanceMs;
+  }
+
   get appliedIndex(): LogIndex {
     return this.applier.appliedIndex;
   }

@@ -78,6 +78,8 @@ export interface Group<R> {
   readonly term: Term;
   /** The leader's node, as far as this replica knows. */
   readonly leaderNode: NodeId | undefined;
+  /** The round trip from this node to the farthest one that may vote, or 0 on a local network. */
+  readonly distanceMs: number;
   readonly appliedIndex: LogIndex;
   /**
    * The membership in effect, whether committed or not. The object is replaced only when the

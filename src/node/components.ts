@@ -97,6 +97,8 @@ export async function openComponents(options: SecuredOptions): Promise<NodeCompo
   // The metadata group is exempt, because it is small, and every repair needs it.
   host.refusesBulkData = (node, group) =>
     group !== metadataGroup && (node === own ? disk.full : transport.isDiskFullAt(node));
+  transport.isReadReplica = (node) =>
+    view.topology.nodes.some(({ id, role }) => role === 'reader' && id === node);
   host.getKnownGeneration = (group) => getGroupGeneration(view.topology, group);
   const onTopology = (topology: Topology, local?: Permissions): void => {
     const mismatch = infrastructure.clusterIdentity.adopt(topology);

@@ -34,6 +34,7 @@ import type { Slot } from '../slots/slot.js';
 import type { KeyIndex } from '../shard/apply/state/key-index.js';
 import { sampleLocks } from '../shard/transactions/lock-sample.js';
 import type { NodeComponents } from './components.js';
+import { listDistanceWarnings } from './distance-warnings.js';
 import { ReplicaSizes, type StoredReplica } from './replica-sizes.js';
 import { packageVersion } from '../config/package-version.js';
 import { noClusterMessage } from '../runtime/errors.js';
@@ -338,6 +339,7 @@ export class NodeStatus {
           this.components.config.memoryMib,
         ),
         ...this.listClockWarnings(),
+        ...listDistanceWarnings(transport.peers(), config),
         ...this.listOptionWarnings(),
         ...this.listLockWarnings(),
         ...(getAutopilotMode(view.topology.settings) === 'on'

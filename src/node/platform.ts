@@ -40,6 +40,7 @@ export type PeerTransport = Transport &
     | 'callHandlers'
     | 'isDiskFull'
     | 'isDiskFullAt'
+    | 'isReadReplica'
     | 'redisAddress'
     | 'sentinelAddress'
     | 'ledShards'

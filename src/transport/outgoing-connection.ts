@@ -15,6 +15,7 @@ import { ByteReader, ByteWriter, MiB, noBytes } from '../runtime/bytes.js';
 import { explainTlsFailure } from '../wire/tls-problem.js';
 import { BulkQueue } from './bulk-queue.js';
 import { CallChannel, type CallHandlers } from './call-channel.js';
+import { BaseRoundTrip } from './distance.js';
 import {
   frameBytesMax,
   FrameKind,
@@ -112,6 +113,7 @@ export class OutgoingConnection {
   connected = false;
   /** The round-trip time of the last ping, in microseconds. */
   roundTripUs = 0;
+  readonly baseRoundTrip = new BaseRoundTrip();
   /** True if the peer's last pong reported that its disk is nearly full. */
   isDiskFull = false;
   /**
@@ -398,6 +400,7 @@ export class OutgoingConnection {
     while (reader.remaining > 0) ledShards.push(decodeOrReject('pong', () => reader.u32()));
     this.ledShards = ledShards;
     this.roundTripUs = Math.max(0, Math.round(clock.monotonicMs() * 1000 - sentUs));
+    this.baseRoundTrip.add(this.roundTripUs / 1000);
     // The peer read its clock at some time between our ping and its pong, which gives a range for
     // the clock offset. Keep the previous estimate if it is in that range, so that a delayed pong
     // does not look like a clock jump.

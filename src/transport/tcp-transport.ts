@@ -13,6 +13,7 @@ import { runAsMicrotask, type Cancel, type Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
 import { oncePerTick } from '../runtime/tasks.js';
 import type { CallHandlers } from './call-channel.js';
+import { computeDistanceMs } from './distance.js';
 import type { ClusterCheck, DirectoryRegistry, OwnIdentity } from './handshake.js';
 import { IncomingConnection, type IncomingOptions } from './incoming-connection.js';
 import {
@@ -103,6 +104,9 @@ export class TcpTransport implements Transport {
   sentinelAddress = '';
   /** Returns the shards that this node leads. Pongs report them, so that other nodes can redirect clients. */
   ledShards: () => readonly number[] = () => [];
+  distanceMs = 0;
+  /** Returns true for a read replica. No request waits for one, so it does not count towards `distanceMs`. */
+  isReadReplica: (node: NodeId) => boolean = () => false;
   /** The handlers of forwarded requests. Set them before `start`. */
   callHandlers: CallHandlers | undefined;
   private peerAddresses: ReadonlyMap<NodeId, PeerAddress>;
@@ -128,6 +132,8 @@ export class TcpTransport implements Transport {
     this.stopLivenessChecks = clock.every(this.limits.pingEveryMs, () => {
       for (const connection of this.outgoing.values()) connection.checkLiveness();
       for (const connection of this.incoming) connection.checkLiveness();
+      const voters = [...this.outgoing].filter(([node]) => !this.isReadReplica(node));
+      this.distanceMs = computeDistanceMs(voters.map(([, { baseRoundTrip }]) => baseRoundTrip.ms));
     });
   }
 
@@ -210,6 +216,7 @@ export class TcpTransport implements Transport {
         connected,
         rejection,
         roundTripUs,
+        baseRoundTripMs: connection.baseRoundTrip.ms,
         wallMs,
         level,
         redisAddress,

@@ -75,6 +75,8 @@ export interface PeerState {
   readonly rejection?: { readonly code: string; readonly message: string } | undefined;
   /** The round-trip time of the last ping, in microseconds. */
   readonly roundTripUs: number;
+  /** The shortest round trip of the last minute. It is 0 or absent while that is unknown. */
+  readonly baseRoundTripMs?: number;
   /** The peer's current wall-clock time, estimated from the last ping. It is undefined while disconnected. */
   readonly wallMs: number | undefined;
   /**
@@ -91,6 +93,8 @@ export interface PeerState {
 }
 
 export interface Transport {
+  /** The round trip to the farthest node that may vote, or 0 on a local network (distance.ts). */
+  readonly distanceMs: number;
   /** Starts listening and connecting to peers. Rejects if the port is in use. */
   start(receiver: TransportReceiver): Promise<void>;
   /**

@@ -5,6 +5,7 @@
 import type { NodeId } from '../../raft/index.js';
 import { supportedClusterLevel } from '../../src/config/level.js';
 import type { Clock } from '../../src/runtime/clock.js';
+import { computeDistanceMs } from '../../src/transport/distance.js';
 import { incomingSnapshotsMax } from '../../src/transport/tcp-transport.js';
 import {
   SnapshotInterrupted,
@@ -45,6 +46,8 @@ export class MemoryNetwork {
   /** Called with every snapshot chunk. It may delay or change the chunk, or throw to break the transfer. */
   onChunk: (chunk: Uint8Array, to: NodeId) => Promise<Uint8Array> = (chunk) =>
     Promise.resolve(chunk);
+  /** Returns the round trip between two nodes. A frame takes half of it, in addition to `delayMs`. */
+  findRoundTripMs: (from: NodeId, to: NodeId) => number = () => 0;
   /** The number of frames delivered so far. */
   frames = 0;
   readonly wire: SimulatedWire;
@@ -97,7 +100,8 @@ export class MemoryNetwork {
 
   /** Delivers a frame after the delay, unless the link or its destination is down by then. */
   deliverFrame(from: NodeId, to: NodeId, frame: Buffer): void {
-    const { clock, delayMs = 0 } = this.options;
+    const { clock } = this.options;
+    const delayMs = (this.options.delayMs ?? 0) + this.findRoundTripMs(from, to) / 2;
     const arrive = (): void => {
       if (!this.isUp(from, to)) return;
       this.frames++;
@@ -178,6 +182,12 @@ export class MemoryTransport implements Transport {
     this.network = network;
     this.node = node;
     this.clock = clock;
+  }
+
+  get distanceMs(): number {
+    const { network, node } = this;
+    const peers = network.nodes().filter((peer) => peer !== node);
+    return computeDistanceMs(peers.map((peer) => network.findRoundTripMs(node, peer)));
   }
 
   get isOpen(): boolean {

@@ -33,6 +33,7 @@ export class FakeGroup implements Group<CommandResult> {
   readonly quarantineMarker = undefined;
   readonly replica = replicaId(1);
   readonly generation = 0;
+  readonly distanceMs = 0;
   term = 1;
   leaderNode: Group<CommandResult>['leaderNode'];
   caughtUpAtMs = Number.NEGATIVE_INFINITY;

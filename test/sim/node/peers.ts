@@ -86,6 +86,8 @@ export class Peers {
 class SimTransport implements PeerTransport {
   receiver: TransportReceiver | undefined;
   isDiskFull = false;
+  readonly distanceMs = 0;
+  isReadReplica = (): boolean => false;
   redisAddress = '';
   sentinelAddress = '';
   ledShards = (): readonly number[] => [];

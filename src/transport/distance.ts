@@ -1,0 +1,34 @@
+/**
+ * Estimates how far away the other nodes are, so that windows and time limits can allow for it.
+ *
+ * As in TCP Vegas, the *base round trip* to a peer is the shortest of its recent ones. Queues and busy
+ * event loops only lengthen a round trip, so the minimum measures the link and not the load. For
+ * example, pings of 152, 150 and 900 ms give 150 ms.
+ */
+
+/** The minimum is taken over this many pings, which last a minute. */
+const samplesMax = 120;
+/** Fewer pings than this give no estimate, because a starting node may answer all of them late. */
+const samplesMin = 10;
+/** The limits for a local network suffice below this round trip. */
+const distanceMsMin = 20;
+/** No limit allows for a longer round trip than this. */
+const distanceMsMax = 400;
+
+export class BaseRoundTrip {
+  /** The base round trip, or 0 while it is unknown. */
+  ms = 0;
+  private readonly samples: number[] = [];
+
+  add(roundTripMs: number): void {
+    const { samples } = this;
+    if (samples.push(roundTripMs) > samplesMax) samples.shift();
+    if (samples.length >= samplesMin) this.ms = Math.min(...samples);
+  }
+}
+
+/** Returns a node's *distance*: the longest base round trip to its peers, or 0 on a local network. */
+export function computeDistanceMs(baseRoundTripsMs: readonly number[]): number {
+  const longestMs = Math.max(0, ...baseRoundTripsMs);
+  return longestMs < distanceMsMin ? 0 : Math.min(Math.ceil(longestMs), distanceMsMax);
+}
