@@ -54,6 +54,11 @@ export interface RaftOptions {
   /** A learner is promoted if it lags by at most this many entries after a catch-up round. -1 disables this. */
   readonly promoteLagMax: number;
   /**
+   * A learner with a larger lag is promoted too, if its catch-up round took at most this many ticks. A
+   * distant learner always lags by the entries of one round trip. By default, only the lag counts.
+   */
+  readonly promoteRoundTicksMax?: number;
+  /**
    * A group counts as busy after this many commits or ReadIndex heartbeat rounds in one tick. It
    * then sends fewer messages (commit-throttle.ts, read-quorum.ts). The
    * value must be at least 1; undefined disables this throttling.

@@ -302,17 +302,21 @@ export class Leader {
   /**
    * Promotes a learner to voter once it has caught up, measured in catch-up rounds as in thesis
    * §4.2.1. A round ends when the learner has all entries that the leader had at the start of the
-   * round. If the learner's lag is small then, it keeps up with the current load and will not delay
-   * commits as a voter.
+   * round. If the learner's lag is small then, or the round was short, it keeps up with the current
+   * load and will not hold up commits as a voter.
    */
   private maybePromoteLearner(peer: Progress): void {
     if (!peer.learner || peer.isReader) return;
     const { log, membership, options } = this.replica;
-    if (peer.catchUpIndex === 0) peer.catchUpIndex = log.lastIndex;
+    const { ticks } = this.replica;
+    if (peer.catchUpIndex === 0)
+      [peer.catchUpIndex, peer.catchUpSinceTick] = [log.lastIndex, ticks];
     if (peer.match < peer.catchUpIndex) return;
-    peer.catchUpIndex = log.lastIndex;
+    const wasQuick = ticks - peer.catchUpSinceTick <= (options.promoteRoundTicksMax ?? -1);
+    const keepsUp = wasQuick || log.lastIndex - peer.match <= options.promoteLagMax;
+    [peer.catchUpIndex, peer.catchUpSinceTick] = [log.lastIndex, ticks];
     const member = membership.members.find(({ id }) => id === peer.id);
-    if (log.lastIndex - peer.match > options.promoteLagMax || member === undefined) return;
+    if (!keepsUp || member === undefined) return;
     if (!this.canChangeMembership || this.transferTo !== noReplica) return;
     this.startMembershipChange({ addVoters: [member], addLearners: [], remove: [] });
   }

@@ -57,6 +57,8 @@ export class Progress {
   /** The follower has reported this quarantine in its latest heartbeat reply. */
   quarantine: QuarantineState | undefined;
   rebuild: Rebuild | undefined;
+  /** The tick at which this learner's current catch-up round began. */
+  catchUpSinceTick = 0;
   /** The unacknowledged appends in the `replicate` state, ordered by their last index. */
   private readonly inflights: { readonly last: LogIndex; readonly bytes: number }[] = [];
   inflightBytes = 0;

@@ -287,6 +287,7 @@ function buildRaftSettings(config: Config): RaftSettings {
     stalledTicksMax: electionTicks * 2,
     quietTicks: Math.ceil(config.quietAfterMs / config.tickMs),
     promoteLagMax: 64,
+    promoteRoundTicksMax: electionTicks,
     busyAfter: 3,
   };
 }

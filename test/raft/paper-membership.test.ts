@@ -234,6 +234,21 @@ describe('Raft paper: a membership change', () => {
       expect(member.node.isLeader).to.equal(false);
     });
 
+    it('are promoted after a short catch-up round, although distance makes them lag', () => {
+      const member = leader({ promoteLagMax: 1, promoteRoundTicksMax: 2 });
+      change(member, { addLearners: members(4) });
+      const isPromotedAfter = (roundTicks: number): boolean => {
+        const { lastIndex } = member.node;
+        for (let count = 0; count < 4; count++) member.do((node) => node.propose(Uint8Array.of(1)));
+        for (let count = 0; count < roundTicks; count++) member.do((node) => node.tick());
+        member.acknowledge(2);
+        member.acknowledge(4, lastIndex);
+        return isVoter(inForce(member), replicaId(4));
+      };
+      // The first acknowledgement only begins a round.
+      expect([0, 3, 2].map(isPromotedAfter)).to.deep.equal([false, false, true]);
+    });
+
     it('are not promoted while they lag behind', () => {
       const member = leader({ promoteLagMax: 1 });
       change(member, { addLearners: members(4) });
