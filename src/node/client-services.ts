@@ -122,6 +122,7 @@ export class ClientServices {
     const observers = { onUnsafeRetry, keySampler: this.keyStatistics.sampler };
     const kv = new KvService({ router, limits, clock, txnAdmission, replyMemory, ...observers });
     const admission = (this.admission = new AdmissionQueue(clock, () => measureIdleMs(clock)));
+    admission.limit.getDistanceMs = () => components.infrastructure.transport.distanceMs;
     const terms = { router, limits, clock, deadlines, memory, admission, ...observers };
     const batches = new BatchService({ ...terms, onBatch: () => meters.startBatch() });
     const scans = new ScanService(terms);

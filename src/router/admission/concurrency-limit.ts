@@ -6,8 +6,11 @@
  * only while an event loop is busy, because requests that wait for a disk, a lock or a distant node do
  * no harm.
  *
- * That loop can also be a leader's. As in explicit congestion notification, a busy node marks its replies
- * to forwarded requests. This backpressure keeps the excess in the admission queues of the other nodes.
+ * Between distant nodes, a request also spends up to two round trips in transit: one to its leader, and
+ * one to a follower. The limit adds that time, or else it would shrink in every interval.
+ *
+ * The busy loop can also be a leader's. As in explicit congestion notification, a busy node marks its
+ * replies to forwarded requests. This backpressure keeps the excess in the admission queues of the other nodes.
  */
 import type { Clock } from '../../runtime/clock.js';
 
@@ -36,6 +39,8 @@ export interface Cohort {
 }
 
 export class ConcurrencyLimit {
+  /** Returns the round trip to the farthest node, or 0 on a local network. */
+  getDistanceMs: () => number = () => 0;
   private runningCost = 0;
   private costMax = Infinity;
   private finishedCost = 0;
@@ -97,8 +102,9 @@ export class ConcurrencyLimit {
     const isBusy = this.wasBusy || nowMs - this.peerBusyAtMs < peerBusyMs;
     const finished = (this.finishedCost * intervalMs) / elapsedMs;
     this.finishedPerInterval = Math.max(finished, (this.finishedPerInterval + finished) / 2);
+    const requestMs = intervalMs + 2 * this.getDistanceMs();
     this.costMax = isBusy
-      ? Math.max(runningCostMin, this.finishedPerInterval)
+      ? Math.max(runningCostMin, this.finishedPerInterval * (requestMs / intervalMs))
       : this.costMax * 2 ** (elapsedMs / intervalMs);
     this.idleMs = idleMs;
     this.finishedCost = 0;

@@ -62,6 +62,8 @@ class ModelNode extends ManualClock {
   perTick = 20;
   /** True if a leader does the work, so that this node's own event loop stays idle. */
   isForwarding = false;
+  /** The time that a request spends between nodes, in addition to its work. */
+  transitMs = 0;
 
   override atEndOfTick(run: () => void): void {
     this.callbacks.push(run);
@@ -76,7 +78,9 @@ class ModelNode extends ManualClock {
       this.idleMs += this.isForwarding ? tickMs : tickMs * (1 - busyShare);
       if (this.isForwarding && busyShare === 1) this.admission.limit.onPeerBusy();
       this.jump(tickMs);
-      for (const finish of finished) finish();
+      for (const finish of finished)
+        if (this.transitMs === 0) finish();
+        else this.after(this.transitMs, finish);
     }
   }
 }
@@ -163,6 +167,22 @@ describe('the admission queue', () => {
     node.run(4000);
     node.run(2000, () => stuck.send(60));
     expect(stuck.started).to.equal(12_000);
+  });
+
+  it('keeps a busy leader at its full rate although requests spend 300 ms in transit', () => {
+    const { limit } = node.admission;
+    node.transitMs = 300;
+    limit.getDistanceMs = () => 150;
+    const client = new Client(node);
+    const overload = (): void => {
+      limit.onPeerBusy();
+      client.send(60);
+    };
+    node.run(6000, overload);
+    const before = client.latencies.length;
+    node.run(2000, overload);
+    expect(client.latencies.length - before).to.equal((2000 / tickMs) * node.perTick);
+    expect(node.running.length, 'requests that wait for the leader').to.be.below(500);
   });
 
   it('D303: refuses nothing of a burst', () => {

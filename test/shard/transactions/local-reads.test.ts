@@ -90,6 +90,21 @@ describe('a round that reads from local replicas', function () {
     expect(await world.finalValues(['key1', 'key500'])).to.eql(['1', '1']);
   });
 
+  it('reads locally although a read index takes two long round trips', async () => {
+    world.network.findRoundTripMs = () => 40;
+    await evaluate(`for n = 1, 100 do redis.call('incr', 'key' .. n) end`);
+    expect([count('local_keys'), count('rounds')]).to.eql([100, 1]);
+  });
+
+  it('waits for the reservations of distant leaders, instead of starting another round', async () => {
+    Object.defineProperty(world.replica(1, 1).group, 'distanceMs', { value: 150 });
+    world.link.transmit = (call) => {
+      world.clock.after(call.name === 'reserve' ? 500 : 0, () => call.deliver());
+    };
+    await evaluate(`redis.call('incr', KEYS[2])`);
+    expect(count('rounds')).to.equal(1);
+  });
+
   it('waits only once for a lagging replica, and uses it again when it has caught up', async () => {
     const resume = world.replica(2, 1).machine.pause();
     await setX('new');

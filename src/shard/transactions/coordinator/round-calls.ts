@@ -122,10 +122,14 @@ export class RoundCalls {
     });
   }
 
-  /** Interrupts the round if a call has timed out. Call it every `roundTickMs`. */
-  tick(): void {
+  /**
+   * Interrupts the round if a call has timed out. Call it every `roundTickMs`. Each call gets two more
+   * round trips of `distanceMs`: one to its leader, and one from there to a follower.
+   */
+  tick(distanceMs: number): void {
+    const transitTicks = Math.ceil((2 * distanceMs) / roundTickMs);
     for (const call of this.pending) {
-      if (call.ticksLeft-- > 0) continue;
+      if (call.ticksLeft-- > -transitTicks) continue;
       const error = participantUnavailableError(call.shard);
       this.interrupt({ kind: 'blocked', scope: 'shard', keys: call.keys, error, isSilent: true });
     }

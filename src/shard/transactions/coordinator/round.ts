@@ -18,7 +18,7 @@ import type { GroupId } from '../../../../raft/index.js';
 import { jobBudget, overBudgetError } from '../../../config/job-budget.js';
 import type { ClusterFeatures } from '../../../config/level.js';
 import { asError, type KvError } from '../../../runtime/errors.js';
-import type { ProposeOutcome } from '../../../group/group.js';
+import type { Group, ProposeOutcome } from '../../../group/group.js';
 import type { Clock } from '../../../runtime/clock.js';
 import { noKey } from '../../../slots/slot.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
@@ -57,6 +57,7 @@ import { endedBeforeCommitError } from './round-errors.js';
 import { Staging } from './staging.js';
 
 export interface RoundOptions {
+  readonly group: Pick<Group<unknown>, 'distanceMs'>;
   readonly machine: Pick<ShardMachine, 'logTimeMs'>;
   readonly clock: Clock;
   readonly link: Pick<TransactionLink, 'locate' | 'leaderOf' | 'openView'>;
@@ -332,7 +333,7 @@ export class Round {
   private tick(): void {
     const { claim, isPatient } = this.batch;
     if (this.isHeavy) this.limitHeavyJob();
-    else if (!isPatient) this.calls.tick();
+    else if (!isPatient) this.calls.tick(this.options.group.distanceMs);
     const isReserving = !this.isProposed && this.calls.setback === undefined;
     // Confirming early stops a script that loops because it has read inconsistent values.
     if (isReserving)

@@ -12,11 +12,14 @@ import { confirmReadIndex } from '../../reads/read-gate.js';
 import type { ReplicaView, ReservedSlot } from '../calls.js';
 import type { ParticipantReader, ParticipantReaderOptions } from './participant-reader.js';
 
-/** A round waits at most this long for a follower to catch up, and then reads from the leader. */
+/**
+ * A round waits at most this long for a follower to catch up, and then reads from the leader. Between
+ * distant nodes, the two round trips of a follower's read index are added.
+ */
 export const catchUpMsMax = 50;
 
 export interface ReplicaViewsOptions extends ParticipantReaderOptions {
-  readonly group: Pick<Group<unknown>, 'readIndex'>;
+  readonly group: Pick<Group<unknown>, 'readIndex' | 'distanceMs'>;
   readonly reader: ParticipantReader;
   readonly isLeading: () => boolean;
 }
@@ -68,7 +71,8 @@ export class ReplicaViews {
     const giveUp = (): void => {
       this.isLagging = true;
     };
-    return (await withTimeout(clock, catchUpMsMax, caughtUp, giveUp)) === true;
+    const waitMsMax = catchUpMsMax + 2 * group.distanceMs;
+    return (await withTimeout(clock, waitMsMax, caughtUp, giveUp)) === true;
   }
 }
 
