@@ -437,6 +437,7 @@ export class QuorateNode {
       onFatal,
       topology: () => view.topology,
       shards: () => shards.all().map(({ shard }) => shard),
+      getDistanceMs: () => this.components.infrastructure.transport.distanceMs,
       stepAtTarget: createStepSender(this.leaderCalls),
       proposeMetaCommand: async (command) => {
         await this.metadataCalls.submitJsonCommand(JSON.stringify(command), false);

@@ -6,6 +6,8 @@ import { MigrationDriver } from '../../src/cluster/migration/driver.js';
 import type { LeaseCheckpoint } from '../../src/shard/migration/lease-checkpoint.js';
 import type { MigrationSpec, SourceShard } from '../../src/cluster/migration/spec.js';
 import { ClusterFeatures, supportedClusterLevel } from '../../src/config/level.js';
+import { sumBy } from '../../src/runtime/collections.js';
+import { Semaphore } from '../../src/runtime/semaphore.js';
 import { KvError } from '../../src/runtime/errors.js';
 import type { MetaCommand } from '../../src/meta/commands/schema.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
@@ -38,6 +40,7 @@ export class DrivenMigration {
     goal: 'go',
     canFail: true,
     bytesPerSecond: 1_000_000_000,
+    distanceMs: 0,
     getMapEpoch: () => 0,
     freezeMsMax: 2000,
     giveUpMs: 10_000,
@@ -50,6 +53,11 @@ export class DrivenMigration {
   isTargetAway: () => boolean = () => false;
   /** Delay until the target replies. */
   targetMs = 0;
+  /** The most bytes of packed chunks that have awaited their replies at once. */
+  peakBytesInFlight = 0;
+  private bytesInFlight = 0;
+  /** The target applies one request at a time, as its log would. */
+  private readonly targetLog = new Semaphore(1);
   metadataIsAway = false;
   /** Steps in the source's log that its new leader has not applied yet. */
   unapplied: MigrationStep[] = [];
@@ -68,11 +76,19 @@ export class DrivenMigration {
       spec: () => this.order,
       stepAtTarget: async (_target, steps, slots) => {
         if (this.isTargetAway()) throw away('the target');
-        this.requests.push(steps.map(({ kind }) => kind));
-        for (const step of steps) await this.two.step(this.two.target, step);
-        await this.afterTarget();
+        const size = sumBy(steps, (step) =>
+          step.kind === 'packedChunk' ? step.records.length : 0,
+        );
+        this.bytesInFlight += size;
+        this.peakBytesInFlight = Math.max(this.peakBytesInFlight, this.bytesInFlight);
+        await this.targetLog.run(async () => {
+          this.requests.push(steps.map(({ kind }) => kind));
+          for (const step of steps) await this.two.step(this.two.target, step);
+          await this.afterTarget();
+        });
         if (this.targetMs > 0)
           await new Promise<void>((resolve) => clock.after(this.targetMs, resolve));
+        this.bytesInFlight -= size;
         return new Map(slots.map((each) => [each, this.two.stateAt(this.two.target, each)]));
       },
       proposeMetaCommand: (command) => {

@@ -11,6 +11,8 @@ import type { MigrationSpec, SourceShard } from './spec.js';
  * for longer: at full load the p99 is 110 ms for 128 slots and 132 ms for 256.
  */
 const batchSlotsMax = 128;
+/** Between distant nodes, round trips take most of a freeze, so a batch may have more slots. */
+const distantBatchSlotsMax = 512;
 const batchBytesMax = 2 * MiB;
 /**
  * With packed chunks, a batch may grow to what the rate limit copies in this time. A longer copy
@@ -34,11 +36,16 @@ export interface BatchSelection {
 export function selectBatch(
   shard: SourceShard,
   id: number,
-  { slots, bytesPerSecond }: Pick<MigrationSpec, 'slots' | 'bytesPerSecond'>,
+  {
+    slots,
+    bytesPerSecond,
+    distanceMs,
+  }: Pick<MigrationSpec, 'slots' | 'bytesPerSecond' | 'distanceMs'>,
 ): BatchSelection {
   const batch: Slot[] = [];
   const packedBytes = Math.min(packedBatchBytesMax, bytesPerSecond * packedBatchSeconds);
   const bytesMax = Math.max(batchBytesMax, shard.features.has('packedChunks') ? packedBytes : 0);
+  const slotsMax = distanceMs > 0 ? distantBatchSlotsMax : batchSlotsMax;
   let bytes = 0;
   let leftAtSource: Slot | undefined;
   for (const slot of iterateSlots(slots)) {
@@ -47,7 +54,7 @@ export function selectBatch(
     if (state.lastEndedMigration >= id) leftAtSource ??= slot;
     else {
       bytes += state.bytes;
-      const isFull = batch.length >= batchSlotsMax || bytes > bytesMax;
+      const isFull = batch.length >= slotsMax || bytes > bytesMax;
       if (batch.length > 0 && isFull) break;
       batch.push(slot);
     }

@@ -27,6 +27,11 @@ const freezeLagMax = 512;
  */
 const catchUpRoundsMax = 20;
 const forcedFreezeLagMax = 16_384;
+/**
+ * Between distant nodes, chunks and `freezeLagMax` are this many times larger, because more changes
+ * accumulate during each round trip.
+ */
+const distantScale = 4;
 const startCursor = new Uint8Array();
 
 export interface MigrationCopyOptions {
@@ -42,6 +47,9 @@ export const noChunks: Chunks = { steps: [], bytes: 0, records: 0 };
 export class MigrationCopy {
   private readonly options: MigrationCopyOptions;
   private readonly packedScan: PackedScan;
+  /** The factor for the size of a chunk that is not packed, and for the lag that allows a freeze. */
+  private scale = 1;
+  private hasStalled = false;
   private catchUpRounds = 0;
   /**
    * The size of the last catch-up round, which estimates how much remains to be sent during the
@@ -58,6 +66,7 @@ export class MigrationCopy {
 
   /** Resets the counters for the next batch of slots. */
   resetForBatch(): void {
+    this.hasStalled = false;
     this.resetRounds();
     this.lowestLag = Number.POSITIVE_INFINITY;
   }
@@ -68,6 +77,16 @@ export class MigrationCopy {
   resetRounds(): void {
     this.catchUpRounds = 0;
     this.roundBytes = 0;
+  }
+
+  /** Chooses the size of the next chunks for the round trip to the farthest node. */
+  setDistance(distanceMs: number): void {
+    this.scale = distanceMs > 0 && !this.hasStalled ? distantScale : 1;
+  }
+
+  /** Keeps the chunks small for the rest of the batch, because the link may be too slow for large ones. */
+  recordStall(): void {
+    this.hasStalled = true;
   }
 
   /** Counts one catch-up round, in which `bytes` of changes were sent after the initial copy. */
@@ -103,7 +122,9 @@ export class MigrationCopy {
     if (this.catchUpRounds >= catchUpRoundsMax) return lag <= forcedFreezeLagMax;
     return (
       lag === 0 ||
-      (lag <= freezeLagMax && this.catchUpRounds > 0 && this.roundBytes < chunkBytesMax)
+      (lag <= this.scale * freezeLagMax &&
+        this.catchUpRounds > 0 &&
+        this.roundBytes < this.scale * chunkBytesMax)
     );
   }
 
@@ -125,7 +146,7 @@ export class MigrationCopy {
    * Lists the unfinished scans that packed chunks can continue. Both kinds of chunks use the same
    * cursors, so the cluster level may rise in the middle of a slot.
    */
-  private listPackedScanPositions(slots: readonly Slot[]): readonly ScanPosition[] {
+  listPackedScanPositions(slots: readonly Slot[]): readonly ScanPosition[] {
     const { shard, target } = this.options;
     if (!shard.features.has('packedChunks')) return [];
     return slots.flatMap((slot) => {
@@ -139,7 +160,7 @@ export class MigrationCopy {
   /** Reads the next records or changes of each slot, up to the size of one chunk. */
   private async readNextChunkParts(slots: readonly Slot[]): Promise<ChunkPart[]> {
     const parts: ChunkPart[] = [];
-    let [bytes, records] = [chunkBytesMax, chunkRecordsMax];
+    let [bytes, records] = [this.scale * chunkBytesMax, this.scale * chunkRecordsMax];
     for (const slot of slots) {
       if (bytes <= 0 || records <= 0) break;
       const part = await this.readNextChunkPart(slot, { bytesMax: bytes, lengthMax: records });

@@ -29,6 +29,7 @@ import type { Chunks, MigrationStats, MigrationSpec, SourceShard, StepAtTarget }
 import { selectBatch, slotsPerEndStepMax, splitIntoSteps } from './batch.js';
 import { FreezeTimer } from './freeze-timer.js';
 import { MigrationCopy, noChunks } from './copy.js';
+import { ParallelScan } from './parallel-scan.js';
 import { MigrationTarget } from './target.js';
 import { ClientBackoff, Throttle } from './throttle.js';
 
@@ -64,6 +65,7 @@ export class MigrationDriver {
   private readonly clientBackoff: ClientBackoff;
   private readonly target: MigrationTarget;
   private readonly copy: MigrationCopy;
+  private readonly parallelScan: ParallelScan;
   private readonly freezeTimer: FreezeTimer;
   /**
    * The value of `shard.leadership` (which identifies one period as leader) when the driver last
@@ -84,6 +86,7 @@ export class MigrationDriver {
     this.clientBackoff = new ClientBackoff(options.clock);
     this.target = new MigrationTarget(options);
     this.copy = new MigrationCopy({ ...options, target: this.target });
+    this.parallelScan = new ParallelScan(options);
     this.freezeTimer = new FreezeTimer(options.clock);
     this.lastProgressMs = options.clock.monotonicMs();
   }
@@ -165,6 +168,7 @@ export class MigrationDriver {
     } catch (error) {
       if (!(error instanceof KvError)) throw error;
       this.recordStall(error.message);
+      this.copy.recordStall();
       // The step may have been committed without being applied locally yet, so catch up before
       // reading the slot states again.
       if (error.outcome !== 'notApplied') this.caughtUpLeadership = 0;
@@ -180,6 +184,7 @@ export class MigrationDriver {
 
   private async runStep(spec: MigrationSpec): Promise<boolean> {
     await this.waitForLogApplied(spec);
+    this.copy.setDistance(spec.distanceMs);
     const hasProgressed = await this.advance(spec);
     if (hasProgressed) this.stallReason = '';
     return hasProgressed;
@@ -282,16 +287,13 @@ export class MigrationDriver {
 
   private async copyBatch(spec: MigrationSpec, slots: readonly Slot[]): Promise<boolean> {
     if (!this.target.hasReportsFor(slots))
-      return this.beginImport(
-        spec,
-        slots,
-        await this.copy.readNextChunks(slots, spec.bytesPerSecond),
-      );
+      return this.beginImport(spec, slots, await this.readFirstChunks(spec, slots));
     const problem = this.target.findPermanentRejection(slots);
     if (problem !== undefined) {
       if (spec.canFail) await this.failMigration(problem);
       return false;
     }
+    if (this.canScanInParallel(spec, slots)) return this.scanInParallel(spec, slots);
     const lag = this.copy.lag(slots);
     const copied = this.copy.isComplete(slots);
     if (copied && this.copy.recordLowestLag(lag)) this.recordProgress();
@@ -305,6 +307,45 @@ export class MigrationDriver {
     if (chunks.steps.length > 0) await this.sendChunks(spec, chunks, slots, {});
     else await this.beginImport(spec, slots);
     if (!copied) this.recordProgress();
+    return true;
+  }
+
+  /** Reads the chunks that travel with `importBegin`. A parallel scan waits for that request, so it stays small. */
+  private readFirstChunks(spec: MigrationSpec, slots: readonly Slot[]): Promise<Chunks> {
+    if (!this.canScanInParallel(spec, slots))
+      return this.copy.readNextChunks(slots, spec.bytesPerSecond);
+    return this.parallelScan.readFirst(
+      this.copy.listPackedScanPositions(slots),
+      spec.bytesPerSecond,
+    );
+  }
+
+  private canScanInParallel({ distanceMs }: MigrationSpec, slots: readonly Slot[]): boolean {
+    return distanceMs > 0 && this.copy.listPackedScanPositions(slots).length > 0;
+  }
+
+  private async scanInParallel(spec: MigrationSpec, slots: readonly Slot[]): Promise<boolean> {
+    const { shard } = this.options;
+    await this.parallelScan.run({
+      distanceMs: spec.distanceMs,
+      getBytesPerSecond: () => {
+        const current = this.getActiveSpec();
+        // After another leader's term, or a refusal by the target, `advance` must decide again.
+        const isUnchanged =
+          shard.leadership === this.caughtUpLeadership &&
+          slots.every((slot) => this.target.getSlotMigration(slot) !== undefined);
+        return current?.goal === 'go' && isUnchanged ? current.bytesPerSecond : undefined;
+      },
+      listPositions: () => this.copy.listPackedScanPositions(slots),
+      send: async ({ steps, bytes, records }, sentSlots) => {
+        await this.proposeAtTarget(spec, steps, sentSlots, bytes);
+        this.bytesSent += bytes;
+        this.recordsSent += records;
+        this.stallReason = '';
+        this.recordProgress();
+      },
+      throttle: (bytes) => this.waitForThrottle(bytes),
+    });
     return true;
   }
 
@@ -357,7 +398,8 @@ export class MigrationDriver {
       await this.sleep(ms);
     }
     const waitedMs = clock.monotonicMs() - sinceMs;
-    this.lastProgressMs += waitedMs;
+    // A reply to a parallel scan may have recorded progress during the wait.
+    this.lastProgressMs = Math.min(this.lastProgressMs + waitedMs, sinceMs + waitedMs);
     this.clientBackoff.addIdleTime(waitedMs);
   }
 
@@ -576,12 +618,12 @@ export class MigrationDriver {
   }
 
   private async proposeAtTarget(
-    { target, freezeMsMax }: MigrationSpec,
+    { target, freezeMsMax, distanceMs }: MigrationSpec,
     steps: readonly MigrationStep[],
     slots: readonly Slot[],
     bytes = 0,
   ): Promise<void> {
-    const waitMsMax = targetTimeoutMs + Math.floor(bytes / MiB) * targetMsPerMib;
+    const waitMsMax = targetTimeoutMs + 2 * distanceMs + Math.floor(bytes / MiB) * targetMsPerMib;
     // While slots are frozen, wait no longer than the rest of the freeze limit. After the handover
     // they cannot be unfrozen, so that limit no longer applies.
     const isFrozen =

@@ -21,6 +21,8 @@ export interface MigrationDriversOptions<S = SourceShard> {
   readonly clock: Clock;
   readonly log: Log;
   readonly topology: () => Topology;
+  /** Returns the round trip to the farthest node, or 0 on a local network. */
+  readonly getDistanceMs: () => number;
   /** Returns the shards that have a replica on this node. */
   readonly shards: () => Iterable<S>;
   /** Proposes migration steps to the target shard's Raft log. */
@@ -123,6 +125,7 @@ export class MigrationDrivers {
     const { settings } = topology;
     const limits = {
       bytesPerSecond: record?.bytesPerSecond || getSetting(settings, 'migrationBytesPerSecond'),
+      distanceMs: this.options.getDistanceMs(),
       getMapEpoch: (slot: Slot) => findMapEpoch(topology, slot),
       freezeMsMax: getSetting(settings, 'freezeMsMax'),
       giveUpMs: getSetting(settings, 'migrationGiveUpMs'),

@@ -16,11 +16,11 @@ const chunkBytesMax = MiB;
 /** The target's leader validates each record on its event loop, which limits their number. */
 const chunkRecordsMax = 4096;
 /** The congestion window, which is the size of one request, starts here and never shrinks below this. */
-const windowBytesMin = 256 * KiB;
+export const windowBytesMin = 256 * KiB;
 /** Quick requests double the window up to this size. */
-const windowBytesMax = 4 * MiB;
+export const windowBytesMax = 4 * MiB;
 /** The window doubles after a request that took less than this, and halves after twice as long. */
-const quickRequestMs = 100;
+export const quickRequestMs = 100;
 /** A request holds at most the bytes that the rate limit allows in this time. */
 const burstSeconds = 1 / 8;
 
@@ -79,32 +79,36 @@ export class PackedScan {
     if (ms > 2 * quickRequestMs) this.windowBytes = Math.max(windowBytesMin, this.windowBytes / 2);
   }
 
-  private async readWindow(
-    from: readonly ScanPosition[],
-    bytesPerSecond: number,
-  ): Promise<ScanWindow> {
-    const { id, shard } = this.options;
-    const burstBytes = Math.max(windowBytesMin, Math.floor(bytesPerSecond * burstSeconds));
-    const windowBytes = Math.min(this.windowBytes, burstBytes);
-    const bytesMax = Math.min(chunkBytesMax, windowBytes);
-    const limits = { bytesMax, lengthMax: Math.ceil((chunkRecordsMax * bytesMax) / chunkBytesMax) };
-    const steps: MigrationStep[] = [];
-    let [rest, bytes, recordCount] = [from, 0, 0];
-    // A chunk with an oversized record takes the room of several.
-    for (let room = windowBytes; room >= bytesMax && rest.length > 0;) {
-      const chunk = await shard.exports.readPackedChunk(rest, limits);
-      const { parts, records } = chunk;
-      steps.push({ kind: 'packedChunk', id, peer: shard.id, parts, records });
-      const unfinished = parts.flatMap(({ slot, next, end }) =>
-        end ? [] : { slot, cursor: next },
-      );
-      rest = [...unfinished, ...rest.slice(parts.length)];
-      bytes += chunk.bytes;
-      recordCount += chunk.recordCount;
-      room -= Math.max(bytesMax, records.length);
-    }
-    return { from, rest, steps, bytes, records: recordCount };
+  private readWindow(from: readonly ScanPosition[], bytesPerSecond: number): Promise<ScanWindow> {
+    return readScanWindow(this.options, from, this.windowBytes, bytesPerSecond);
   }
+}
+
+/** Reads the chunks of one request, which has about `wantedBytes` unless the rate limit is low. */
+export async function readScanWindow(
+  { id, shard }: PackedScanOptions,
+  from: readonly ScanPosition[],
+  wantedBytes: number,
+  bytesPerSecond: number,
+): Promise<ScanWindow> {
+  const burstBytes = Math.max(windowBytesMin, Math.floor(bytesPerSecond * burstSeconds));
+  const windowBytes = Math.min(wantedBytes, burstBytes);
+  const bytesMax = Math.min(chunkBytesMax, windowBytes);
+  const limits = { bytesMax, lengthMax: Math.ceil((chunkRecordsMax * bytesMax) / chunkBytesMax) };
+  const steps: MigrationStep[] = [];
+  let [rest, bytes, recordCount] = [from, 0, 0];
+  // A chunk with an oversized record takes the room of several.
+  for (let room = windowBytes; room >= bytesMax && rest.length > 0;) {
+    const chunk = await shard.exports.readPackedChunk(rest, limits);
+    const { parts, records } = chunk;
+    steps.push({ kind: 'packedChunk', id, peer: shard.id, parts, records });
+    const unfinished = parts.flatMap(({ slot, next, end }) => (end ? [] : { slot, cursor: next }));
+    rest = [...unfinished, ...rest.slice(parts.length)];
+    bytes += chunk.bytes;
+    recordCount += chunk.recordCount;
+    room -= Math.max(bytesMax, records.length);
+  }
+  return { from, rest, steps, bytes, records: recordCount };
 }
 
 function isSamePositions(a: readonly ScanPosition[], b: readonly ScanPosition[]): boolean {

@@ -67,6 +67,8 @@ export interface MigrationSpec {
    */
   readonly canFail: boolean;
   readonly bytesPerSecond: number;
+  /** The round trip to the farthest node, or 0 on a local network. */
+  readonly distanceMs: number;
   /**
    * Returns a slot's epoch in the slot map. The map gets the new epoch only after the new owner
    * serves the slot.
