@@ -333,6 +333,7 @@ export class RedisPorts {
         },
         argumentsMax: limits.redisArgumentsMax,
         keysInFlightMax: commandsInFlightMax,
+        isDistant: () => this.options.components.infrastructure.transport.distanceMs > 0,
         unreadBytesMax: unreadReplyBytesPerClientMax,
       },
       buffers: this.buffers,

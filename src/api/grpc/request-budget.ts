@@ -31,6 +31,8 @@ export const uncountedBytesMax = KiB;
 export const rejectionDelayMsMax = 1000;
 /** The maximum number of error replies that may be held back at once. */
 const deferredRejectionsMax = 1024;
+/** The widened flow-control windows of all streams may add up to this share of the budget. */
+const widenedShareMax = 1 / 4;
 
 /** A call that the request budget can abort to free memory. */
 export interface Evictable {
@@ -51,6 +53,7 @@ export class RequestBudget {
   /** The unauthenticated calls, oldest first. */
   private readonly anonymousCalls = new TransientSet<Evictable>();
   private deferredRejections = 0;
+  private widenedBytes = 0;
 
   constructor(terms: RpcEnvironment) {
     this.environment = terms;
@@ -87,6 +90,17 @@ export class RequestBudget {
   release(call: Evictable): void {
     this.bytes -= this.unfinishedRequests.get(call)?.bytes ?? 0;
     this.unfinishedRequests.delete(call);
+  }
+
+  /** Returns true if a stream may widen its window by `bytes`. It must call `releaseWindow` when it ends. */
+  reserveWindow(bytes: number): boolean {
+    if (this.widenedBytes + bytes > widenedShareMax * this.bytesMax) return false;
+    this.widenedBytes += bytes;
+    return true;
+  }
+
+  releaseWindow(bytes: number): void {
+    this.widenedBytes -= bytes;
   }
 
   /**

@@ -58,7 +58,7 @@ export const tableBytesMax = 4096;
 export const defaultHttp2Limits: Http2Limits = {
   streamsMax: 1024,
   streamWindowBytes: 1024 * 1024,
-  connectionWindowBytes: 8 * 1024 * 1024,
+  connectionWindowBytes: 16 * 1024 * 1024,
   headerListBytesMax: 64 * 1024,
   headerBlockBytesMax: 128 * 1024,
   continuationsMax: 16,

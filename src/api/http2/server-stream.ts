@@ -109,6 +109,11 @@ export class ServerStream {
     this.owner.markConsumed(this, bytes);
   }
 
+  /** Enlarges the receive window for the rest of the stream, so that a distant peer can fill its link. */
+  widenWindow(bytes: number): void {
+    this.owner.markConsumed(this, bytes);
+  }
+
   /**
    * Resets the stream with an error code and discards its unsent output. The consumer is not
    * notified.

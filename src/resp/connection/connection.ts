@@ -46,7 +46,12 @@ import { isRedirectCode, sampleKeys } from '../definition/key-samples.js';
 import { keepsConnectionOrder } from '../definition/plain-port.js';
 import { formatEndpoint } from '../clients/client-registry.js';
 import { WaitingCommands } from './waiting-commands.js';
-import { queuedRepliesPerKey, subscriberBufferBytesMin, type ConnectionLimits } from './limits.js';
+import {
+  distantWriteWeight,
+  queuedRepliesPerKey,
+  subscriberBufferBytesMin,
+  type ConnectionLimits,
+} from './limits.js';
 import { Login } from '../clients/login.js';
 import { ReplyMode } from '../clients/reply-mode.js';
 import type { PendingReply } from './reply-queue.js';
@@ -472,10 +477,11 @@ export class RespConnection implements ConnectedClient {
       isScan || isBlocked || isAloneSubcommand || command.changesDatabase || changesLogin;
     if (isBlocked) this.markBlocked(command, argv, pending);
     const followsAll = runsAlone || publishes || startsOrder;
-    const weight = runsAlone ? this.limits.keysInFlightMax : Math.max(1, keys.length);
+    const values = countReplyValues(command, argv, keys.length);
+    const keyWeight = values === 0 && this.limits.isDistant?.() === true ? distantWriteWeight : 1;
+    const weight = runsAlone ? this.limits.keysInFlightMax : keyWeight * Math.max(1, keys.length);
     this.keysInFlight += weight;
     const argumentBytes = measureArgv(argv) + (queued?.memoryBytes ?? 0);
-    const values = countReplyValues(command, argv, keys.length);
     const expectedBytes = this.flow.beginCommand(argumentBytes, values);
     const cost = estimateCost(Math.max(1, keys.length), argumentBytes);
     const cohort = this.flow.queue?.begin(cost);

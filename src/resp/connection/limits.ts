@@ -7,6 +7,8 @@ export interface ConnectionLimits extends ReaderLimits {
    * a reply.
    */
   readonly keysInFlightMax: number;
+  /** Returns true if the cluster's nodes are far apart, which lets more writes be in flight. */
+  readonly isDistant?: () => boolean;
   /** No further command starts while the client has more than this many bytes of unread replies. */
   readonly unreadBytesMax: number;
   /** Overrides the default timeout for a stalled client. */
@@ -18,6 +20,11 @@ export interface ConnectionLimits extends ReaderLimits {
  * room because finished replies wait in it for earlier ones.
  */
 export const queuedRepliesPerKey = 8;
+/**
+ * Between distant nodes, a key counts this much towards `keysInFlightMax` if its reply holds no value.
+ * The weight is a power of two, so that its sums are exact.
+ */
+export const distantWriteWeight = 1 / 8;
 /** The lowest limit on a subscriber's unread bytes. Another node can relay this many at once. */
 export const subscriberBufferBytesMin = 2 * 1024 * 1024;
 /**

@@ -91,7 +91,7 @@ for (const kind of endpointKinds) {
       // Each body fits in its stream window, but together they exceed the connection window.
       const body = Buffer.alloc(8000 * batch.length, batch);
       let written = 0;
-      for (let n = 1; n <= 16; n++) {
+      for (let n = 1; n <= 24; n++) {
         begin(pipeline).write(body, () => (written += 1));
         await waitUntil(`stream ${n} has sent its requests`, () => written === n);
       }

@@ -217,7 +217,7 @@ for (const kind of endpointKinds) {
 
     it('receives more data on one connection than its flow-control windows hold', async () => {
       const session = connect(`http://127.0.0.1:${endpoint.port}`);
-      // An unknown field, which protobuf skips: 60 KiB in each of 160 requests.
+      // An unknown field, which protobuf skips: 60 KiB in each of 320 requests.
       const body = frame(
         Buffer.concat([
           getRequest.encode({ key: Buffer.from('a') }),
@@ -225,7 +225,7 @@ for (const kind of endpointKinds) {
           Buffer.alloc(60_000),
         ]),
       );
-      for (let n = 0; n < 160; n++) {
+      for (let n = 0; n < 320; n++) {
         const { headers } = await rawPost(session, '/quorate.v1.KV/Get', body);
         expect(headers['grpc-status']).to.equal('0');
       }

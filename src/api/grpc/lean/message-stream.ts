@@ -3,7 +3,7 @@
  * decompresses them, and frames the replies.
  */
 import { status as statusCodes } from '@grpc/grpc-js';
-import { copyBytes, copyIfShared, KiB } from '../../../runtime/bytes.js';
+import { copyBytes, copyIfShared, KiB, MiB } from '../../../runtime/bytes.js';
 import { recordValueBytesMax } from '../../../config/limits.js';
 import type { KvError } from '../../../runtime/errors.js';
 import { nextTick } from '../../../runtime/waits.js';
@@ -27,6 +27,10 @@ import { MessageQueue } from './message-queue.js';
 const messagesPerTick = 256;
 /** A reply from this size on is not copied, so that all watchers of an event share its memory. */
 const sharedBytesMin = KiB;
+/** A stream asks for a wider flow-control window after a message of this size. Smaller ones rarely fill the window. */
+const bulkMessageBytes = 16 * KiB;
+/** The window of such a stream grows by this much, if the request budget has room for it. */
+const extraWindowBytes = 4 * MiB;
 
 export interface MessageStreamOptions {
   readonly stream: ServerStream;
@@ -46,6 +50,7 @@ export class MessageStream implements StreamConsumer, StreamResponder, Evictable
   private readonly queue = new MessageQueue();
   /** The queued request bytes that have not been returned to the stream's flow-control window. */
   private heldBytes = 0;
+  private isWindowWidened = false;
   private isRequestComplete = false;
   private isStatusRecorded = false;
   private readCount = 0;
@@ -157,6 +162,7 @@ export class MessageStream implements StreamConsumer, StreamResponder, Evictable
       // While the next message is incomplete, reopen the whole window, because that message may be
       // larger than the window.
       this.releaseWindowDownTo(bytes === undefined ? 0 : queue.bytes);
+      if (bytes !== undefined && bytes.length >= bulkMessageBytes) this.widenWindow();
       if (bytes !== undefined)
         return { done: false, value: isNextCompressed ? await this.decompress(bytes) : bytes };
       if (this.isRequestComplete) break;
@@ -187,6 +193,13 @@ export class MessageStream implements StreamConsumer, StreamResponder, Evictable
     return size <= limit;
   }
 
+  private widenWindow(): void {
+    if (this.isWindowWidened || this.isStatusRecorded) return;
+    const { listener, stream } = this.options;
+    this.isWindowWidened = listener.requestBudget.reserveWindow(extraWindowBytes);
+    if (this.isWindowWidened) stream.widenWindow(extraWindowBytes);
+  }
+
   /** Returns bytes to the flow-control window until at most `bytes` remain withheld. */
   private releaseWindowDownTo(bytes: number): void {
     if (this.heldBytes <= bytes) return;
@@ -199,6 +212,7 @@ export class MessageStream implements StreamConsumer, StreamResponder, Evictable
     this.isStatusRecorded = true;
     this.options.recordStatus(statusName);
     this.queue.clear();
+    if (this.isWindowWidened) this.options.listener.requestBudget.releaseWindow(extraWindowBytes);
     this.options.listener.requestBudget.release(this);
     this.wakeRequestLoop?.();
   }

@@ -1,5 +1,5 @@
 /** Carries a unary call on a stream of the lean listener. */
-import { copyBytes } from '../../../runtime/bytes.js';
+import { copyBytes, KiB, MiB } from '../../../runtime/bytes.js';
 import { isRedirect, overloadedError, type KvError } from '../../../runtime/errors.js';
 import { overloadError } from '../../../router/admission/admission-queue.js';
 import { frameMessage, encodeFramePrefix } from '../../../wire/grpc-frame.js';
@@ -14,6 +14,10 @@ import { encodeTrailersOnlyResponse, okHeaders, okTrailers } from './header-bloc
 import { recordValueBytesMax } from '../../../config/limits.js';
 
 const overloadResponse = encodeTrailersOnlyResponse(toStatusTrailers(overloadError));
+/** A request gets a wider flow-control window once this much of it has arrived. */
+const largeRequestBytes = 256 * KiB;
+/** The window of a large request grows by this much. That takes no memory, because a unary call never withholds its window. */
+const extraWindowBytes = 15 * MiB;
 
 interface UnaryStreamOptions {
   readonly stream: ServerStream;
@@ -34,6 +38,7 @@ export class UnaryStream implements StreamConsumer, UnaryResponder {
   private readonly recordStatus: (code: string, isRedirected?: boolean) => void;
   /** The cost that this call has charged to the connection's fragment budget. */
   private chargedFragmentBytes = 0;
+  private receivedBytes = 0;
   private readonly requestBudget: RequestBudget;
   /** Sends a rejection that was deferred until the end of the request. */
   private sendRejection: (() => void) | undefined;
@@ -49,6 +54,10 @@ export class UnaryStream implements StreamConsumer, UnaryResponder {
   onData(bytes: Buffer): void {
     this.stream.markConsumed(bytes.length);
     if (this.call.ended) return;
+    const wasSmall = this.receivedBytes < largeRequestBytes;
+    this.receivedBytes += bytes.length;
+    if (wasSmall && this.receivedBytes >= largeRequestBytes)
+      this.stream.widenWindow(extraWindowBytes);
     this.chargedFragmentBytes += this.fragmentBudget.charge(bytes.length);
     const isLast = this.stream.remoteEnded;
     if (this.fragmentBudget.isExceeded) this.call.fail(fragmentLimitError(this.fragmentBudget));
