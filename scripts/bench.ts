@@ -11,6 +11,7 @@ import { projectRoot } from './project-root.js';
 import { measureBackups } from './bench/scenarios/backups.js';
 import { measureCatchUp } from './bench/scenarios/catch-up.js';
 import { measureLifeCycle } from './bench/autopilot/life-cycle.js';
+import { measureDistance } from './bench/scenarios/distance.js';
 import { measureFailover } from './bench/scenarios/failover.js';
 import { measureIdleGroups } from './bench/scenarios/idle-groups.js';
 import { largeDataStepNames, measureLargeData } from './bench/large/bulk-steps.js';
@@ -97,6 +98,7 @@ const scenarios: Readonly<Record<string, (options: BenchOptions) => Promise<void
   idle: ({ groups }) => measureIdleGroups({ groups, seconds: idleMeasurementSeconds }),
   failover: measureFailover,
   'catch-up': measureCatchUp,
+  distance: measureDistance,
   viewers: measureViewers,
   layouts: compareLayouts,
   queue: measureJobQueue,
@@ -152,7 +154,7 @@ function defineProgram(): Command {
     .option('--vs <other>', 'compare with etcd, redis, or the build of a commit')
     .option(
       '--scale <share>',
-      'factor for the keys, rounds and warm-up of --vs and layouts, for the entries of streams, for the sizes of history, watch, watchers, ranges, queue-head, locks, lock-queues, large-writes, memory and neighbours, or for the 1 GiB of catch-up',
+      'factor for the keys, rounds and warm-up of --vs and layouts, for the entries of streams, for the sizes of distance, history, watch, watchers, ranges, queue-head, locks, lock-queues, large-writes, memory and neighbours, or for the 1 GiB of catch-up',
       parsePositiveNumber,
       1,
     )
