@@ -30,6 +30,8 @@ export interface SlotOwner {
 const initialEpoch = 1;
 
 export class ClusterView {
+  /** Returns the leader that this node's replica follows, if that replica is quarantined. The node sets this function. */
+  findLeaderOfQuarantined: (shard: ShardRecord['id']) => NodeId | undefined = () => undefined;
   /** The client addresses that seeds have reported and the topology does not have yet, by node id. */
   readonly movedNodes = new Map<number, string>();
   topology: Topology = emptyTopology;
@@ -151,6 +153,9 @@ export class ClusterView {
       remote = new RemoteReplicas(shard, this.localNode);
       this.remoteReplicasByShard.set(shard.id, remote);
     }
+    // Two quarantined nodes would otherwise name each other as the leader, and never try the third.
+    const leader = this.findLeaderOfQuarantined(shard.id);
+    if (leader !== undefined && leader !== remote.bestNode) remote.learnLeader(leader);
     return remote;
   }
 }

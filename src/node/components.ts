@@ -202,7 +202,7 @@ function createLocalShards(
     retention,
   }: Pick<NodeComponents, 'disk' | 'metadata' | 'view' | 'transactionLink' | 'retention'>,
 ): LocalShards {
-  return new LocalShards({
+  const shards = new LocalShards({
     node: own,
     host,
     engine,
@@ -223,6 +223,11 @@ function createLocalShards(
       view.learnOwner(slot, owner);
     },
   });
+  view.findLeaderOfQuarantined = (shard) => {
+    const group = shards.get(shard)?.group;
+    return group?.isQuarantined === true ? group.leaderNode : undefined;
+  };
+  return shards;
 }
 
 function createMetadataService(
