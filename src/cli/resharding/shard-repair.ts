@@ -64,7 +64,7 @@ async function repairShard(
   }
   const outage = describeOutage(before, shard);
   if (outage !== undefined)
-    throw unavailableError(`${outage}, and a repair needs all voters: start or replace that node`);
+    throw unavailableError(`${outage}: a repair needs all voters running, and one in service`);
   await client.changeCluster({ kind: 'requestRepair', shard, fromNode });
   const problems = listVerificationProblems(await waitForRepair(client, shard)).filter(
     ({ subject }) => subject.kind === 'group' && subject.id === shard,
@@ -116,5 +116,7 @@ function describeOutage(overview: ClusterOverview, shard: number): string | unde
   const { nodes } = requireShard(overview, shard);
   const group = overview.groups.find(({ id }) => id === shard);
   const silent = nodes.find((node) => group?.replicas.has(node) !== true);
-  return silent === undefined ? undefined : `the replica on node ${silent} does not answer`;
+  if (silent !== undefined) return `the replica on node ${silent} does not answer`;
+  const isAllQuarantined = nodes.every((node) => group?.replicas.get(node)?.quarantine);
+  return isAllQuarantined ? 'all replicas are out of service (see --release)' : undefined;
 }

@@ -1,0 +1,213 @@
+import { expect } from 'chai';
+import { existsSync } from 'node:fs';
+import { join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { ReadLevel, type CheckFinding, type VerificationStatus } from '../../../proto/messages.js';
+import { groupId, replicaId } from '../../../raft/index.js';
+import { autopilotModes } from '../../../src/config/autopilot.js';
+import { slotOf } from '../../../src/slots/slot.js';
+import { rpc } from '../../../src/wire/rpc.js';
+import { KeyKind, replicaPrefix, RocksEngine, slotKey } from '../../../storage/index.js';
+import { bytes, shareCluster, text, type Fixture } from '../support/fixture.js';
+import { ReusedQuorateCommand } from '../support/reused-command.js';
+
+const waitMsMax = 90_000;
+
+/** Names the keys of one shard that a test damages. Only `added` is not meant to exist. */
+interface Victims {
+  readonly shard: number;
+  readonly keys: readonly [added: string, changed: string, removed: string];
+}
+
+async function writeVictims({ client }: Fixture, shard: number): Promise<Victims> {
+  const owned = (await client.topology()).slots.filter(({ shardId }) => shardId === shard);
+  const findKey = (name: string): string => {
+    for (let n = 0; ; n++) {
+      const slot = slotOf(bytes(`${name}-${n}`));
+      if (owned.some(({ first, last }) => slot >= first && slot <= last)) return `${name}-${n}`;
+    }
+  };
+  const keys = [findKey('added'), findKey('changed'), findKey('removed')] as const;
+  for (const key of keys.slice(1)) await client.put({ key: bytes(key), value: bytes('right') });
+  return { shard, keys };
+}
+
+/** Stops a node, adds, changes and removes records in its files, and starts it again. */
+async function damage(fixture: Fixture, node: number, all: readonly Victims[]): Promise<void> {
+  const { cluster } = fixture;
+  // The check makes every replica apply the writes of the keys.
+  await new ReusedQuorateCommand(cluster.endpoints).json('cluster check');
+  const groups = (await cluster.status(node))?.groups ?? [];
+  await cluster.terminate(node);
+  const directory = join(cluster.node(node).directory, 'state');
+  const engine = await RocksEngine.open({ directory, memoryBytesMax: 16 * 2 ** 20 });
+  const batch = engine.batch();
+  for (const {
+    shard,
+    keys: [added, changed, removed],
+  } of all) {
+    const replica = groups.find((group) => group.groupId === shard)?.replicaId ?? 0;
+    const prefix = replicaPrefix(groupId(shard), replicaId(replica));
+    const locate = (key: string): Uint8Array =>
+      slotKey(prefix, { slot: slotOf(bytes(key)), instance: 0 }, KeyKind.value, bytes(key));
+    const [stored = expect.fail('the key is not stored')] = await engine.getMany([locate(changed)]);
+    const wrong = Buffer.concat([stored.subarray(0, -'right'.length), bytes('wrong')]);
+    batch.put(locate(added), wrong);
+    batch.put(locate(changed), wrong);
+    batch.delete(locate(removed));
+  }
+  await engine.write(batch, { sync: true });
+  await engine.close();
+  cluster.startNode(node);
+  await cluster.waitUntilReady(waitMsMax);
+}
+
+/** Reads the keys at a level that lets the node answer from its own replica. */
+async function readAt(
+  { cluster, client }: Fixture,
+  node: number,
+  { keys }: Victims,
+): Promise<string> {
+  const values: string[] = [];
+  for (const key of keys) {
+    const request = { key: bytes(key), level: ReadLevel.AT_LEAST };
+    const reply = await client.at(cluster.node(node).clientAddress, rpc.get, request, {});
+    values.push(reply.found ? String(text(reply.kv?.value)) : 'none');
+  }
+  return values.join();
+}
+
+async function waitForStatus<T>(
+  { cluster }: Fixture,
+  what: string,
+  select: (status: VerificationStatus) => T | false | undefined,
+): Promise<T> {
+  let selected: T | false | undefined;
+  await cluster.waitFor(what, waitMsMax, async () => {
+    const status = (await cluster.statuses()).find((each) => each.verification)?.verification;
+    selected = status ? select(status) : undefined;
+    return Boolean(selected);
+  });
+  return selected || expect.fail(what);
+}
+
+function waitForFinding(
+  fixture: Fixture,
+  { shard }: Victims,
+  state: RegExp,
+): Promise<CheckFinding> {
+  return waitForStatus(fixture, `a finding ${state} in shard ${shard}`, ({ findings }) =>
+    findings.find((each) => each.groupId === shard && state.test(each.state)),
+  );
+}
+
+/** Runs `work` while a client writes keys, half of which expire. Rejects if one of its requests fails. */
+async function underLoad({ client }: Fixture, work: () => Promise<void>): Promise<void> {
+  let isDone = false;
+  const write = async (): Promise<void> => {
+    for (let n = 0; !isDone; n++) {
+      const key = bytes(`load-${n % 300}`);
+      await client.put({ key, value: bytes(`${n}`), ttlMs: (n % 2) * 200 });
+      if (n % 2 === 0) expect(text((await client.get({ key })).kv?.value)).to.equal(`${n}`);
+      await sleep(10);
+    }
+  };
+  await Promise.all([write(), work().finally(() => (isDone = true))]);
+}
+
+const configure = ({ client }: Fixture, name: string, value: number): Promise<unknown> =>
+  client.changeCluster({ kind: 'setSetting', name, value });
+
+describe('the scheduled verification of replicas', function () {
+  this.timeout(300_000);
+  const withSharedCluster = shareCluster({ nodes: 3, shards: 3 });
+
+  it('names the damaged keys of a leader and of a follower, and repairs both under load', () =>
+    withSharedCluster(async (fixture) => {
+      const { cluster, client } = fixture;
+      await configure(fixture, 'autopilot', autopilotModes.indexOf('on'));
+      await client.changeCluster({ kind: 'setLeader', shard: 1, node: 3 });
+      await client.changeCluster({ kind: 'setLeader', shard: 2, node: 1 });
+      // This much data makes the scans run in worker threads.
+      for (let n = 0; n < 60; n++)
+        await client.put({ key: bytes(`large-${n}`), value: Buffer.alloc(50_000, n) });
+      const all = [await writeVictims(fixture, 1), await writeVictims(fixture, 2)];
+      await damage(fixture, 3, all);
+      await cluster.waitFor(
+        'node 3 leads shard 1',
+        waitMsMax,
+        async () => (await cluster.leader(1)) === 3,
+      );
+      for (const victims of all)
+        expect(await readAt(fixture, 3, victims)).to.equal('wrong,wrong,none');
+      const quorate = new ReusedQuorateCommand(cluster.endpoints);
+      await quorate.expect(
+        'cluster check',
+        3,
+        /shard 1: slots .*; keys "added-\d+", "changed-\d+" and "removed-\d+"/,
+      );
+      await configure(fixture, 'checkEveryMs', 500);
+      await underLoad(fixture, async () => {
+        for (const victims of all) {
+          const finding = await waitForFinding(fixture, victims, /./);
+          expect(await readAt(fixture, 3, victims)).to.equal('none,right,right');
+          expect(finding.keys.map(text)).to.deep.equal(victims.keys);
+          expect(finding.damagedNodes).to.deep.equal([3]);
+          await waitForFinding(fixture, victims, /resolved/);
+          expect(await readAt(fixture, 3, victims)).to.equal('none,right,right');
+        }
+      });
+      expect(existsSync(join(cluster.node(3).directory, 'diagnosis-1.json'))).to.equal(true);
+      await quorate.expect('cluster check', 0, /^ok: 3 shards, 9 replicas/);
+      await quorate.expect('cluster status', 0, /shard 2: was repaired on node 3; slots/);
+    }));
+
+  it('repairs nothing if two of three replicas have the same damage, until an operator names the intact one', () =>
+    withSharedCluster(async (fixture) => {
+      await configure(fixture, 'checkEveryMs', 0);
+      const victims = await writeVictims(fixture, 3);
+      for (const node of [1, 3]) await damage(fixture, node, [victims]);
+      await configure(fixture, 'checkEveryMs', 500);
+      const finding = await waitForFinding(fixture, victims, /./);
+      expect(finding).to.deep.include({
+        state: 'noMajority',
+        damagedNodes: [1, 3],
+        intactNodes: [2],
+      });
+      for (const node of [1, 2, 3])
+        expect(await readAt(fixture, node, victims)).to.equal('none,right,right');
+      const quorate = new ReusedQuorateCommand(fixture.cluster.endpoints);
+      await quorate.expect(
+        'cluster status',
+        3,
+        /matches its checksums on node 2\. Run `quorate shard repair 3 --from 2`/,
+      );
+      await quorate.expect('shard repair 3', 3, /Nothing is repaired/);
+      await quorate.expect('shard repair 3 --release 1', 0, /serves again, unrepaired/);
+      await underLoad(fixture, async () => {
+        await quorate.expect(
+          'shard repair 3 --from 2',
+          0,
+          /was repaired on nodes 1 and 3[^]*equal and intact/,
+        );
+      });
+      await quorate.expect('cluster check', 0, /^ok: 3 shards, 9 replicas/);
+    }));
+
+  it('finds no difference while keys expire, slots migrate and a key is pinned', () =>
+    withSharedCluster(async (fixture) => {
+      await configure(fixture, 'checkEveryMs', 1);
+      const before = await waitForStatus(fixture, 'a status', (status) => status);
+      const quorate = new ReusedQuorateCommand(fixture.cluster.endpoints);
+      await underLoad(fixture, async () => {
+        await quorate.expect('slot pin load-2 --shard 3 --wait', 0, /ok/);
+        await quorate.expect('shard split 1 --wait', 0, /./);
+      });
+      const after = await waitForStatus(
+        fixture,
+        'more checks',
+        (status) => status.checks >= before.checks + 10 && status.uncheckedGroups === 0 && status,
+      );
+      expect(after.differences).to.equal(before.differences);
+    }));
+});
