@@ -5,12 +5,17 @@
 import { QuorateClient, ReadLevel } from '../src/client/index.js';
 import type { Random } from './random.js';
 import type { HistoryRecorder } from '../src/testing/history/recorder.js';
+import type { LocalNode } from '../src/testing/local-node.js';
 import { sleep } from './shell.js';
 import { createActor, type Actor, type Workload } from './workloads/workload.js';
 
 export interface ClientsOptions {
   readonly endpoints: readonly string[];
   readonly redisEndpoints: readonly string[];
+  /** The topology lists these addresses, which differ from `endpoints` behind proxies. */
+  readonly advertisedEndpoints: readonly string[];
+  /** A quarter of the clients sends its requests only to these read replicas, if there are any. */
+  readonly readerNodes: readonly LocalNode[];
   /** The number of concurrent clients. */
   readonly clients: number;
   /** The maximum number of operations per second, for all clients together. */
@@ -33,7 +38,8 @@ export class Clients {
   /** The simulated users, each of which runs one operation at a time. */
   readonly actors: readonly Actor[];
   private readonly options: ClientsOptions;
-  private readonly connections: readonly QuorateClient[];
+  private readonly connections: QuorateClient[];
+  private readonly clientsOfReaders = new Set<number>();
   private readonly closed = new AbortController();
 
   constructor(options: ClientsOptions) {
@@ -51,8 +57,16 @@ export class Clients {
       if (kv === undefined) throw new RangeError('a client without a connection');
       const level = leases && client % 2 === 0 ? ReadLevel.LEASE : ReadLevel.LINEARIZABLE;
       const own = random.split(`client ${client}`);
-      return createActor({ client, kv, endpoints, redisEndpoints, random: own, level, recorder });
+      const route = this.connectToReader(client) ?? { kv, redisEndpoints };
+      return createActor({ ...route, client, endpoints, random: own, level, recorder });
     });
+  }
+
+  /** Counts the successful operations of the clients that use only a read replica. */
+  countReaderOperations(): number {
+    return this.options.recorder.history.filter(
+      ({ client, status }) => status === 'ok' && this.clientsOfReaders.has(client),
+    ).length;
   }
 
   /**
@@ -68,6 +82,26 @@ export class Clients {
   close(): void {
     this.closed.abort();
     for (const client of this.connections) client.close();
+  }
+
+  /** Connects a client of the last quarter to a read replica, and returns undefined for the others. */
+  private connectToReader(client: number): Pick<Actor, 'kv' | 'redisEndpoints'> | undefined {
+    const { readerNodes, clients, timeoutMs, advertisedEndpoints } = this.options;
+    if (readerNodes.length === 0 || client < Math.floor(0.75 * clients)) return undefined;
+    const reader = readerNodes[client % readerNodes.length];
+    if (reader?.redisPlainAddress === undefined) throw new RangeError('a reader without Redis');
+    // The library would go to the leaders, so the address of every node is mapped to the reader.
+    const kv = new QuorateClient({
+      endpoints: [reader.clientAddress],
+      addressMap: Object.fromEntries(
+        advertisedEndpoints.map((each) => [each, reader.clientAddress]),
+      ),
+      timeoutMs,
+      batching: client % 2 === 0,
+    });
+    this.connections.push(kv);
+    this.clientsOfReaders.add(client);
+    return { kv, redisEndpoints: [reader.redisPlainAddress] };
   }
 
   private async runActorLoop(actor: Actor, signal: AbortSignal): Promise<void> {

@@ -52,8 +52,18 @@ export function evaluateCoverage(options: {
   readonly spans: readonly FaultSpan[];
   readonly requested: readonly string[];
   readonly effectsWanted: RequiredEffects;
+  /** A run with read replicas gives their number, and that of the successful operations through them. */
+  readonly readers?: number;
+  readonly readerOperations?: number;
 }): Coverage {
-  const { operations, spans, requested, effectsWanted } = options;
+  const {
+    operations,
+    spans,
+    requested,
+    effectsWanted,
+    readers = 0,
+    readerOperations = 0,
+  } = options;
   const ok = operations.filter(({ status }) => status === 'ok');
   const nemeses = new Map(
     requested.map((name) => {
@@ -76,6 +86,8 @@ export function evaluateCoverage(options: {
     problems.push(
       `${during} operations succeeded during faults, the minimum is ${okDuringFaultsMin}`,
     );
+  if (readers > 0 && readerOperations === 0)
+    problems.push('no operation succeeded through a read replica');
   return { problems, nemeses };
 }
 

@@ -48,7 +48,7 @@ export async function runFinalChecks(options: {
   ];
 }
 
-async function runFinalCheck(checker: string, step: FinalCheck): Promise<Verdict> {
+export async function runFinalCheck(checker: string, step: FinalCheck): Promise<Verdict> {
   const begunAt = performance.now();
   const details: string[] = [];
   const checked = await step(details).catch((error: unknown) => {

@@ -18,6 +18,12 @@ const exitCode = { passed: 0, anomaly: 1, usage: 2, undecided: 3, rejected: 4, b
 
 interface CommandLineFlags {
   readonly nodes: number;
+  /** The number of read replicas, which run in addition to `nodes`. */
+  readonly readers: number;
+  /** If true, the nodes have unequal leader priorities. */
+  readonly priorities?: boolean;
+  /** If true, the cluster compares its replicas all the time. */
+  readonly verify?: boolean;
   /** The number of seconds during which faults are injected. */
   readonly time: number;
   readonly shards: number;
@@ -78,6 +84,13 @@ function buildOldClient(commit: string): OldClient {
   return { commit, path: build.client };
 }
 
+function addReplicaOptions(command: Command): Command {
+  return command
+    .option('--readers <n>', 'read replicas, in addition to --nodes', createIntegerParser(0, 3), 0)
+    .option('--priorities', 'give the nodes the leader priorities 100, 50 and 0 in turn')
+    .option('--verify', 'compare the replicas all the time; any difference is an anomaly');
+}
+
 function createCommand(): Command {
   return new Command('jepsen')
     .description(
@@ -133,7 +146,7 @@ function createCommand(): Command {
     .option('--http2 <kind>', "the nodes' --http2 option", createChoiceParser(http2Kinds))
     .option(
       '--smoke',
-      'short run for CI (about a minute, 3 nodes, faults that suit the workload); uses only --workload, --seed, --http2, --old-client and --report',
+      'short run for CI (about a minute, 3 nodes, faults that suit the workload); uses only --workload, --seed, --http2, --old-client, --readers, --priorities, --verify and --report',
     )
     .option('--no-sandbox', 'use proxies on loopback instead of network namespaces')
     .option(
@@ -148,8 +161,12 @@ function createCommand(): Command {
     );
 }
 
+function listFaults({ smoke, workload, nemesis }: CommandLineFlags): readonly string[] {
+  return smoke === true ? (smokeFaults.get(workload) ?? nemesis) : nemesis;
+}
+
 function buildPlan(given: CommandLineFlags): RunPlan {
-  const smoke = { ...smokeOptions, nemesis: smokeFaults.get(given.workload) ?? given.nemesis };
+  const smoke = { ...smokeOptions, nemesis: listFaults(given) };
   const flags = given.smoke === true ? { ...given, ...smoke } : given;
   const { nodes, time, workload, nemesis, seed, timeout, gap, leases = false, report } = flags;
   const { effectsWanted = {} } = flags;
@@ -218,6 +235,9 @@ function reportOutcome(outcome: RunOutcome): number {
 function formatRepeatCommand(plan: RunPlan): string {
   const variants = plan.http2 === undefined ? [] : [`--http2 ${plan.http2}`];
   if (plan.oldClient !== undefined) variants.push(`--old-client ${plan.oldClient.commit}`);
+  if (plan.readers > 0) variants.push(`--readers ${plan.readers}`);
+  if (plan.priorities === true) variants.push('--priorities');
+  if (plan.verify === true) variants.push('--verify');
   if (plan.effectsWanted === smokeOptions.effectsWanted)
     return [
       `npm run jepsen -- --smoke --workload ${plan.workload} --seed ${plan.seed}`,
@@ -242,10 +262,12 @@ function formatRepeatCommand(plan: RunPlan): string {
 }
 
 async function main(): Promise<number> {
-  const command = createCommand().exitOverride();
+  const command = addReplicaOptions(createCommand()).exitOverride();
   let flags: CommandLineFlags;
   try {
     flags = command.parse().opts<CommandLineFlags>();
+    if (flags.verify === true && listFaults(flags).includes('damage'))
+      command.error('--verify expects intact replicas: leave out the fault damage');
   } catch (error) {
     return error instanceof Error && 'exitCode' in error && error.exitCode === 0
       ? exitCode.passed

@@ -5,10 +5,10 @@
 import { cpSync, mkdirSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { Clients } from './clients.js';
+import { Clients, type ClientsOptions } from './clients.js';
 import { LocalCluster } from '../src/testing/local-cluster.js';
 import { evaluateCoverage, type Coverage, type RequiredEffects } from './coverage.js';
-import { runFinalChecks } from './final-checks.js';
+import { runFinalCheck, runFinalChecks } from './final-checks.js';
 import type { FaultSpan, Operation, Verdict } from '../src/testing/history/history.js';
 import { LoopbackNetwork } from '../src/testing/network/loopback.js';
 import { describeLocalReads } from './local-reads.js';
@@ -23,6 +23,7 @@ import { detectSandbox } from './sandbox.js';
 import { FaultScheduler } from './schedule.js';
 import { sleep } from './shell.js';
 import { checkHistory } from './check-history.js';
+import { ContinuousVerification } from './verification.js';
 import { Volumes } from './volumes.js';
 import { workloads } from './workloads/all.js';
 import type { Workload } from './workloads/workload.js';
@@ -36,6 +37,12 @@ export interface OldClient {
 
 export interface RunPlan {
   readonly nodes: number;
+  /** The number of read replicas, which run in addition to `nodes`. */
+  readonly readers: number;
+  /** If true, the nodes have unequal leader priorities. */
+  readonly priorities?: boolean;
+  /** If true, the cluster compares its replicas all the time. */
+  readonly verify?: boolean;
   readonly shards: number;
   readonly replicas: number;
   readonly durationMs: number;
@@ -109,7 +116,7 @@ export async function executePlan(
 ): Promise<RunOutcome> {
   const folder = mkdtempSync(join(tmpdir(), 'quorate-jepsen-'));
   mkdirSync(plan.report, { recursive: true });
-  const nodes = Array.from({ length: plan.nodes }, (_, n) => n + 1);
+  const nodes = Array.from({ length: plan.nodes + plan.readers }, (_, n) => n + 1);
   const network = await openNetwork(nodes, say);
   const volumes = plan.nemeses.includes('power')
     ? await Volumes.open(folder, nodes)
@@ -122,6 +129,7 @@ export async function executePlan(
   try {
     cluster = await LocalCluster.start({
       nodes: plan.nodes,
+      readers: plan.readers,
       shards: plan.shards,
       replicas: plan.replicas,
       directory: plan.report,
@@ -138,9 +146,12 @@ export async function executePlan(
         leases: String(plan.leases),
         ...buildHttp2Flag(plan),
       },
-      nodeEnvironment: (node) => mergeNemesisEnvironments(able, folder, node, directoryOf(node)),
+      nodeEnvironment: (node) => ({
+        ...mergeNemesisEnvironments(able, folder, node, directoryOf(node)),
+        ...buildPriorityVariable(plan, node),
+      }),
     });
-    say(`${plan.nodes} nodes serve (${network.kind})`);
+    say(`${nodes.length} nodes serve (${network.kind})`);
     const workload = createWorkload(plan);
     const keys = (): readonly string[] => workload.keys.slice(-activeKeyCount);
     const taken = new Set<number>();
@@ -161,6 +172,12 @@ export async function executePlan(
     if (typeof volumes !== 'string') await volumes.close(nodes);
     rmSync(folder, { recursive: true, force: true });
   }
+}
+
+/** With `--priorities`, the voting nodes get the priorities 100, 50 and 0 in turn. */
+function buildPriorityVariable(plan: RunPlan, node: number): Readonly<Record<string, string>> {
+  if (plan.priorities !== true || node > plan.nodes) return {};
+  return { QUORATE_PRIORITY: String(100 - 50 * ((node - 1) % 3)) };
 }
 
 function buildHttp2Flag({ http2 }: RunPlan): Readonly<Record<string, string>> {
@@ -245,14 +262,9 @@ async function runWorkloadWithFaults(options: {
   const { cluster } = field;
   const random = new Random(String(plan.seed));
   const recorder = new HistoryRecorder({ file: join(plan.report, 'history.jsonl') });
-  const clients = new Clients({
-    ...plan,
-    endpoints: cluster.endpoints,
-    redisEndpoints: cluster.ids.map((node) => cluster.node(node).redisPlainAddress ?? ''),
-    random,
-    recorder,
-    workload,
-  });
+  const verification =
+    plan.verify === true ? await ContinuousVerification.start(cluster) : undefined;
+  const clients = new Clients({ ...plan, ...listAddresses(cluster), random, recorder, workload });
   const schedule = new FaultScheduler({
     field,
     nemeses: able,
@@ -277,11 +289,14 @@ async function runWorkloadWithFaults(options: {
       calm.abort();
     });
     const working = clients.run(calm.signal).finally(stop);
-    const ends = await Promise.allSettled([faults, working]);
+    const expiring = verification?.writeExpiringKeys(random.split('expiry'), calm.signal);
+    const ends = await Promise.allSettled([faults, working, expiring]);
     for (const end of ends) if (end.status === 'rejected') throw end.reason;
     say(
       `${formatSeconds(recorder.nowNs())} all faults healed, ${recorder.history.length} operations`,
     );
+    const readerOperations = clients.countReaderOperations();
+    if (plan.readers > 0) say(`${readerOperations} operations succeeded through a read replica`);
     const { program } = plan;
     const healed = await runFinalChecks({ ...field, workload, actors: clients.actors, program });
     if (plan.workload.startsWith('txn'))
@@ -290,14 +305,36 @@ async function runWorkloadWithFaults(options: {
     const operations = recorder.history;
     const verdicts = [...checkHistory(plan.workload, operations), ...healed];
     if (forbidsResets(plan)) verdicts.push(checkNoResets(operations));
+    if (verification !== undefined) {
+      const verdict = await runFinalCheck('verification', (problems) =>
+        verification.collectProblems(problems),
+      );
+      say(`the cluster completed ${verdict.checked} checks of its replicas`);
+      verdicts.push(verdict);
+    }
     const requested = able.map(({ name }) => name);
-    const coverage = evaluateCoverage({ ...plan, operations, spans, requested });
+    const coverage = evaluateCoverage({ ...plan, operations, spans, requested, readerOperations });
     return { operations, spans, verdicts, coverage };
   } finally {
     signal.removeEventListener('abort', stop);
     clients.close();
     await recorder.close();
   }
+}
+
+function listAddresses({
+  endpoints,
+  nodes,
+}: LocalCluster): Pick<
+  ClientsOptions,
+  'endpoints' | 'redisEndpoints' | 'advertisedEndpoints' | 'readerNodes'
+> {
+  return {
+    endpoints,
+    redisEndpoints: nodes.map(({ redisPlainAddress = '' }) => redisPlainAddress),
+    advertisedEndpoints: nodes.map((node) => node.advertisedClientAddress),
+    readerNodes: nodes.filter(({ role }) => role === 'reader'),
+  };
 }
 
 function formatSeconds(ns: number): string {

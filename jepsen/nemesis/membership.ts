@@ -14,12 +14,16 @@ export const membershipNemesis: Nemesis = {
     random.chance(0.4) ? injectNodeDrain(context, random) : injectReplicaSwap(context, random),
 };
 
+function listVotingNodes({ cluster, nodes }: NemesisContext): readonly number[] {
+  return nodes.filter((node) => cluster.node(node).role !== 'reader');
+}
+
 async function injectNodeDrain(
   context: NemesisContext,
   random: Random,
 ): Promise<Fault | undefined> {
   const { admin } = context.cluster;
-  const node = random.pick(context.nodes);
+  const node = random.pick(listVotingNodes(context));
   const said = await tryRequest(() => admin.changeCluster({ kind: 'drain', node }, { timeoutMs }));
   return {
     what: 'drain, then undrain',
@@ -42,7 +46,7 @@ async function injectReplicaSwap(
   const topology = await tryRequest(() => admin.topology({ timeoutMs }));
   if (topology === undefined || topology.shards.length === 0) return undefined;
   const { shardId: shard, nodes }: ShardInfo = random.pick(topology.shards);
-  const free = context.nodes.filter((node) => !nodes.includes(node));
+  const free = listVotingNodes(context).filter((node) => !nodes.includes(node));
   if (free.length === 0 || nodes.length === 0) return undefined;
   const [added, removed] = [random.pick(free), random.pick(nodes)];
   const change = (kind: string, node: number): Promise<{ changed: boolean } | undefined> =>
