@@ -15,16 +15,22 @@ export function listPriorityProblems(overview: ClusterOverview): PriorityProblem
   );
 }
 
-/** A node that is down, draining or short of disk space is not expected to lead, and is ignored. */
+/** A replica is not expected to lead if it is quarantined, or if its node is down, draining or full. */
 function findMisplacedLeaders({ nodes, groups }: ClusterOverview): PriorityProblem | undefined {
   const priorities = new Map(
     nodes
       .filter(({ node, reply }) => node.state === 'up' && reply?.diskFull === false)
       .map(({ node }) => [node.nodeId, node.priority ?? defaultPriority]),
   );
-  const listBetterNodes = ({ leader, availableNodes }: GroupOverview): readonly number[] => {
+  const listBetterNodes = ({
+    leader,
+    availableNodes,
+    replicas,
+  }: GroupOverview): readonly number[] => {
     const current = (leader && priorities.get(leader.node)) ?? Infinity;
-    return availableNodes.filter((node) => (priorities.get(node) ?? 0) > current);
+    return availableNodes.filter(
+      (node) => (priorities.get(node) ?? 0) > current && !replicas.get(node)?.quarantine,
+    );
   };
   const misplaced = groups.filter((group) => listBetterNodes(group).length > 0);
   if (misplaced.length === 0) return undefined;

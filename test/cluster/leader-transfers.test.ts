@@ -101,6 +101,7 @@ describe('leadership transfers by priority', () => {
   const obstacles: Record<string, (leader: FakeLeader) => unknown> = {
     'lags far behind': (leader) => (leader.lagMs = 2000),
     'is a learner': (leader) => (leader.firstPeer = { learner: true }),
+    'is quarantined': (leader) => (leader.firstPeer = { quarantine: 'held' }),
     'does not respond': (leader) => (leader.firstPeer = { recentlyActive: false }),
     'is disconnected': (leader) => leader.disconnected.add(1),
     'has a full disk': (leader) => leader.fullDisks.add(1),

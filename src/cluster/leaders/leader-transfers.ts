@@ -167,15 +167,18 @@ function rankNode(topology: Topology, node: NodeId): number {
   return isDraining ? Math.min(priority, drainingRankMax) : priority;
 }
 
-/** Finds the first candidate that votes, responds, and has the log up to `index` or the commit index. */
+/**
+ * Finds the first candidate that is a voter in service, responds, and has the log up to `index`,
+ * which defaults to the commit index.
+ */
 function findCaughtUp(
   group: LocalGroup,
   candidates: readonly ReplicaRecord[],
   index?: number,
 ): ReplicaRecord | undefined {
   const { progress, commitIndex } = group.status();
-  const ready = progress.filter(
-    (peer) => !peer.learner && peer.recentlyActive && peer.match >= (index ?? commitIndex),
-  );
+  const ready = progress
+    .filter((peer) => !peer.learner && peer.quarantine === undefined)
+    .filter((peer) => peer.recentlyActive && peer.match >= (index ?? commitIndex));
   return candidates.find(({ replica }) => ready.some(({ id }) => id === replica));
 }
