@@ -146,7 +146,6 @@ const releaseOnlyFiles: readonly string[] = [
   'processes/cluster/seeds',
   'processes/migration/commands',
   'processes/migration/control',
-  'processes/migration/kills',
   'processes/migration/large-changes',
   'processes/migration/large-slots',
   'processes/migration/quorum',
