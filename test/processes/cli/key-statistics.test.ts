@@ -61,28 +61,33 @@ describe('the CLI commands kv hot and kv big', function () {
     await quorate.expect('slot pin a! --base64 --shard 1', 2, /must be padded base64/);
   });
 
-  it('list first the key with 5 % of the requests of gRPC, of Redis and of follower reads', async () => {
+  it('list first the key with 5 % of the requests of gRPC, Redis, a follower and a read replica', async () => {
     const { client, cluster } = running;
     const { clientAddress, httpAddress } = cluster.node(follower);
+    const reader = await cluster.addReader();
     let next = 0;
     const drawKeys = (hot: string): string[] =>
       Array.from({ length: 200 }, (_, n) => (n % 20 === 0 ? hot : `key:${next++ % 100_000}`));
-    const step = (): Promise<unknown> => {
-      const operations = drawKeys('hot:follower').map((key) => ({
+    const readLocally = (address: string, hot: string): Promise<unknown> => {
+      const operations = drawKeys(hot).map((key) => ({
         get: { key: bytes(key), level: ReadLevel.STALE },
       }));
-      return Promise.all([
+      return client.at(address, rpc.batch, { operations }, {});
+    };
+    const step = (): Promise<unknown> =>
+      Promise.all([
         ...drawKeys('hot:grpc').map((key) => client.get({ key: bytes(key) })),
         ...drawKeys('hot:redis').map((key) => redis.set(key, 'x')),
-        client.at(clientAddress, rpc.batch, { operations }, {}),
+        readLocally(clientAddress, 'hot:follower'),
+        readLocally(reader.clientAddress, 'hot:reader'),
       ]);
-    };
     await withLoad(step, async () => {
-      const out = await waitForHotKeys(['--limit', '3', '-o', 'json'], /("hot:.*){3}/);
+      const out = await waitForHotKeys(['--limit', '4', '-o', 'json'], /("hot:.*){4}/);
       const { keys } = JSON.parse(out) as Listing;
       const find = (name: string): unknown => keys.find(({ key }) => key === name);
       expect(find('hot:grpc')).to.include({ writesPerSecond: 0, shard: 1, advice: null });
       expect(find('hot:follower')).to.include({ writesPerSecond: 0 });
+      expect(find('hot:reader')).to.include({ writesPerSecond: 0 });
       expect(find('hot:redis')).to.include({ readsPerSecond: 0 });
       const metrics = await (await fetch(`http://${httpAddress}/metrics`)).text();
       expect(metrics)
