@@ -17,12 +17,12 @@ import { startQuorateRedis } from '../stores/redis-server.js';
 /** Many evenly used keys are the worst case, because nearly every sample evicts a counter. */
 const keyCount = 100_000;
 /** One turn of the sampler passes over all keys this often. */
-const samplerPasses = 50;
+const samplerPasses = 20;
 /** The compactions after the initial writes get this long to end. */
 const idleTimeoutMs = 5000;
 const loads = [
-  { title: 'GET', depth: 1, calls: 50_000 },
-  { title: 'GET -P 16', depth: 16, calls: 200_000 },
+  { title: 'GET', depth: 1, calls: 20_000 },
+  { title: 'GET -P 16', depth: 16, calls: 100_000 },
 ] as const;
 
 export function measureKeySampling({ turns }: { readonly turns: number }): Promise<void> {
