@@ -4,6 +4,7 @@ import { applyCommand } from '../meta/commands/apply-command.js';
 import type { MetaCommand } from '../meta/commands/schema.js';
 import { Placement } from '../meta/topology/placement.js';
 import {
+  findNode,
   findRunningReplacement,
   type OperationRecord,
   type Replacement,
@@ -24,8 +25,8 @@ export interface DecisionInput extends ClusterFacts {
   readonly reports: ReadonlyMap<GroupId, MembershipReport>;
   /** The timestamp to put into the commands, in Unix milliseconds. */
   readonly wallMs: number;
-  /** The replicas of these shards differ, and it is unknown which of them is right. */
-  readonly disputedShards?: ReadonlySet<number>;
+  /** Maps each shard whose right replica is unknown to the nodes that an intact majority contradicts. */
+  readonly disputedShards?: ReadonlyMap<number, readonly number[]>;
 }
 
 /** Accumulates the commands of one decision, and tracks the topology that they will produce. */
@@ -99,8 +100,17 @@ export class CommandPlan {
  * Returns true if a command could discard or outvote the only right copy of a shard (D633). The actions of
  * the autopilot are optional, so all of them wait.
  */
-function mayMoveDisputedData(command: MetaCommand, { disputedShards }: DecisionInput): boolean {
+function mayMoveDisputedData(
+  command: MetaCommand,
+  { disputedShards, topology }: DecisionInput,
+): boolean {
   if (disputedShards === undefined || disputedShards.size === 0) return false;
+  // An outvoted replica is still replaced once its node is lost or drained.
+  if (
+    command.kind === 'replaceReplica' &&
+    disputedShards.get(command.shard)?.includes(command.from)
+  )
+    return findNode(topology, command.from)?.state === 'up';
   if (command.kind === 'replaceReplica' || command.kind === 'addReplica')
     return disputedShards.has(command.shard);
   return command.kind === 'automaticChange' && command.change.kind !== 'setLeaders';

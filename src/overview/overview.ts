@@ -35,7 +35,7 @@ export interface GroupOverview {
   readonly leader: { readonly node: number; readonly status: GroupStatusMessage } | undefined;
   /** The status of each replica by node id, for the nodes that replied. */
   readonly replicas: ReadonlyMap<number, GroupStatusMessage>;
-  /** The nodes whose replica is a voter and is not being rebuilt from a snapshot. */
+  /** The nodes whose replica is a voter, and is neither quarantined nor being rebuilt from a snapshot. */
   readonly availableNodes: readonly number[];
   /** The number of slots that the slot map gives to this shard, and that it does not serve. */
   readonly unservedSlots: number;
@@ -140,7 +140,7 @@ function buildGroupOverview(
   const { shardId: id, nodes: wanted, replication } = shard;
   const leader = findLeader(replicas);
   const availableNodes = (leader?.status.voters ?? [])
-    .filter((node) => replicas.get(node)?.restoring === false)
+    .filter((node) => replicas.get(node)?.restoring === false && !replicas.get(node)?.quarantine)
     .sort((a, b) => a - b);
   const group = {
     id,
@@ -191,5 +191,6 @@ function describeReplicaState(
 ): string {
   if (replica === undefined) return 'has no replica yet';
   if (replica.restoring) return 'is being rebuilt from a snapshot';
+  if (replica.quarantine) return 'is out of service';
   return leader.learners.length > 0 ? 'is catching up with the leader' : 'does not vote yet';
 }

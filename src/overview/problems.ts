@@ -252,6 +252,8 @@ function suggestGroupRemedy(
     return 'The cluster cannot rebuild the replicas by itself. A warning says what it waits for.';
   if (isWaitingForNodes)
     return 'Start the missing nodes. Otherwise their replicas are rebuilt on spare nodes after the time `replaceAfterMs`.';
+  if (nodes.some((node) => group.replicas.get(node)?.quarantine))
+    return 'The report of the damage says what to do.';
   return nodes.length < replication
     ? 'Wait until the replicas are rebuilt. If every host has one, add a node: `quorate node add`.'
     : 'Wait until the replicas have caught up.';

@@ -64,7 +64,7 @@ export interface ComparisonOptions extends Patience {
   readonly atIndex: number;
   readonly nodes: readonly number[];
   readonly checkReplica: (node: number, request: CheckReplicaRequest) => Promise<CheckReplicaReply>;
-  /** The comparison awaits this after each step, with the bytes that one replica has read. Rejecting ends it. */
+  /** The comparison awaits this after each step, with the bytes that count against its rate. Rejecting ends it. */
   readonly pace: (bytes: number) => Promise<void>;
 }
 
@@ -172,7 +172,8 @@ class TreeDescent {
       if (replicas.every(({ reply }) => reply?.root)) return replicas;
       if (bytes === 0) await sleep(clock, pollIntervalMsMin);
       bytes = Math.max(...(await Promise.all(replicas.map((each) => this.step(each, request)))));
-      await pace(bytes);
+      // The descent runs at full speed, because a damaged replica serves until it has ended.
+      await pace(depth === TreeDepth.root ? bytes : 0);
     }
   }
 

@@ -64,7 +64,9 @@ async function repairShard(
   }
   const outage = describeOutage(before, shard);
   if (outage !== undefined)
-    throw unavailableError(`${outage}: a repair needs all voters running, and one in service`);
+    throw unavailableError(
+      `${outage}: a repair needs all voters running, and one in service; remove one that is lost for good with quorate shard remove-replica`,
+    );
   await client.changeCluster({ kind: 'requestRepair', shard, fromNode });
   const problems = listVerificationProblems(await waitForRepair(client, shard)).filter(
     ({ subject }) => subject.kind === 'group' && subject.id === shard,
@@ -102,7 +104,10 @@ async function waitForRepair(client: QuorateClient, shard: number): Promise<Clus
     const overview = await fetchClusterOverview(client);
     const status = findVerificationStatus(overview);
     const isRebuilding = status?.findings.some(
-      ({ groupId, state }) => groupId === shard && state === 'rebuilding',
+      ({ groupId, state, damagedNodes }) =>
+        groupId === shard &&
+        state === 'rebuilding' &&
+        damagedNodes.some((node) => overview.nodes.some(({ reply }) => reply?.nodeId === node)),
     );
     if (status && !status.requestedShards.includes(shard) && !isRebuilding) return overview;
     const outage = status ? describeOutage(overview, shard) : 'the metadata group has no leader';

@@ -26,7 +26,7 @@ import { messageOf } from '../../runtime/errors.js';
 import type { RpcReply, RpcRequest } from '../../wire/rpc.js';
 import type { ClusterView } from '../cluster-view.js';
 import type { MetadataService } from '../metadata-service.js';
-import { decideVerdict, type DamageVerdict, type Evidence } from './verdict.js';
+import { decideVerdict, forbidsMoves, type DamageVerdict, type Evidence } from './verdict.js';
 
 /** A second difference within this time after a repair points to a bug. A resolved one is shown for as long. */
 export const repairMemoryMs = 86_400_000;
@@ -63,12 +63,15 @@ export interface CheckJob {
   readonly pace: (bytes: number) => Promise<void>;
 }
 
-/** Describes who votes in a group and who is out of service. A verdict holds only while this stays the same. */
-export function describeMembers({ leader, replicas }: GroupOverview): string {
+/** Describes who votes in a group, and the state of each voter. A verdict holds only while this stays the same. */
+export function describeVoters({ leader, replicas }: GroupOverview): string {
   const voters = (leader?.status.voters ?? []).toSorted((a, b) => a - b);
-  const quarantined = [...replicas].flatMap(([node, { quarantine }]) => (quarantine ? [node] : []));
-  const answering = voters.map((node) => replicas.get(node)?.replicaId ?? 0);
-  return JSON.stringify({ voters, answering, quarantined });
+  return voters
+    .map((node) => {
+      const replica = replicas.get(node);
+      return `${node} ${replica?.replicaId} ${replica?.restoring} ${Boolean(replica?.quarantine)}`;
+    })
+    .join();
 }
 
 export class GroupCheck {
@@ -90,7 +93,7 @@ export class GroupCheck {
     const requestMs = silent === undefined ? (record.request?.atMs ?? 0) : 0;
     let verdict = decideVerdict(this.collectEvidence(comparison, false));
     if (verdict.kind === 'different')
-      verdict = decideVerdict(this.collectEvidence(comparison, await this.confirmMembers()));
+      verdict = decideVerdict(this.collectEvidence(comparison, await this.confirmVoters()));
     if (verdict.kind === 'equal') await this.recordAgreement(comparison, requestMs);
     else if (verdict.kind === 'different') await this.enforce(verdict, comparison, requestMs);
     if (silent === undefined) return;
@@ -103,7 +106,10 @@ export class GroupCheck {
     const { group, pace } = this.job;
     if (group.leader === undefined) throw new Error('it has no leader');
     const { learners, readers = [] } = group.leader.status;
-    const nodes = [...this.voters, ...learners, ...readers].filter(
+    const others = [...learners, ...readers].filter(
+      (node) => !group.replicas.get(node)?.quarantine?.rebuildRequested,
+    );
+    const nodes = [...this.voters, ...others].filter(
       (node) => group.replicas.get(node)?.restoring === false,
     );
     const asTree = group.id !== metadataGroup;
@@ -139,17 +145,17 @@ export class GroupCheck {
   }
 
   /**
-   * Rejects if the group's members have changed during the scan, because a new voter may be a copy of a
-   * damaged one. Returns true if the group's nodes run different releases.
+   * Rejects if the group's voters have changed during the scan, because a new voter may be a copy of a
+   * damaged one. Returns true if the voters run different releases.
    */
-  private async confirmMembers(): Promise<boolean> {
+  private async confirmVoters(): Promise<boolean> {
     const { group } = this.job;
     const { groups, nodes } = await this.services.fetchOverview();
     const now = groups.find(({ id }) => id === group.id);
-    if (now === undefined || describeMembers(now) !== describeMembers(group))
-      throw new Error('its members have changed during the check');
+    if (now === undefined || describeVoters(now) !== describeVoters(group))
+      throw new Error('its voters have changed during the check');
     const versions = nodes.flatMap(({ node, reply }) =>
-      reply && now.replicas.has(node.nodeId) ? [reply.version] : [],
+      reply && this.voters.includes(node.nodeId) ? [reply.version] : [],
     );
     return new Set(versions).size > 1;
   }
@@ -170,10 +176,11 @@ export class GroupCheck {
       (state === 'rebuilding' || state === 'awaitsVoters') &&
       damagedNodes.some((node) => group.replicas.get(node)?.quarantine && roots.get(node)?.hash);
     const isRecent = record.repairedMs > 0 && this.nowMs - record.repairedMs < repairMemoryMs;
+    const repaired = damagedNodes.some((node) => this.voters.includes(node)) ? 'voter' : 'learner';
     return {
       replicas,
       hasMixedVersions,
-      followsRepair: state === 'repeated' || (isRecent && !isUnfinished),
+      recentRepair: state === 'repeated' || (isRecent && !isUnfinished) ? repaired : undefined,
       isAutopilotOn: getAutopilotMode(this.services.view.topology.settings) === 'on',
       request: record.request,
     };
@@ -197,9 +204,23 @@ export class GroupCheck {
     for (const node of isShard ? verdict.quarantine : [])
       if (!group.replicas.get(node)?.quarantine)
         await this.order(node, RepairAction.REPAIR_QUARANTINE, comparison);
+    if (forbidsMoves(difference.state) && verdict.quarantine.length > 0)
+      await this.quarantineNewCopies(comparison);
     await this.store(difference, record.collections, requestMs);
     for (const node of isShard ? verdict.rebuild : [])
       await this.order(node, RepairAction.REPAIR_REBUILD, comparison);
+  }
+
+  /**
+   * Quarantines the future voters that were not compared. One may be a copy of a damaged leader, and its
+   * running move would then remove the only intact replica (D633). A snapshot from that replica ends the quarantine.
+   */
+  private async quarantineNewCopies(comparison: Comparison): Promise<void> {
+    const { groups } = await this.services.fetchOverview();
+    const now = groups.find(({ id }) => id === this.job.group.id);
+    for (const node of now?.nodes ?? [])
+      if (now?.replicas.has(node) && !this.voters.includes(node) && !comparison.roots.has(node))
+        await this.order(node, RepairAction.REPAIR_QUARANTINE, comparison);
   }
 
   private describeDifference(verdict: DamageVerdict, comparison: Comparison): Difference {
@@ -241,11 +262,18 @@ export class GroupCheck {
   private async recordAgreement({ roots }: Comparison, requestMs: number): Promise<void> {
     const { group, record } = this.job;
     let { difference } = record;
-    if (difference !== undefined && difference.state !== 'resolved') {
+    const { learners = [], readers = [] } = group.leader?.status ?? {};
+    const unverified = [...learners, ...readers].filter((node) => !roots.has(node));
+    const stillDamaged = difference?.damagedNodes.filter((node) => unverified.includes(node)) ?? [];
+    if (difference?.state === 'resolved') {
+      if (this.nowMs - difference.sinceMs >= repairMemoryMs) difference = undefined;
+    } else if (difference !== undefined && stillDamaged.length > 0) {
+      const state = forbidsMoves(difference.state) ? 'awaitsOperator' : difference.state;
+      difference = { ...difference, state, damagedNodes: stillDamaged };
+    } else if (difference !== undefined) {
       this.services.log('info', { group: group.id }, 'the replicas agree again');
       difference = { ...difference, state: 'resolved', sinceMs: this.nowMs };
     }
-    if (this.nowMs - (difference?.sinceMs ?? 0) >= repairMemoryMs) difference = undefined;
     const hasCollections = [...roots.values()].some(({ collections }) => collections > 0);
     const collections = hasCollections ? await this.checkCollections() : undefined;
     await this.store(difference, collections, requestMs);

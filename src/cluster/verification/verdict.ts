@@ -20,8 +20,8 @@ export interface CheckedReplica {
 export interface Evidence {
   readonly replicas: readonly CheckedReplica[];
   readonly hasMixedVersions: boolean;
-  /** True if a difference would be a new one within a day of a repair. */
-  readonly followsRepair: boolean;
+  /** Says what was repaired within the last day, if a difference would be a new one since then. */
+  readonly recentRepair: 'voter' | 'learner' | undefined;
   readonly isAutopilotOn: boolean;
   /** An operator's request overrides the three fields above. Its `fromNode`, unless 0, replaces the majority. */
   readonly request: { readonly fromNode: number } | undefined;
@@ -62,26 +62,37 @@ export function decideVerdict(evidence: Evidence): Verdict {
   if (intactVoters.length === 0) return hold(isComplete ? 'noIntactReplica' : 'noMajority');
   const voterCount = replicas.filter(({ isVoter }) => isVoter).length;
   const hasSource = (request?.fromNode ?? 0) !== 0;
-  const right = [...groupBy(intactVoters, ({ root }) => root?.hash).values()].find((equal) =>
+  const versions = [...groupBy(intactVoters, ({ root }) => root?.hash).values()];
+  const right = versions.find((equal) =>
     hasSource ? equal.some(isSource) : 2 * equal.length > voterCount,
   );
+  // While no intact voter contradicts another, a missing one may be replaced as usual.
+  if (right === undefined && !isComplete && versions.length === 1) return hold('awaitsVoters');
   if (right === undefined) return hold(hasSource ? 'unfitSource' : 'noMajority');
   const wrong = answered.filter(
     (each) => broken.includes(each) || each.root?.hash !== right[0]?.root?.hash,
   );
   // A rebuild would leave a bad block in its file, and write the new copy to the same failing disk.
   const rebuildable = wrong.filter(({ root }) => root?.hash !== '');
-  const state = rebuildable.length === 0 ? 'unreadable' : chooseRepairState(evidence, isComplete);
+  const state =
+    rebuildable.length === 0 ? 'unreadable' : chooseRepairState(evidence, wrong, isComplete);
   const named = { ...hold(state), damagedNodes: listNodes(wrong), intactNodes: listNodes(right) };
   if (state === 'mixedVersions' || state === 'repeated') return named;
   const rebuild = state === 'rebuilding' ? listNodes(rebuildable) : [];
   return { ...named, quarantine: listNodes(wrong), rebuild };
 }
 
-function chooseRepairState(evidence: Evidence, isComplete: boolean): Difference['state'] {
+function chooseRepairState(
+  evidence: Evidence,
+  wrong: readonly CheckedReplica[],
+  isComplete: boolean,
+): Difference['state'] {
   if (evidence.request === undefined) {
-    if (evidence.hasMixedVersions) return 'mixedVersions';
-    if (evidence.followsRepair) return 'repeated';
+    // The damage of a read replica casts no doubt on voters that agree.
+    const concernsVoter = wrong.some(({ isVoter }) => isVoter);
+    if (concernsVoter && evidence.hasMixedVersions) return 'mixedVersions';
+    if (concernsVoter && evidence.recentRepair === 'voter') return 'repeated';
+    if (!concernsVoter && evidence.recentRepair !== undefined) return 'awaitsOperator';
     if (!evidence.isAutopilotOn) return 'awaitsOperator';
   }
   return isComplete ? 'rebuilding' : 'awaitsVoters';

@@ -17,7 +17,7 @@ import { TokenBucket } from '../../runtime/token-bucket.js';
 import { sleep } from '../../runtime/waits.js';
 import { runningReplacements } from '../command-plan.js';
 import { listFindings } from './findings.js';
-import { describeMembers, GroupCheck, type CheckServices } from './group-check.js';
+import { describeVoters, GroupCheck, type CheckServices } from './group-check.js';
 import { forbidsMoves } from './verdict.js';
 
 /** A replica reads at this rate, unless the cluster is too large to be checked in time that way. */
@@ -34,6 +34,8 @@ const repairRetryDelayMs = 5000;
 const recheckDelayMs = 3_600_000;
 /** While the schedule is held up, the nodes are asked for their status at this interval. */
 const blockedPollMs = 10_000;
+/** For this long after a request or the start of a rebuild, the status is polled in every round of the controller. */
+const closeWatchMs = 60_000;
 const pauseBetweenChecksMs = 100;
 
 /** The verifier keeps this state only while its node leads the metadata group. */
@@ -83,10 +85,15 @@ export class Verifier {
     this.tenure = undefined;
   }
 
-  /** The controller must move no replica of these shards, because it is unknown which one is right. */
-  get disputedShards(): ReadonlySet<number> {
-    const isDisputed = (id: number): boolean => forbidsMoves(this.getRecord(id).difference?.state);
-    return new Set(this.listGroups().filter(isDisputed));
+  /** Maps each shard whose right replica is unknown to the nodes that an intact majority contradicts. */
+  get disputedShards(): ReadonlyMap<number, readonly number[]> {
+    const disputed = new Map<number, readonly number[]>();
+    for (const id of this.listGroups()) {
+      const { state, damagedNodes = [] } = this.getRecord(id).difference ?? {};
+      const hasMajority = state === 'repeated' || state === 'mixedVersions';
+      if (forbidsMoves(state)) disputed.set(id, hasMajority ? damagedNodes : []);
+    }
+    return disputed;
   }
 
   /** Returns the status, or undefined unless this node leads the metadata group at cluster level 7. */
@@ -152,10 +159,17 @@ export class Verifier {
     const records = this.listGroups().map((id) => this.getRecord(id));
     const isDue = this.listDueGroups().length > 0;
     if (!isDue) tenure.obstacle = '';
-    if (records.some((each) => each.request || each.difference?.state === 'rebuilding'))
+    const isFresh = (atMs = 0): boolean =>
+      atMs > 0 && Math.abs(this.services.clock.wallMs() - atMs) < closeWatchMs;
+    if (
+      records.some(
+        (each) =>
+          isFresh(each.request?.atMs) || (hasOpenDifference(each) && isFresh(each.repairedMs)),
+      )
+    )
       return true;
     if (this.services.clock.monotonicMs() < tenure.blockedUntilMs) return false;
-    return isDue || records.some(hasOpenDifference);
+    return isDue || this.hasRequests() || records.some(hasOpenDifference);
   }
 
   private async runChecks(tenure: Tenure): Promise<void> {
@@ -197,8 +211,8 @@ export class Verifier {
   }
 
   private isReady({ delays }: Tenure, group: GroupOverview): boolean {
-    const isRebuilding = [...group.replicas.values()].some(
-      ({ quarantine }) => quarantine?.rebuildRequested,
+    const isRebuilding = group.leader?.status.voters.some(
+      (node) => group.replicas.get(node)?.quarantine?.rebuildRequested,
     );
     if (isRebuilding && this.getRecord(group.id).request === undefined) return false;
     const delay = delays.get(group.id);
@@ -209,8 +223,12 @@ export class Verifier {
   /** Describes everything besides the data that could change the outcome of a group's check. */
   private describeSituation(group: GroupOverview): string {
     const mode = getAutopilotMode(this.services.view.topology.settings);
-    const { request, repairedMs } = this.getRecord(group.id);
-    return [describeMembers(group), mode, this.everyMs, request?.atMs, repairedMs].join();
+    const { request, repairedMs, difference } = this.getRecord(group.id);
+    // A damaged read replica matters too: it may return, or finish its rebuild.
+    const damaged = [...group.replicas]
+      .filter(([node, { quarantine }]) => quarantine || difference?.damagedNodes.includes(node))
+      .map(([node, { quarantine }]) => `${node} ${Boolean(quarantine)}`);
+    return [describeVoters(group), damaged, mode, this.everyMs, request?.atMs, repairedMs].join();
   }
 
   /** Says why no scheduled check may start, or returns '' if one may. */
@@ -248,7 +266,9 @@ export class Verifier {
       const failure = `${nameGroups([group.id])} was not checked: ${messageOf(error)}`;
       if (!tenure.failures.has(group.id)) log('info', { group: group.id }, failure);
       tenure.failures.set(group.id, failure);
-      const hasAllVoters = group.leader?.status.voters.every((node) => group.replicas.has(node));
+      const hasAllVoters = group.leader?.status.voters.every(
+        (node) => group.replicas.get(node)?.restoring === false,
+      );
       // The return of a missing voter changes the situation, so an early retry would only repeat the scan.
       if (hasAllVoters === true)
         delayMs = this.needsRepair(group) ? repairRetryDelayMs : retryDelayMs;

@@ -66,7 +66,7 @@ export function applyCheckCommand(
   const { request } = before;
   records.set(group, {
     checkedMs: nowMs,
-    repairedMs: difference?.state === 'rebuilding' ? nowMs : before.repairedMs,
+    repairedMs: difference?.state === 'rebuilding' ? difference.sinceMs : before.repairedMs,
     ...(request && request.atMs !== requestMs && { request }),
     ...(difference && { difference }),
     ...(collections && { collections }),

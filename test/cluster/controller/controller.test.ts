@@ -55,7 +55,7 @@ class Stage {
       log: (level, _, message) => this.lines.push({ level, message }),
       // A node has no connection to itself.
       isConnected: (node) => node !== 1 && !this.away.has(node),
-      verifier: { tick: () => undefined, stop: () => undefined, disputedShards: new Set() },
+      verifier: { tick: () => undefined, stop: () => undefined, disputedShards: new Map() },
       figureSource: { fetchStatus: () => this.fetchStatus(), fetchSlots: refuse },
       requestReport: (shard) => {
         this.asked.push(shard);

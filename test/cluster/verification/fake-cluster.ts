@@ -34,6 +34,9 @@ export class FakeCluster {
   readonly checkedGroups: number[] = [];
   readonly versions = new Map<number, string>();
   damagedCollections: readonly string[] = [];
+  readers: readonly number[] = [];
+  /** The replicas on these nodes contradict their checksums in shard 1. */
+  inconsistentNodes: readonly number[] = [];
   overviewsFetched = 0;
   /** The cluster calls this before each call to a node. Throwing fails that call. */
   beforeCall: (key: string, request: object) => void = () => undefined;
@@ -93,6 +96,7 @@ export class FakeCluster {
         term: 1,
         voters: [1, 2, 3],
         learners: [],
+        readers: id === 0 ? [] : this.readers,
         slots: 8192,
         restoring: false,
         quarantine: this.quarantines.get(`${id}@${nodeId}`),
@@ -125,7 +129,8 @@ export class FakeCluster {
     }
     const { shardId = 0 } = request as Partial<CheckReplicaRequest>;
     const hash = this.differing.has(`${shardId}@${node}`) ? `wrong on ${node}` : 'right';
-    const root = { hash, damage: '', damagedSlots: [], collections: Number(shardId === 1) };
+    const damage = shardId === 1 && this.inconsistentNodes.includes(node) ? 'wrong checksum' : '';
+    const root = { hash, damage, damagedSlots: [], collections: Number(shardId === 1) };
     return key === 'replicaHash' ? { hash, pending: false } : { root, nodes: [], readBytes: 1 };
   }
 }

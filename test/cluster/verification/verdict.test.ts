@@ -18,7 +18,7 @@ function judge(text: string, more: Partial<Evidence> = {}): string {
   }));
   const usual = {
     hasMixedVersions: false,
-    followsRepair: false,
+    recentRepair: undefined,
     isAutopilotOn: true,
     request: undefined,
   };
@@ -39,6 +39,23 @@ describe('the verdict on the replicas of a shard', () => {
       'rebuilding, stop [2], rebuild [2]',
     ],
     ['repairs a damaged key index', 'A A A!', 'rebuilding, stop [3], rebuild [3]'],
+    [
+      'sees no dispute in a damaged and a missing voter',
+      'A B! -',
+      'awaitsVoters, stop [2], rebuild []',
+    ],
+    [
+      'sees no dispute in the second damage of a read replica',
+      'A A A Br',
+      'awaitsOperator, stop [4], rebuild []',
+      { recentRepair: 'learner' },
+    ],
+    [
+      'repairs a voter after a read replica',
+      'A A B',
+      'rebuilding, stop [3], rebuild [3]',
+      { recentRepair: 'learner' },
+    ],
     ['repairs a read replica', 'A A A Br', 'rebuilding, stop [4], rebuild [4]'],
     ['rebuilds a replica that is out of service', 'A Aq A', 'rebuilding, stop [2], rebuild [2]'],
     [
@@ -69,7 +86,7 @@ describe('the verdict on the replicas of a shard', () => {
       'suspects a bug after a repair',
       'A A B!',
       'repeated, stop [3], rebuild []',
-      { followsRepair: true },
+      { recentRepair: 'voter' },
     ],
     [
       'suspects a bug between releases',
@@ -87,7 +104,7 @@ describe('the verdict on the replicas of a shard', () => {
       'repairs on request despite a suspected bug',
       'A A B',
       'rebuilding, stop [3], rebuild [3]',
-      { followsRepair: true, ...request(0) },
+      { recentRepair: 'voter', ...request(0) },
     ],
     [
       'D631: needs a majority on request too',
@@ -118,8 +135,9 @@ describe('the verdict on the replicas of a shard', () => {
       topology: spareCluster(down(3)),
       silent: { 3: 2 * replaceAfterMs },
     });
-    const listKinds = (shard: number): string[] =>
-      decide({ ...input, disputedShards: new Set([shard]) }).map(({ kind }) => kind);
+    const listKinds = (shard: number, ...outvoted: number[]): string[] =>
+      decide({ ...input, disputedShards: new Map([[shard, outvoted]]) }).map(({ kind }) => kind);
+    expect(listKinds(1, 3)).to.include('replaceReplica');
     expect(listKinds(2)).to.include('replaceReplica');
     expect(listKinds(1)).not.to.include('replaceReplica');
   });

@@ -98,7 +98,7 @@ describe('the schedule of verification', () => {
     expect(await cluster.describeProblems()).to.match(
       /^replicas_differ: .*within a day of a repair/,
     );
-    expect([...cluster.verifier.disputedShards]).to.deep.equal([1]);
+    expect([...cluster.verifier.disputedShards]).to.deep.equal([[1, [2]]]);
     expect(cluster.checks.differences).to.equal(2);
   });
 
@@ -122,7 +122,12 @@ describe('the schedule of verification', () => {
     expect(await cluster.describeProblems()).to.match(
       /^replica_damaged: .*shard repair 1.*was the leader/,
     );
-    const request = { kind: 'requestRepair', shard: 1, fromNode: 0, nowMs: 5 } as const;
+    const request = {
+      kind: 'requestRepair',
+      shard: 1,
+      fromNode: 0,
+      nowMs: cluster.clock.wallMs(),
+    } as const;
     expect(await cluster.run({ ...request, fromNode: 9 }).catch(messageOf)).to.contain(
       'node 9 has no voting replica',
     );
@@ -130,6 +135,31 @@ describe('the schedule of verification', () => {
     await cluster.pass();
     expect(listRebuilds()).to.deep.equal(['1@1']);
     expect(cluster.checks.records.get(1)).not.to.have.property('request');
+  });
+
+  it('keeps checking the voters during the rebuild of a read replica, which stays reported until it is verified', async () => {
+    await cluster.run(joinOf(4));
+    cluster.readers = [4];
+    await damage('1@4');
+    expect(listRebuilds()).to.deep.equal(['1@4']);
+    cluster.checkedGroups.length = 0;
+    await cluster.pass(dayMs);
+    expect(cluster.checkedGroups).to.have.members([0, 1, 2]);
+    cluster.stoppedNodes.add(4);
+    await cluster.pass(dayMs);
+    expect(await cluster.describeProblems()).to.match(/^replica_damaged: /);
+    for (const each of [cluster.stoppedNodes, cluster.differing, cluster.quarantines]) each.clear();
+    await cluster.pass(minuteMs);
+    expect(await cluster.describeProblems()).to.match(/^replica_repaired: /);
+  });
+
+  it('D633: quarantines an unverified copy that is about to replace the only intact replica', async () => {
+    await cluster.run(joinOf(4));
+    await cluster.run(replace(3, 4));
+    cluster.inconsistentNodes = [1, 2];
+    await cluster.pass(2 * dayMs);
+    expect([...cluster.quarantines.keys()]).to.deep.equal(['1@1', '1@2', '1@4']);
+    expect(listRebuilds()).to.deep.equal([]);
   });
 
   it('discards a verdict if the members have changed during the scan', async () => {
