@@ -82,6 +82,17 @@ describe('a migration between distant nodes', function () {
     await finish();
   });
 
+  it('returns to large chunks of changes after a failed request', async () => {
+    keyCount = 1000;
+    let attempts = 0;
+    await migration.write(keyCount, 10);
+    migration.isTargetAway = () => ++attempts === 2;
+    migration.afterTarget = () => migration.write(keyCount, 10);
+    migration.begin();
+    await finish();
+    expect(migration.requests.length).to.be.at.most(10);
+  });
+
   it('catches up with clients that change 1,000 keys during each round trip', async () => {
     keyCount = 1000;
     await migration.write(keyCount, 10);

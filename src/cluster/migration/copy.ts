@@ -10,7 +10,7 @@ import { countPartBytes, type ChunkPart } from '../../shard/migration/migration-
 import type { ScanPosition } from '../../shard/export/packed-export.js';
 import { hasImportedChanges } from '../../shard/migration/slot-state.js';
 import { PackedScan } from './packed-scan.js';
-import type { Chunks, SourceShard } from './spec.js';
+import type { Chunks, MigrationSpec, SourceShard } from './spec.js';
 import type { MigrationTarget } from './target.js';
 
 /**
@@ -32,6 +32,8 @@ const forcedFreezeLagMax = 16_384;
  * accumulate during each round trip.
  */
 const distantScale = 4;
+/** After a stall, this many catch-up rounds use small chunks, because the link may be too slow for large ones. */
+const cautiousRounds = 4;
 const startCursor = new Uint8Array();
 
 export interface MigrationCopyOptions {
@@ -49,7 +51,7 @@ export class MigrationCopy {
   private readonly packedScan: PackedScan;
   /** The factor for the size of a chunk that is not packed, and for the lag that allows a freeze. */
   private scale = 1;
-  private hasStalled = false;
+  private cautiousRoundsLeft = 0;
   private catchUpRounds = 0;
   /**
    * The size of the last catch-up round, which estimates how much remains to be sent during the
@@ -66,7 +68,6 @@ export class MigrationCopy {
 
   /** Resets the counters for the next batch of slots. */
   resetForBatch(): void {
-    this.hasStalled = false;
     this.resetRounds();
     this.lowestLag = Number.POSITIVE_INFINITY;
   }
@@ -81,17 +82,18 @@ export class MigrationCopy {
 
   /** Chooses the size of the next chunks for the round trip to the farthest node. */
   setDistance(distanceMs: number): void {
-    this.scale = distanceMs > 0 && !this.hasStalled ? distantScale : 1;
+    this.scale = distanceMs > 0 && this.cautiousRoundsLeft === 0 ? distantScale : 1;
   }
 
-  /** Keeps the chunks small for the rest of the batch, because the link may be too slow for large ones. */
+  /** Keeps the chunks small for the next rounds. The driver calls this after each failed step. */
   recordStall(): void {
-    this.hasStalled = true;
+    this.cautiousRoundsLeft = cautiousRounds;
   }
 
   /** Counts one catch-up round, in which `bytes` of changes were sent after the initial copy. */
   recordRound(bytes: number): void {
     this.catchUpRounds++;
+    if (this.cautiousRoundsLeft > 0) this.cautiousRoundsLeft--;
     this.roundBytes = bytes;
   }
 
@@ -118,8 +120,13 @@ export class MigrationCopy {
    * Returns true if the lag is small and the last round fit into one chunk, or if the round limit
    * is reached and the lag is tolerable.
    */
-  shouldFreeze(lag: number): boolean {
-    if (this.catchUpRounds >= catchUpRoundsMax) return lag <= forcedFreezeLagMax;
+  shouldFreeze(lag: number, { distanceMs, freezeMsMax }: MigrationSpec): boolean {
+    if (this.catchUpRounds >= catchUpRoundsMax) {
+      // Each chunk takes up to two round trips, and all of them must fit into half of the freeze limit.
+      const chunksMax =
+        distanceMs > 0 ? Math.max(1, Math.floor(freezeMsMax / 2 / (2 * distanceMs))) : Infinity;
+      return lag <= Math.min(forcedFreezeLagMax, chunksMax * this.scale * chunkRecordsMax);
+    }
     return (
       lag === 0 ||
       (lag <= this.scale * freezeLagMax &&

@@ -297,7 +297,7 @@ export class MigrationDriver {
     const lag = this.copy.lag(slots);
     const copied = this.copy.isComplete(slots);
     if (copied && this.copy.recordLowestLag(lag)) this.recordProgress();
-    if (copied && this.copy.shouldFreeze(lag)) {
+    if (copied && this.copy.shouldFreeze(lag, spec)) {
       // The target may have failed while the driver was throttled, so contact it before freezing if
       // it has been silent.
       return this.target.isReachable ? this.freeze(spec, slots) : this.beginImport(spec, slots);
