@@ -10,6 +10,11 @@
 const samplesMax = 120;
 /** Fewer pings than this give no estimate, because a starting node may answer all of them late. */
 const samplesMin = 10;
+/**
+ * The estimate rises only if half of the pings lie within this factor of the shortest. A long link
+ * delays all pings alike, whereas an overloaded node scatters them.
+ */
+const steadyFactorMax = 1.25;
 /** The limits for a local network suffice below this round trip. */
 const distanceMsMin = 20;
 /** No limit allows for a longer round trip than this. */
@@ -23,7 +28,10 @@ export class BaseRoundTrip {
   add(roundTripMs: number): void {
     const { samples } = this;
     if (samples.push(roundTripMs) > samplesMax) samples.shift();
-    if (samples.length >= samplesMin) this.ms = Math.min(...samples);
+    if (samples.length < samplesMin) return;
+    const shortestMs = Math.min(...samples);
+    const steady = samples.filter((ms) => ms <= steadyFactorMax * shortestMs);
+    if (shortestMs < this.ms || 2 * steady.length >= samples.length) this.ms = shortestMs;
   }
 }
 

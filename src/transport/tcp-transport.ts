@@ -132,7 +132,9 @@ export class TcpTransport implements Transport {
     this.stopLivenessChecks = clock.every(this.limits.pingEveryMs, () => {
       for (const connection of this.outgoing.values()) connection.checkLiveness();
       for (const connection of this.incoming) connection.checkLiveness();
-      const voters = [...this.outgoing].filter(([node]) => !this.isReadReplica(node));
+      const voters = [...this.outgoing].filter(
+        ([node, { connected }]) => connected && !this.isReadReplica(node),
+      );
       this.distanceMs = computeDistanceMs(voters.map(([, { baseRoundTrip }]) => baseRoundTrip.ms));
     });
   }

@@ -75,7 +75,7 @@ export interface PeerState {
   readonly rejection?: { readonly code: string; readonly message: string } | undefined;
   /** The round-trip time of the last ping, in microseconds. */
   readonly roundTripUs: number;
-  /** The shortest round trip of the last minute. It is 0 or absent while that is unknown. */
+  /** The round trip without any queueing (distance.ts). It is 0 or absent while that is unknown. */
   readonly baseRoundTripMs?: number;
   /** The peer's current wall-clock time, estimated from the last ping. It is undefined while disconnected. */
   readonly wallMs: number | undefined;

@@ -10,9 +10,15 @@ describe('the distance to other nodes', () => {
       for (let n = 0; n < count; n++) base.add(ms);
       return base.ms;
     };
-    expect([ping(9, 900), ping(1, 1), ping(119, 150), ping(1, 150), ping(1, 40)]).to.eql([
+    expect([ping(9, 900), ping(9, 1), ping(119, 150), ping(1, 150), ping(1, 40)]).to.eql([
       0, 1, 1, 150, 40,
     ]);
+  });
+
+  it('does not take the scattered pings of an overloaded node for distance', () => {
+    const base = new BaseRoundTrip();
+    for (let n = 0; n < 500; n++) base.add(25 + ((n * 37) % 100));
+    expect(base.ms).to.equal(0);
   });
 
   it('is 0 on a local network, and bounded on any other', () => {

@@ -27,7 +27,7 @@ describe('a cluster whose zones are 10, 40 and 150 ms apart', function () {
     ]);
   });
   after(async () => {
-    await kv.close();
+    kv.close();
     admin.close();
     await cluster.close();
   });
