@@ -18,7 +18,8 @@ import { LoopbackNetwork } from '../../../src/testing/network/loopback.js';
 import { RespConnection, type Words } from '../load/resp-connection.js';
 import { median } from '../median.js';
 
-const link = { kilobitsPerSecond: 200_000, jitterMs: 1 };
+/** With a faster link, the CPU that the three nodes share would limit all transfers. */
+const link = { kilobitsPerSecond: 100_000, jitterMs: 1 };
 const linkBytesPerSecond = (link.kilobitsPerSecond * 1000) / 8;
 /** The network takes this process for a node with this id when it plays a distant client. */
 const distantClientId = 4;
@@ -40,10 +41,10 @@ const shard1Range = rangeSlots;
 const shard2Range = slotCount - rangeSlots;
 const valueBytes = 64 * KiB;
 const writerCount = 128;
-const transferMib = 128;
+const transferMib = 64;
 /** A follower that has missed this much still catches up from the leader's log. */
 const missedLogMib = 24;
-const pipelineLength = 20_000;
+const pipelineLength = 10_000;
 const latencySamples = 15;
 const idleMs = 10_000;
 const timeoutMs = 45_000;
