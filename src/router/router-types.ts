@@ -134,7 +134,7 @@ export interface RoutedRequest extends RequestContext {
   readonly destination: Destination;
   /** True if the keys lie in several slots, which a migration may split between shards. */
   readonly spansSlots?: boolean;
-  /** True once a follower has found the slot of a read locked. */
+  /** True once a follower has found the slot of a read locked, or a read replica has lagged. */
   readonly needsLeader?: boolean;
   /** The request's memory for a large reply. Whoever submits the request releases it with the reply. */
   readonly reservation?: ReplyReservation | undefined;

@@ -11,6 +11,7 @@ import { KvError, type ErrorCode } from '../runtime/errors.js';
 import type { Write } from '../shard/apply/command.js';
 import { growsData, listWriteKeys } from '../shard/apply/commands/write-slot.js';
 import { Call } from '../shard/base/call.js';
+import { laggingReaderError } from '../shard/reads/reader-rounds.js';
 import type { ScanStart } from '../shard/reads/scan-cursor.js';
 import { waitCancelledError } from '../shard/executor/blocked-jobs.js';
 import type { ReadResult, ScanPage } from '../shard/shard.js';
@@ -304,7 +305,7 @@ export class Router {
           },
           (thrown: unknown) => {
             const error = toKvError(thrown);
-            // The read turned out to need the current time, which only the leader knows.
+            // The read needs the current time, which only the leader knows, or this replica lags.
             if (isRead && error.code === 'KV_NOT_LEADER' && !shard.isLeader)
               this.forwardByRoute(route, request, buildForwarded, respond);
             else respond(error, undefined);
@@ -401,7 +402,8 @@ export class Router {
   ): void {
     const { request, done } = attempts;
     const { clock } = this.options;
-    if (error === lockedAtFollowerError && request.needsLeader !== true) {
+    const isForLeader = error === lockedAtFollowerError || error === laggingReaderError;
+    if (isForLeader && request.needsLeader !== true) {
       const atLeader = { ...attempts, request: { ...request, needsLeader: true } };
       this.attempt(atLeader, request.destination.slot());
       return;

@@ -5,6 +5,7 @@
  * example, a stale read that allows 5 s is served at once by a replica that caught up 2 s ago.
  * Otherwise it waits for a ReadIndex round, like a linearizable read.
  */
+import { isReader } from '../../../raft/index.js';
 import type { Group, ReadOutcome } from '../../group/group.js';
 import type { KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
@@ -21,6 +22,7 @@ import {
   slotInUseError,
 } from '../base/shard-errors.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
+import { laggingReaderError, ReaderRounds, type RoundOutcome } from './reader-rounds.js';
 import { hasReached, type SlotPosition } from './slot-position.js';
 import { isServing } from '../migration/slot-state.js';
 import { lockWaitMsMax, LockWaits } from '../slot-waits/lock-waits.js';
@@ -39,6 +41,10 @@ export type ReadLevel =
       readonly positions: ReadonlyMap<Slot, SlotPosition>;
       readonly maxStalenessMs: number;
     };
+
+export type StaleLevel = Extract<ReadLevel, { kind: 'stale' }>;
+
+export const linearizable: ReadLevel = { kind: 'linearizable' };
 
 /**
  * The ReadIndex outcome that admitted a read, or undefined if the local state was already fresh
@@ -60,27 +66,36 @@ export class ReadGate {
   private readonly group: Group<CommandResult>;
   private readonly machine: ShardMachine;
   private readonly clock: Clock;
+  private readonly readerRounds: ReaderRounds;
 
   constructor({ group, machine, clock }: ReadGateOptions) {
     this.group = group;
     this.machine = machine;
     this.clock = clock;
+    this.readerRounds = new ReaderRounds(group, clock);
     this.lockWaits = new LockWaits(machine, clock);
   }
 
-  /** Calls `done` when the local state is fresh enough for `level`. */
+  /**
+   * Calls `done` when the local state is fresh enough for `level`. On a read replica that lags, `done`
+   * gets `laggingReaderError`, unless the caller cannot forward the read.
+   */
   whenReadable(
     level: ReadLevel,
     done: (error: KvError | undefined, lease: ReadLease) => void,
+    canForward = true,
   ): void {
     if (this.canAnswerLocally(level)) {
+      if (this.isReader && this.isHalfStale(level)) this.readerRounds.refreshAhead();
       done(undefined, undefined);
       return;
     }
+    const rounds = canForward && this.isReader ? this.readerRounds : this.group;
     // ReadIndex also brings a lagging replica up to date, which benefits later stale and session
     // reads.
-    this.group.readIndex({ lease: level.kind === 'lease' }, (outcome) => {
-      if (outcome.kind !== 'ready') done(readError(outcome.reason), undefined);
+    rounds.readIndex({ lease: level.kind === 'lease' }, (outcome: RoundOutcome) => {
+      if (outcome.kind === 'lagging') done(laggingReaderError, undefined);
+      else if (outcome.kind !== 'ready') done(readError(outcome.reason), undefined);
       else if (this.hasLostSessionWrites(level)) done(sessionTokenAheadError(), undefined);
       else done(undefined, outcome);
     });
@@ -88,12 +103,30 @@ export class ReadGate {
 
   /** Resolves when all previously acknowledged writes are applied here. Rejects with KvError. */
   waitForReadIndex(): Promise<ReadLease> {
+    return this.waitUntilReadable(linearizable, { canForward: false });
+  }
+
+  /** Works like `whenReadable`, but returns a promise, which rejects with KvError. */
+  waitUntilReadable(level: ReadLevel, { canForward = true } = {}): Promise<ReadLease> {
     return new Promise((resolve, reject) => {
-      this.whenReadable({ kind: 'linearizable' }, (error, lease) => {
+      const settle = (error: KvError | undefined, lease: ReadLease): void => {
         if (error === undefined) resolve(lease);
         else reject(error);
-      });
+      };
+      this.whenReadable(level, settle, canForward);
     });
+  }
+
+  /** Returns true if this replica is the learner of a read replica. */
+  private get isReader(): boolean {
+    const { group } = this;
+    return !group.isLeader && isReader(group.membership.membership, group.replica);
+  }
+
+  /** Returns true if the local state has reached half of the age that the level allows. */
+  private isHalfStale(level: ReadLevel): boolean {
+    if (level.kind !== 'stale' && level.kind !== 'atLeast') return false;
+    return this.clock.monotonicMs() - this.group.caughtUpAtMs > level.maxStalenessMs / 2;
   }
 
   /**

@@ -2,7 +2,15 @@
  * A fake single-member Raft group. The test controls when proposals are applied, and can force any
  * outcome of a proposal or read.
  */
-import { groupId, noReplica, nodeId, replicaId, type RaftStatus } from '../../../raft/index.js';
+import {
+  createMembership,
+  groupId,
+  noReplica,
+  nodeId,
+  replicaId,
+  type MembershipAt,
+  type RaftStatus,
+} from '../../../raft/index.js';
 import { findClockRange, type ClockRange } from '../../../src/group/clock-range.js';
 import type {
   Group,
@@ -31,6 +39,8 @@ export class FakeGroup implements Group<CommandResult> {
   isQuarantined = false;
   quarantineCount = 0;
   readonly quarantineMarker = undefined;
+  /** If true, this replica is the learner of a read replica. */
+  isReader = false;
   readonly replica = replicaId(1);
   readonly generation = 0;
   readonly distanceMs = 0;
@@ -189,8 +199,11 @@ export class FakeGroup implements Group<CommandResult> {
       );
   }
 
-  get membership(): never {
-    throw new Error('not of this group');
+  get membership(): MembershipAt {
+    const own = { id: this.replica, node: nodeId(1) };
+    if (!this.isReader) return { index: 0, membership: createMembership([own]) };
+    const voter = { id: replicaId(2), node: nodeId(2) };
+    return { index: 0, membership: createMembership([voter], [{ ...own, isReader: true }]) };
   }
 
   openWriteBarrier(): undefined {
