@@ -51,14 +51,14 @@ export abstract class AdminClient {
   private lastChangedTopologyVersion = 0;
 
   constructor(options: ClientOptions) {
-    const { endpoints: given, timeoutMs = 10_000, authToken, ...rest } = { ...options };
+    const { endpoints: given, timeoutMs = 10_000, authToken, zone, ...rest } = { ...options };
     const access = authToken === undefined ? rest : { ...rest, token: authToken };
     const endpoints = completeEndpoints(given);
     checkAuthToken(access, endpoints);
     this.timeoutMs = Math.min(timeoutMs, timeoutMsMax);
     const clock = findClock(options);
     assignClock(this, clock);
-    this.routes = new Routes(endpoints, () => clock.monotonicMs());
+    this.routes = new Routes(endpoints, () => clock.monotonicMs(), zone);
     this.connections = new Connections(() => this.routes.clusterIdentity, access, clock);
     this.calls = new RetryingRpcCaller(this.connections, this.routes);
   }

@@ -31,6 +31,11 @@ export interface ClientOptions extends AuthOptions {
    * 16 writes are in flight. Defaults to 20, and is at most 1,000; 0 disables the wait.
    */
   readonly lingerMs?: number;
+  /**
+   * The client's zone, as in the nodes' `--zone`. Ranges, watches, and reads at the levels STALE and
+   * AT_LEAST prefer the nodes of this zone, including its read replicas.
+   */
+  readonly zone?: string;
 }
 
 /** Returns the endpoints as host:port. Throws RangeError if there are none or one is malformed. */

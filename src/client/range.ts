@@ -12,6 +12,7 @@ import type { Connections } from './connections.js';
 import type { RequestContext } from './log-time.js';
 import { checkBytes, checkInteger } from './requests.js';
 import { sleepUnlessAborted } from './retried-calls.js';
+import { nearbyTimeShare } from './routing/nearby-nodes.js';
 import type { Routes } from './routing/routes.js';
 import { callStream } from './stream-call.js';
 import { asKvError } from './unary-call.js';
@@ -62,10 +63,12 @@ export async function* rangePages(
   while (left > 0 && !isEmptyInterval(range)) {
     // The leader of a tagged range needs the fewest messages for its read index.
     const slot = findIntervalSlot(range) === undefined ? undefined : routes.findSlot(range.start);
-    const endpoint = routes.pickLeaderEndpoint(slot);
+    const nearby = routes.pickNearbyEndpoint(slot);
+    const timeShare = nearby === undefined ? 1 : nearbyTimeShare;
+    const endpoint = nearby ?? routes.pickLeaderEndpoint(slot);
     const message = { ...range, ...flags, limit: left < Infinity ? left : 0 };
-    const firstReplyMsMax = Math.max(1, context.deadline - clock.wallMs());
-    const options = { endpoint, signal, silenceMsMax, firstReplyMsMax };
+    const firstReplyMsMax = Math.max(1, (context.deadline - clock.wallMs()) * timeShare);
+    const options = { endpoint, signal, silenceMsMax: silenceMsMax * timeShare, firstReplyMsMax };
     try {
       for await (const page of callStream(connections, rpc.range, message, options)) {
         routes.onSuccess(endpoint, page.header?.mapVersion);

@@ -16,6 +16,7 @@ import { rpc } from '../../wire/rpc.js';
 import { Attempts } from '../attempts.js';
 import type { Connections } from '../connections.js';
 import { sleepUnlessAborted } from '../retried-calls.js';
+import { nearbyTimeShare } from '../routing/nearby-nodes.js';
 import type { Routes } from '../routing/routes.js';
 import { callStream } from '../stream-call.js';
 import { asKvError, cancelledError } from '../unary-call.js';
@@ -130,11 +131,14 @@ export async function* streamWatchBatches(
   let isEstablished = false;
   let outage: KvError | undefined;
   let isRetained: boolean | undefined;
-  // The leader learns of a commit first. After a failure, any node will do.
+  // A node of the client's zone is preferred, and then the leader, which learns of a commit first.
+  // After a failure, any node will do.
+  const nearby = routes.pickNearbyEndpoint(slot);
   let endpoint =
-    slot === undefined ? routes.pickReplicaEndpoint() : routes.pickLeaderEndpoint(slot);
+    nearby ?? (slot === undefined ? routes.pickAnyEndpoint() : routes.pickLeaderEndpoint(slot));
   for (;;) {
-    const firstReplyMsMax = Math.max(1, Math.min(silenceMsMax, deadline - clock.wallMs()));
+    const leftMs = (deadline - clock.wallMs()) * (endpoint === nearby ? nearbyTimeShare : 1);
+    const firstReplyMsMax = Math.max(1, Math.min(silenceMsMax, leftMs));
     const options = { endpoint, signal, silenceMsMax, firstReplyMsMax };
     let error = unavailableError(`${endpoint}: the watch was ended`);
     try {
@@ -168,7 +172,7 @@ export async function* streamWatchBatches(
 
 function pickOtherEndpoint(routes: Routes, failed: string): string {
   const endpoint = routes.pickReplicaEndpoint();
-  return endpoint === failed ? routes.pickReplicaEndpoint() : endpoint;
+  return endpoint === failed ? routes.pickAnyEndpoint() : endpoint;
 }
 
 /** Returns the slot of a key, or of a prefix that contains a whole hash tag. */

@@ -16,6 +16,7 @@ import { receivedMessageBytesMax } from '../../wire/grpc-call.js';
 import { isRedirect, type ErrorCode, type KvError } from '../../runtime/errors.js';
 import { isPin, Pins } from '../../slots/pins.js';
 import { toSlotOrPin, pinSlotOr, slotOf, type Slot } from '../../slots/slot.js';
+import { NearbyNodes } from './nearby-nodes.js';
 import { SlotRanges } from './slot-ranges.js';
 import { processClock } from '../../runtime/clock.js';
 
@@ -40,6 +41,14 @@ const tryOtherNodeCodes: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
   'KV_DEADLINE',
 ]);
 
+/** After these errors the client stops preferring a node of its own zone for a while. */
+const leaveZoneCodes: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
+  'KV_UNAVAILABLE',
+  'KV_UNKNOWN_OUTCOME',
+  'KV_DEADLINE',
+  'KV_WRONG_CLUSTER',
+]);
+
 /** The shard that owns a slot, and the epoch of that ownership. */
 interface SlotOwner {
   readonly shardId: number;
@@ -55,9 +64,11 @@ export class Routes {
   clusterIdentity = '';
   private readonly seedEndpoints: readonly string[];
   private readonly nowMs: () => number;
+  /** This field is undefined if the client has no zone. */
+  private readonly nearby: NearbyNodes | undefined;
   /**
    * The seed addresses plus the nodes of the topology, minus the nodes that were removed from the
-   * cluster.
+   * cluster. A read replica may be slow or far away, so it is included only if it is a seed.
    */
   private endpoints: readonly string[];
   private defaultEndpointIndex = 0;
@@ -89,7 +100,12 @@ export class Routes {
   private readonly ownerHints = new Map<Slot, SlotOwner>();
 
   /** `nowMs` must be a monotonic clock. */
-  constructor(seeds: readonly string[], nowMs: () => number = () => processClock.monotonicMs()) {
+  constructor(
+    seeds: readonly string[],
+    nowMs: () => number = () => processClock.monotonicMs(),
+    zone?: string,
+  ) {
+    this.nearby = zone === undefined ? undefined : new NearbyNodes(zone, nowMs);
     this.nowMs = nowMs;
     this.seedEndpoints = seeds;
     this.endpoints = seeds;
@@ -125,16 +141,25 @@ export class Routes {
 
   /**
    * Picks a node for a read that any replica may answer, in round-robin order over the shard's
-   * replicas. Falls back to all nodes if the replicas are unknown or unreachable.
+   * replicas in the client's zone, or else over its voters. Falls back to all nodes if the replicas are
+   * unknown or unreachable.
    */
   pickReplicaEndpoint(slot: Slot | undefined = undefined): string {
     const shard = slot === undefined ? undefined : this.findShard(slot);
     const replicas = shard === undefined ? [] : (this.replicas.get(shard) ?? []);
-    return (
-      this.pickRoundRobin(replicas) ??
-      this.pickRoundRobin(this.endpoints) ??
-      this.pickLeaderEndpoint(undefined)
-    );
+    return this.pickNearbyEndpoint(slot) ?? this.pickRoundRobin(replicas) ?? this.pickAnyEndpoint();
+  }
+
+  /** Picks a node of the client's zone that has a replica of the slot's shard, if a usable one exists. */
+  pickNearbyEndpoint(slot: Slot | undefined): string | undefined {
+    if (this.nearby === undefined) return undefined;
+    const shard = slot === undefined ? undefined : this.findShard(slot);
+    return this.nearby.pickEndpoint(shard === undefined ? undefined : this.shards.get(shard));
+  }
+
+  /** Picks the nodes of all zones in round-robin order. */
+  pickAnyEndpoint(): string {
+    return this.pickRoundRobin(this.endpoints) ?? this.pickLeaderEndpoint(undefined);
   }
 
   /** Returns the shard that owns a slot, or undefined while the slot map is unknown. */
@@ -176,6 +201,7 @@ export class Routes {
     this.notifyIfMapVersionIsNewer(endpoint, fields.mapVersion);
     const isStale = slot !== undefined && !this.recordOwnerHint(slot, fields);
     const shardOrSlot = slot === undefined ? undefined : (this.findShard(slot) ?? slot);
+    if (unreachable || leaveZoneCodes.has(code)) this.nearby?.recordFailure(endpoint);
     if (unreachable || code === 'KV_WRONG_CLUSTER') this.avoidEndpoint(endpoint);
     else if (isRedirect(error.code, error.fields) && shardOrSlot !== undefined && !isStale) {
       // Ignore a leader address that recently failed. Other nodes forward the requests in the
@@ -257,6 +283,7 @@ export class Routes {
     const before = this.addresses;
     this.addresses = new Map(present.map((node) => [node.nodeId, node.clientAddress]));
     this.updateEndpoints(nodes);
+    this.nearby?.update(nodes);
     const named = [...removed, ...changed.map(({ nodeId }) => nodeId)];
     const moved = new Set(named.filter((node) => before.get(node) !== this.addresses.get(node)));
     if (moved.size === 0) return;
@@ -360,7 +387,10 @@ export class Routes {
       nodes.map((node) => node.clientAddress).filter((a) => !present.has(a)),
     );
     const defaultEndpoint = this.endpoints[this.defaultEndpointIndex % this.endpoints.length] ?? '';
-    const known = [...new Set([...this.seedEndpoints, ...present])].filter(
+    const voters = nodes
+      .filter(({ state, role }) => state !== 'removed' && role !== 'reader')
+      .map(({ clientAddress }) => clientAddress);
+    const known = [...new Set([...this.seedEndpoints, ...voters])].filter(
       (each) => !removedAddresses.has(each),
     );
     this.endpoints = known.length === 0 ? this.seedEndpoints : known;

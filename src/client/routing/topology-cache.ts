@@ -104,7 +104,7 @@ export class TopologyCache {
       },
       onEnd: () => {
         this.startTimer(this.retryBackoff.nextMs(), () => {
-          if (this.endpoint === endpoint) this.startWatch(routes.pickReplicaEndpoint());
+          if (this.endpoint === endpoint) this.startWatch(routes.pickAnyEndpoint());
         });
       },
     });

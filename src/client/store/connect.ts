@@ -3,6 +3,7 @@ import { invalid, messageOf } from '../../runtime/errors.js';
 import type { ClientOptions } from '../client-options.js';
 import { isLingerMs, lingerRange } from '../batching/write-linger.js';
 import { QuorateClient } from '../quorate-client.js';
+import { isZone, zoneFormat } from '../routing/nearby-nodes.js';
 import type { SessionToken } from '../session-token.js';
 import type { TlsFiles } from '../tls.js';
 import { textCodec } from './codecs.js';
@@ -35,6 +36,8 @@ export interface ConnectOptions {
   readonly batching?: boolean | undefined;
   /** The longest wait of a write for a larger batch, from 0 to 1,000 ms. Only a busy client waits. Default: 20. */
   readonly lingerMs?: number | undefined;
+  /** Ranges, watches, and `stale` and `at-least` reads prefer the nodes with this `--zone`, including read replicas. */
+  readonly zone?: string | undefined;
 }
 
 const defaultEndpoint = '127.0.0.1:7400';
@@ -58,6 +61,7 @@ const connectRules: OptionRules<ConnectOptions> = {
     expected: "an object such as { 'node-1:7400': '127.0.0.1:17400' }",
     accepts: (value) => Object.prototype.toString.call(value) === '[object Object]',
   },
+  zone: { expected: zoneFormat, accepts: isZone },
 };
 
 function isTlsFiles(value: unknown): boolean {
@@ -153,6 +157,7 @@ export function resolveClientOptions(
     timeoutMs,
     lingerMs,
     addressMap,
+    zone,
     batching = true,
   } = options;
   return {
@@ -165,5 +170,6 @@ export function resolveClientOptions(
     ...(timeoutMs !== undefined && { timeoutMs }),
     ...(lingerMs !== undefined && { lingerMs }),
     ...(addressMap !== undefined && { addressMap }),
+    ...(zone !== undefined && { zone }),
   };
 }
