@@ -71,4 +71,12 @@ export const notificationMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: 'lostIds?.has(message.targetId) ?? false',
     checks: [tests(remoteClients, 'D604')],
   },
+  {
+    name: 'stale-read-after-watch',
+    breaks: 'A read after WATCH is stale, so EXEC overwrites an earlier write (D676)',
+    file: 'src/resp/clients/staleness.ts',
+    find: 'watchedCount > 0',
+    replace: 'watchedCount < 0',
+    checks: [tests('resp/execution/stale-reads', 'D676')],
+  },
 ];

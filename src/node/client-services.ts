@@ -46,6 +46,7 @@ import type { HistoryBackfill } from '../watch/history-backfill.js';
 import { WatchService } from '../watch/watch-service.js';
 import { WatchStarts } from '../watch/watch-starts.js';
 import { rpc } from '../wire/rpc.js';
+import { isRedisReplica } from '../resp/cluster/roles.js';
 import type { JobHost } from '../resp/definition/command.js';
 import { FlushFences } from '../resp/store/flush-fences.js';
 import { ReplicaWaits } from '../resp/store/replica-waits.js';
@@ -278,10 +279,17 @@ export class ClientServices {
   }
 
   private createRelay(features: ClusterFeatures): PubSubRelay {
-    const { clock, config, infrastructure } = this.options.components;
+    const { clock, config, infrastructure, view, findClientAddress } = this.options.components;
     return new PubSubRelay({
       calls: infrastructure.forwarder,
       addresses: () => this.listPeerClientAddresses(),
+      isReader: (address) =>
+        view.topology.nodes.some(
+          ({ id, state }) =>
+            state !== 'removed' &&
+            findClientAddress(id) === address &&
+            isRedisReplica(view.topology, id),
+        ),
       queuedBytesMax: divideMemory(config).redisOutputBytes / 2,
       messageBytesMax: resolveValueLimits(config).redisRequestBytesMax,
       features,

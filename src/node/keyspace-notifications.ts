@@ -1,6 +1,7 @@
 /** Connects keyspace notifications to the cluster setting and to this node's replicas. */
 import type { LocalShard } from '../cluster/local-shards.js';
 import { getSetting } from '../meta/topology/settings.js';
+import { isRedisReplica } from '../resp/cluster/roles.js';
 import type { PubSubBroker } from '../resp/pubsub/broker.js';
 import { KeyspaceNotifier } from '../resp/pubsub/keyspace-notifier.js';
 import type { MetadataCalls } from '../router/admin/metadata-calls.js';
@@ -63,7 +64,10 @@ export class KeyspaceNotifications {
     if (value === this.notifier.flags) return;
     const command = JSON.stringify({ kind: 'setSetting', name: settingName, value });
     const { version } = await this.metadataCalls.submitJsonCommand(command, false);
-    const others = view.topology.nodes.filter(({ id }) => id !== infrastructure.node);
+    // Only leaders publish the notifications of writes, so read replicas can learn the setting later.
+    const others = view.topology.nodes.filter(
+      ({ id }) => id !== infrastructure.node && !isRedisReplica(view.topology, id),
+    );
     const addresses = others.flatMap(({ id }) => findClientAddress(id) ?? []);
     await Promise.all(addresses.map((address) => this.waitForVersion(address, version)));
   }

@@ -1,6 +1,7 @@
 /** Connects the sentinels of the plain port and of the Sentinel port to this node's options, peers and shards. */
 import { describeRemoval } from '../cluster/node-replacement.js';
 import { formatAddress, resolvePlainAnnounceAddress, type Address } from '../config/address.js';
+import { isRedisReplica } from '../resp/cluster/roles.js';
 import type { RespListener } from '../resp/connection/resp-listener.js';
 import type { PeerCalls } from '../resp/peers/peer-calls.js';
 import { SentinelGroup } from '../resp/peers/sentinel-group.js';
@@ -36,6 +37,7 @@ export function createSentinel(options: NodeSentinelOptions): Sentinel {
     clusterId: config.clusterId,
     getAddress: () => ({ ...address, port: address.port || (getListener()?.port ?? 0) }),
     listPeers: () => transport.peers(),
+    isReader: (id) => isRedisReplica(components.view.topology, id),
     listShards: () => listShards(components),
     closeConnections: (ageMsMin) => void getListener()?.closeConnections(ageMsMin),
     onChange: (state) => {

@@ -9,6 +9,7 @@ import { divideMemory } from '../config/memory-budget.js';
 import type { LocalShard } from '../cluster/local-shards.js';
 import type { ShardRecord } from '../meta/topology/topology.js';
 import { ClusterTopology } from '../resp/cluster/cluster-topology.js';
+import { isRedisReplica } from '../resp/cluster/roles.js';
 import { LatestValue } from '../runtime/latest-value.js';
 import { BufferBudget } from '../resp/connection/buffers/buffer-budget.js';
 import { SlowLog } from '../resp/clients/slow-log.js';
@@ -208,6 +209,7 @@ export class RedisPorts {
       log,
       features: view.features,
       listNodes: () => view.topology.nodes.map(({ id }) => id),
+      isReader: (node) => isRedisReplica(view.topology, node),
       findAddress: findClientAddress,
       broker: services.messages,
       clients: this.clients,

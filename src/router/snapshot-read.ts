@@ -5,10 +5,13 @@
  * - Usually that is the start: the replicas had applied each value before it, and a linearizable
  *   read still found it afterwards. If a put overwrites a key meanwhile, the read returns nothing.
  * - If all keys are in one shard that this node leads, it is the moment of one storage read of all keys.
+ *
+ * At the level `stale`, the invariant holds only within each shard, and for an earlier moment.
  */
 import type { KeyValue } from '../shard/apply/command.js';
 import type { Call } from '../shard/base/call.js';
 import type { KeyCheck } from '../shard/reads/key-check.js';
+import { linearizable, type ReadLevel } from '../shard/reads/read-gate.js';
 import type { ReadResult } from '../shard/reads/shard-reads.js';
 import type { Route, ShardAccess } from './router-types.js';
 
@@ -20,8 +23,6 @@ interface ShardRead {
   readonly checks: { readonly index: number; readonly check: KeyCheck }[];
 }
 
-const linearizable = { kind: 'linearizable' } as const;
-
 /**
  * Calls `done` once, with the strings in the order of the keys. It gets undefined if a key has
  * changed, has no local replica or cannot be read. The caller must then use a transaction (T8),
@@ -32,6 +33,7 @@ export function readSnapshot(
   findRoute: (key: Uint8Array) => Route,
   call: Call,
   done: Done,
+  level = linearizable,
 ): void {
   const shards: ShardAccess[] = [];
   for (const key of keys) {
@@ -41,16 +43,16 @@ export function readSnapshot(
   const [first] = shards;
   if (first === undefined || shards.length < keys.length) done(undefined);
   else if (!first.isLeader || shards.some((shard) => shard !== first))
-    readWithChecks(keys, shards, call, done);
+    readWithChecks(keys, shards, level, call, done);
   else
-    first.read(keys, linearizable, call, (_error, result) => {
+    first.read(keys, level, call, (_error, result) => {
       if (result?.keyErrors.size !== 0) done(undefined);
       else if (isSnapshot(result)) done(result.values);
       else {
         // This happens with large values or a locked slot, for example. The first read's values are
         // discarded, so they no longer count against the size limit.
         if (call.replyBudget !== undefined) call.replyBudget.bytes = 0;
-        readWithChecks(keys, shards, call, done);
+        readWithChecks(keys, shards, level, call, done);
       }
     });
 }
@@ -71,6 +73,7 @@ function isSnapshot({ isAtomic = false, values, logTimeMs }: ReadResult): boolea
 function readWithChecks(
   keys: readonly Uint8Array[],
   shards: readonly ShardAccess[],
+  level: ReadLevel,
   call: Call,
   done: Done,
 ): void {
@@ -84,7 +87,7 @@ function readWithChecks(
   let unanswered = reads.size;
   let hasFailed = false;
   for (const [shard, { keys: ownKeys, checks }] of reads)
-    shard.read(ownKeys, linearizable, call, (_error, result) => {
+    shard.read(ownKeys, level, call, (_error, result) => {
       if (hasFailed) return;
       if (result?.keyErrors.size !== 0 || !checks.every(({ check }, n) => check(result, n))) {
         hasFailed = true;

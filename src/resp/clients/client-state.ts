@@ -1,5 +1,6 @@
 /** The state of a Redis connection as commands see it. connection/connection.ts implements it. */
 import type { Socket } from 'node:net';
+import type { StaleLevel } from '../../shard/reads/read-gate.js';
 import type { Reply, RespVersion } from '../protocol/reply.js';
 import type { Subscriptions } from '../pubsub/subscriptions.js';
 import type { ClientTracking, TrackedConnection } from '../tracking/client-tracking.js';
@@ -72,6 +73,8 @@ export interface ClientState {
   database: number;
   /** True after READONLY, which lets followers serve the client's reads. */
   readsReplicas: boolean;
+  /** CLIENT STALENESS sets this level. Reads get it through `findStaleLevel`. */
+  staleLevel: StaleLevel | undefined;
   readonly subscriptions: Subscriptions;
   readonly tracking: ClientTracking;
   /** True if the connection closes after the pending replies are sent. */

@@ -1,6 +1,6 @@
 /**
  * Presents the cluster in the terms of Redis Cluster: every node is a master that owns the slots of
- * the shards it leads.
+ * the shards it leads. The exception is a read replica, which is a replica of all masters.
  *
  * Nodes that Redis clients cannot reach are left out. The slots that such a node leads are assigned
  * to another node, which forwards the commands.
@@ -9,10 +9,12 @@ import { createHash } from 'node:crypto';
 import type { ClusterView } from '../../cluster/cluster-view.js';
 import type { Address } from '../../config/address.js';
 import type { Clock } from '../../runtime/clock.js';
+import { listReplicasAndReaders } from '../../meta/topology/readers.js';
 import type { ShardRecord } from '../../meta/topology/topology.js';
 import { groupBy } from '../../runtime/collections.js';
 import { mergeSpans, type SlotSpan } from '../../slots/slot-spans.js';
 import type { Slot } from '../../slots/slot.js';
+import { isRedisReplica, type Replication } from './roles.js';
 
 /** Another node, as the transport connection to that node reports it. */
 export interface Peer {
@@ -37,9 +39,19 @@ export interface ClusterTopologyOptions {
   readonly findDirectoryId: (node: number) => Uint8Array | undefined;
 }
 
-/** A node as Redis Cluster clients see it: its address, its id and the slots that it serves. */
-export interface Master extends Address {
+/** A node as Redis Cluster clients see it. */
+export interface ClusterNode extends Address {
   readonly node: number;
+}
+
+/** A read replica, which has the keys of all masters. */
+export interface Replica extends ClusterNode {
+  /** The replica names this master wherever Redis allows only one. It is undefined if none is reachable. */
+  readonly master: Master | undefined;
+}
+
+/** A voting node, with the slots that it serves. */
+export interface Master extends ClusterNode {
   readonly slots: readonly SlotSpan[];
 }
 
@@ -74,18 +86,19 @@ export class ClusterTopology {
   }
 
   hasLocalReplica(slot: Slot): boolean {
-    const replicas = this.options.view.findOwningShard(slot)?.replicas ?? [];
+    const shard = this.options.view.findOwningShard(slot);
+    const replicas = shard === undefined ? [] : listReplicasAndReaders(shard);
     return replicas.some(({ node }) => node === this.ownNodeId);
   }
 
   /**
-   * Returns all nodes that clients can reach, sorted by node id. Together these nodes cover all
+   * Returns all masters that clients can reach, sorted by node id. Together these nodes cover all
    * slots.
    */
   listMasters(): readonly Master[] {
     const { view, findLeader } = this.options;
     const { topology } = view;
-    const nodes = this.listReachableNodes();
+    const nodes = this.listReachableNodes().filter(({ node }) => !isRedisReplica(topology, node));
     const servers = new Map<number, number | undefined>();
     for (const shard of topology.shards) {
       const leader = findLeader(shard);
@@ -100,8 +113,30 @@ export class ClusterTopology {
     return nodes.map((node) => ({ ...node, slots: mergeSpans(spans.get(node.node) ?? []) }));
   }
 
-  /** Returns the hash slots that this node advertises to Redis Cluster clients. */
+  /** Returns the read replicas that clients can reach, spread over the masters that have slots. */
+  listReplicas(): readonly Replica[] {
+    const { topology } = this.options.view;
+    const nodes = this.listReachableNodes().filter(({ node }) => isRedisReplica(topology, node));
+    if (nodes.length === 0) return [];
+    const masters = this.listMasters().filter(({ slots }) => slots.length > 0);
+    return nodes.map((each) => ({ ...each, master: masters[each.node % masters.length] }));
+  }
+
+  describeReplication(): Replication {
+    const replicas = this.listReplicas();
+    const own = replicas.find(({ node }) => node === this.ownNodeId);
+    return own === undefined
+      ? { kind: 'master', replicas }
+      : { kind: 'replica', master: own.master };
+  }
+
+  /**
+   * Returns the hash slots that this node advertises to Redis Cluster clients. A read replica has those
+   * of the master that it names, because a client may scan a replica in place of its master.
+   */
   listOwnSlots(): readonly SlotSpan[] {
+    const replica = this.listReplicas().find(({ node }) => node === this.ownNodeId);
+    if (replica !== undefined) return replica.master?.slots ?? [];
     return this.listMasters().find(({ node }) => node === this.ownNodeId)?.slots ?? [];
   }
 
@@ -121,7 +156,7 @@ export class ClusterTopology {
     return hash.digest('hex');
   }
 
-  private listReachableNodes(): readonly (Address & { readonly node: number })[] {
+  private listReachableNodes(): readonly ClusterNode[] {
     const { own: ownNodeId, peers } = this.options;
     const connectedPeers = peers().filter(({ connected }) => connected);
     return [ownNodeId, ...connectedPeers]

@@ -32,6 +32,8 @@ import { defineContainer } from './support/subcommands.js';
 
 /** Limits each text that a client chooses, and with it the size of the reply of CLIENT LIST. */
 const labelBytesMax = KiB;
+/** CLIENT STALENESS accepts up to an hour. */
+const stalenessMsMax = 3_600_000;
 
 /** Validates a text for CLIENT LIST, in which a space or a line break would forge other fields. */
 function parseLabel(arg: Buffer | undefined, subject: string): string {
@@ -174,6 +176,16 @@ function setInfo([attribute = noBytes, value]: readonly Buffer[], { details }: C
   else throw new CommandError(`ERR Unrecognized option '${name}'`);
 }
 
+function setStaleness([arg = noBytes]: readonly Buffer[], client: ClientState): void {
+  const text = arg.toString('latin1', 0, 128);
+  const maxStalenessMs = Number(text);
+  if (!/^\d+$/.test(text) || maxStalenessMs > stalenessMsMax)
+    throw new CommandError(
+      `ERR staleness must be 1 to ${stalenessMsMax} milliseconds, or 0 for linearizable reads`,
+    );
+  client.staleLevel = maxStalenessMs === 0 ? undefined : { kind: 'stale', maxStalenessMs };
+}
+
 /** Creates the handler of a subcommand that changes the caller's connection and replies OK. */
 function createSetter(change: (args: readonly Buffer[], client: ClientState) => void): NodeHandler {
   return (args, { client }) => {
@@ -239,6 +251,14 @@ export const clientCommand = defineContainer(
       execute: createSetter(([mode], { replyMode }) => {
         replyMode.set(parseChoice(mode, ['on', 'off', 'skip']));
       }),
+    },
+    staleness: {
+      arity: 3,
+      help: ['<milliseconds>', 'Let reads see a state of this age. With 0, they are linearizable.'],
+      // The earlier reads of a pipeline must keep the level with which they were sent.
+      runsAlone: true,
+      forbiddenInMulti: true,
+      execute: createSetter(setStaleness),
     },
     'no-evict': {
       arity: 3,

@@ -2,7 +2,7 @@
 import { noBytes } from '../../runtime/bytes.js';
 import { countSlots } from '../../slots/slot-spans.js';
 import { slot as slotNumber, slotCount, slotOf, type Slot } from '../../slots/slot.js';
-import type { ClusterTopology, Master } from '../cluster/cluster-topology.js';
+import type { ClusterNode, ClusterTopology, Master } from '../cluster/cluster-topology.js';
 import { connectionScope, type CommandContext, type NodeCommand } from '../definition/command.js';
 import { CommandError } from '../protocol/errors.js';
 import { array, bulk, error, fieldsReply, integer, ok, type Reply } from '../protocol/reply.js';
@@ -27,40 +27,40 @@ function requireCluster({ cluster }: CommandContext): ClusterTopology {
 }
 
 function clusterSlots(cluster: ClusterTopology): Reply {
+  const describeNode = ({ host, port, node }: ClusterNode): Reply =>
+    array([bulk(host), integer(port), bulk(cluster.getRedisNodeId(node)), fieldsReply({})]);
+  const replicas = cluster.listReplicas().map(describeNode);
   const ranges = cluster.listMasters().flatMap((master) => {
-    const { host, port, node } = master;
-    const server = array([
-      bulk(host),
-      integer(port),
-      bulk(cluster.getRedisNodeId(node)),
-      fieldsReply({}),
-    ]);
+    const server = describeNode(master);
     return master.slots.map(({ first, last }) => ({ first, last, server }));
   });
   return array(
     ranges
       .sort((a, b) => a.first - b.first)
-      .map(({ first, last, server }) => array([integer(first), integer(last), server])),
+      .map(({ first, last, server }) =>
+        array([integer(first), integer(last), server, ...replicas]),
+      ),
   );
 }
 
 function clusterShards(cluster: ClusterTopology): Reply {
-  const describeMaster = ({ host, port, node, slots: spans }: Master): Reply =>
+  const describeNode = ({ host, port, node }: ClusterNode, role: string): Reply =>
     fieldsReply({
-      slots: array(spans.flatMap(({ first, last }) => [integer(first), integer(last)])),
-      nodes: array([
-        fieldsReply({
-          id: bulk(cluster.getRedisNodeId(node)),
-          port: integer(port),
-          ip: bulk(host),
-          endpoint: bulk(host),
-          role: bulk('master'),
-          'replication-offset': integer(0),
-          health: bulk('online'),
-        }),
-      ]),
+      id: bulk(cluster.getRedisNodeId(node)),
+      port: integer(port),
+      ip: bulk(host),
+      endpoint: bulk(host),
+      role: bulk(role),
+      'replication-offset': integer(0),
+      health: bulk('online'),
     });
-  return array(cluster.listMasters().map(describeMaster));
+  const replicas = cluster.listReplicas().map((replica) => describeNode(replica, 'replica'));
+  const describeShard = (master: Master): Reply =>
+    fieldsReply({
+      slots: array(master.slots.flatMap(({ first, last }) => [integer(first), integer(last)])),
+      nodes: array([describeNode(master, 'master'), ...(master.slots.length > 0 ? replicas : [])]),
+    });
+  return array(cluster.listMasters().map(describeShard));
 }
 
 /**
@@ -68,13 +68,26 @@ function clusterShards(cluster: ClusterTopology): Reply {
  * because Quorate has none.
  */
 function clusterNodes(cluster: ClusterTopology): Reply {
-  const lines = cluster.listMasters().map(({ host, port, node, slots: spans }) => {
-    const flags = node === cluster.ownNodeId ? 'myself,master' : 'master';
-    const ranges = spans.map(({ first, last }) => (first === last ? first : `${first}-${last}`));
-    const nodeFields = `${cluster.getRedisNodeId(node)} ${host}:${port}@0 ${flags} -`;
-    return `${[nodeFields, 0, 0, node, 'connected', ...ranges].join(' ')}\n`;
+  const formatNode = ({ host, port, node }: ClusterNode, role: string, master?: Master): string => {
+    const flags = node === cluster.ownNodeId ? `myself,${role}` : role;
+    const masterId = master === undefined ? '-' : cluster.getRedisNodeId(master.node);
+    const epoch = master?.node ?? node;
+    return `${cluster.getRedisNodeId(node)} ${host}:${port}@0 ${flags} ${masterId} 0 0 ${epoch} connected`;
+  };
+  const masters = cluster.listMasters().map((master) => {
+    const ranges = master.slots.map(({ first, last }) =>
+      first === last ? first : `${first}-${last}`,
+    );
+    return [formatNode(master, 'master'), ...ranges].join(' ');
   });
-  return bulk(lines.join(''));
+  const replicas = cluster.listReplicas().map((each) => formatNode(each, 'slave', each.master));
+  return bulk([...masters, ...replicas].map((line) => `${line}\n`).join(''));
+}
+
+/** Handles CLUSTER MYSHARDID. Each master appears as one shard, so its id also identifies that shard. */
+function clusterMyShardId(cluster: ClusterTopology): Reply {
+  const replica = cluster.listReplicas().find(({ node }) => node === cluster.ownNodeId);
+  return bulk(cluster.getRedisNodeId(replica?.master?.node ?? cluster.ownNodeId));
 }
 
 function clusterMyId(cluster: ClusterTopology): Reply {
@@ -89,9 +102,9 @@ function clusterInfo(cluster: ClusterTopology): Reply {
     cluster_slots_ok: masters.reduce((sum, { slots: spans }) => sum + countSlots(spans), 0),
     cluster_slots_pfail: 0,
     cluster_slots_fail: 0,
-    cluster_known_nodes: masters.length,
+    cluster_known_nodes: masters.length + cluster.listReplicas().length,
     cluster_size: masters.filter(({ slots: spans }) => spans.length > 0).length,
-    cluster_current_epoch: Math.max(...masters.map(({ node }) => node)),
+    cluster_current_epoch: Math.max(0, ...masters.map(({ node }) => node)),
     cluster_my_epoch: cluster.ownNodeId,
   };
   const lines = Object.entries(fields).map(([name, value]) => `${name}:${value}\r\n`);
@@ -154,8 +167,7 @@ const subcommands: ReadonlyMap<string, Subcommand> = new Map<string, Subcommand>
   ['nodes', { argCount: 0, execute: clusterNodes }],
   ['info', { argCount: 0, execute: clusterInfo }],
   ['myid', { argCount: 0, execute: clusterMyId }],
-  // Each node appears as a shard without replicas, so its id also identifies that shard.
-  ['myshardid', { argCount: 0, execute: clusterMyId }],
+  ['myshardid', { argCount: 0, execute: clusterMyShardId }],
   ['keyslot', { argCount: 1, execute: (_, [key]) => integer(slotOf(key ?? noBytes)) }],
   [
     'countkeysinslot',

@@ -9,6 +9,7 @@ import {
 } from '../definition/command.js';
 import { CommandError } from '../protocol/errors.js';
 import { clientCommand, parseClientName } from './client.js';
+import { findReplication } from './server/replication.js';
 import { findRedisMode, findRedisVersion } from './server/server-report.js';
 import { array, bulk, error, fieldsReply, integer, ok, type Reply } from '../protocol/reply.js';
 import { createCommandBuilder } from './support/command-builder.js';
@@ -37,7 +38,7 @@ function hello(args: readonly Buffer[], context: CommandContext): Reply {
     proto: integer(client.version),
     id: integer(client.id),
     mode: bulk(findRedisMode(context)),
-    role: bulk('master'),
+    role: bulk(findReplication(context).kind),
     modules: array([]),
   };
   return fieldsReply(fields);
@@ -104,6 +105,7 @@ const reset: NodeHandler = (_, { client, clients, defaultDatabase }) => {
   client.version = 2;
   client.name = '';
   client.readsReplicas = false;
+  client.staleLevel = undefined;
   client.replyMode.set('on');
   client.details.isNoEvict = false;
   client.details.isNoTouch = false;

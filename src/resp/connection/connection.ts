@@ -92,6 +92,7 @@ export class RespConnection implements ConnectedClient {
   database: number;
   readonly defaultDatabase: number;
   readsReplicas = false;
+  staleLevel: ClientState['staleLevel'];
   isClosing = false;
   isDisconnected = false;
   unblockReply = noReply;

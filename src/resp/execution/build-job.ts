@@ -77,6 +77,7 @@ export function buildJobRequest(
     job: {
       keys: first === 0 ? keys : keys.slice(first).concat(keys.slice(0, first)),
       canRestartInRound: true,
+      staleLevel: slotJob.staleLevel,
       isHeavy: blocking === undefined && isHeavy(steps, keys),
       hasWrittenBlindly: () => wasBlind,
       loadsKeys,

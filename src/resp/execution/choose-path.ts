@@ -15,7 +15,8 @@
  * | `job`          | everything else                                     | the handlers run at the leader           |
  *
  * (*) Only the plain port orders a connection's commands across slots (`plain-port.ts`), and only
- * there can `snapshotRead` and `onePhase` be chosen.
+ * there can `snapshotRead` and `onePhase` be chosen. A batch of stale reads across slots also runs
+ * `oneByOne` there, unless it is a `snapshotRead`.
  *
  * The four paths from `pointRead` to `onePhase` are the fast paths. They are only optimizations: each
  * gives the same result as a job, or else declines without any effect, and the commands then run as a job.
@@ -41,6 +42,7 @@ import type { Job } from '../../shard/executor/job.js';
 import { hasWallClockTtl } from '../../shard/writes/wall-clock-ttl.js';
 import { toStoredKey } from '../../slots/databases.js';
 import { noKey } from '../../slots/slot.js';
+import { findStaleLevel, type ReadingClient } from '../clients/staleness.js';
 import {
   extractKeys,
   findBlocking,
@@ -96,10 +98,7 @@ export interface OnePhasePath {
 
 /** Everything besides the commands on which the choice depends. */
 export interface PathContext extends Pick<CommandContext, 'cluster' | 'features' | 'plainOrder'> {
-  readonly client: {
-    readonly database: number;
-    readonly tracking: { readonly settings: object | undefined };
-  };
+  readonly client: ReadingClient & { readonly database: number };
   readonly notifier: { readonly isEnabled: boolean };
   readonly store: Pick<CommandContext['store'], 'limits' | 'slotOf' | 'leads'>;
 }
@@ -118,13 +117,22 @@ const onePhaseBytesMax = MiB;
 export function choosePath(commands: readonly Invocation[], context: PathContext): Path {
   const only = commands.length === 1 ? commands[0] : undefined;
   if (only !== undefined) return chooseForCommand(only, context);
-  if (keepsConnectionOrder(context))
-    return planSnapshotRead(commands, context) ?? planOnePhase(commands, context) ?? jobPath;
-  // Such a batch has one hash slot, but a pinned key is stored in a dedicated slot.
+  if (keepsConnectionOrder(context)) {
+    const fastPath = planSnapshotRead(commands, context) ?? planOnePhase(commands, context);
+    if (fastPath !== undefined) return fastPath;
+    // A job across slots always asks the leaders, which stale reads must avoid.
+    if (!areStaleReads(commands, context)) return jobPath;
+  }
+  // Even a batch in one hash slot can span slots, because a pinned key is stored in a dedicated slot.
   const keys = commands.flatMap(({ command, argv }) => extractKeys(command, argv));
   return context.client.database === 0 && spansSlots(keys, context.store)
     ? { kind: 'oneByOne' }
     : jobPath;
+}
+
+function areStaleReads(commands: readonly Invocation[], { client }: PathContext): boolean {
+  if (findStaleLevel(client) === undefined) return false;
+  return commands.every(({ command }) => command.flags.includes('readonly'));
 }
 
 function chooseForCommand(invocation: Invocation, context: PathContext): Path {

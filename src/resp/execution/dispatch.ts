@@ -9,6 +9,7 @@ import { addToGroup } from '../../runtime/collections.js';
 import { isCrossSlotError } from '../../shard/base/shard-errors.js';
 import type { Slot } from '../../slots/slot.js';
 import { toKvError } from '../../wire/status.js';
+import { findStaleLevel } from '../clients/staleness.js';
 import type { Argv } from '../protocol/arguments.js';
 import { findRedirect } from './redirects.js';
 import { extractKeys, type Command, type CommandContext } from '../definition/command.js';
@@ -160,7 +161,11 @@ class Execution<T> implements Attempt {
         const { version, database } = context.client;
         const commands = this.commands.map(({ argv }) => argv);
         const prefersOnePhase = path.kind === 'job' && path.prefersOnePhase === true;
-        return executeSlotJob({ commands, version, database, prefersOnePhase }, context);
+        const staleLevel = findStaleLevel(context.client);
+        return executeSlotJob(
+          { commands, version, database, prefersOnePhase, staleLevel },
+          context,
+        );
       }
     }
   }

@@ -8,8 +8,10 @@ import { KvError } from '../../runtime/errors.js';
 import { countLookup } from '../../observe/keyspace-counts.js';
 import type { WriteOutcome } from '../../router/messages/outcomes.js';
 import type { KeyOperation } from '../../shard/apply/command.js';
+import { findStaleLevel } from '../clients/staleness.js';
 import type { CommandContext } from '../definition/command.js';
 import { bulk, integer, nil, ok, type Reply } from '../protocol/reply.js';
+import type { ReadValue } from '../store/store.js';
 import type { OwnChange } from '../tracking/own-writes.js';
 import type { Invocation, OnePhasePath, SnapshotReadPath } from './choose-path.js';
 import { buildOnePhaseReplies } from './one-phase-replies.js';
@@ -38,13 +40,15 @@ const counterErrorCodes: ReadonlySet<string> = new Set([
  * many megabytes, for which a job reserves memory.
  */
 export function runPointRead(key: Uint8Array, attempt: Attempt): void {
-  attempt.context.store.read(key, (entry) => {
+  const { store, client } = attempt.context;
+  const onRead = (entry: ReadValue | KvError): void => {
     if (entry instanceof KvError)
       attempt.settle(
         entry.code === 'KV_WRONG_TYPE' || entry.code === 'KV_TOO_LARGE' ? undefined : entry,
       );
     else attempt.settle(entry === 'due' ? undefined : toStringReply(key, entry, attempt.context));
-  });
+  };
+  store.read(key, onRead, findStaleLevel(client));
 }
 
 /** Declines if a counter needs its handler. Throws KvError for an invalid key. */
@@ -66,7 +70,7 @@ export async function runSnapshotRead(
   { keys, ends }: SnapshotReadPath,
   { commands, context }: Attempt,
 ): Promise<readonly Reply[] | undefined> {
-  const values = await context.store.readSnapshot(keys);
+  const values = await context.store.readSnapshot(keys, findStaleLevel(context.client));
   if (values === undefined) return undefined;
   const strings = keys.map((key, n) => toStringReply(key, values[n], context));
   return commands.map(({ command }, n) => {

@@ -89,7 +89,12 @@ function planCommit(
     features,
     notifier,
     plainOrder: 'connection',
-    client: { database, tracking: { settings: undefined } },
+    client: {
+      database,
+      tracking: { settings: undefined },
+      staleLevel: undefined,
+      transaction: { watchedCount: 0 },
+    },
     store: { limits, slotOf: (key) => router.findSlot(key), leads: () => true },
   });
   return path?.kind === 'onePhase' ? path : undefined;

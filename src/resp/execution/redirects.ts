@@ -51,7 +51,8 @@ function findClusterRedirect(
   if (first === undefined) return undefined;
   const hashSlot = slotOf(first);
   if (keys.some((key) => slotOf(key) !== hashSlot)) return crossSlotError;
-  const isReplicaRead = client.readsReplicas && command.flags.includes('readonly');
+  const allowsReplicas = client.readsReplicas || client.staleLevel !== undefined;
+  const isReplicaRead = allowsReplicas && command.flags.includes('readonly');
   const findRoute = (): Route => {
     // The slot is looked up on every attempt, because a pin (a dedicated slot for one key or
     // prefix) can be created or removed during the wait. A command is routed to a pin only if that

@@ -4,6 +4,7 @@
  * level 5 (see choose-path.ts). This file also encodes and decodes the description, for a job whose
  * leader is another node.
  */
+import type { StaleLevel } from '../../shard/reads/read-gate.js';
 import { randomBytes } from 'node:crypto';
 import type { CommandRequest } from '../../../proto/messages.js';
 import type { KeyGrant } from '../../auth/access.js';
@@ -60,6 +61,8 @@ export interface SlotJob {
   readonly sendsHashes?: boolean;
   /** True if the leader should try a one-phase commit instead of the forwarded job. */
   readonly prefersOnePhase?: boolean;
+  /** The job may read at this level if it only reads, stays in one slot and is not forwarded. */
+  readonly staleLevel?: StaleLevel | undefined;
   /** Sent with the job if it is forwarded. */
   readonly session?: SessionTicket | undefined;
   /**

@@ -5,6 +5,8 @@
  * Invariant: a dead or slow node delays commands once, and for at most `peerTimeoutMs` (rule D602).
  * For example, the first CLIENT LIST after a node hangs takes 2 s, and the next leaves that node out
  * at once. The background calls of subscription-replicator.ts find out when it answers again.
+ *
+ * A command waits for a read replica only if it names one of that node's connections (rule D678).
  */
 import type { RpcMethod } from '../../../proto/rpc-method.js';
 import type { ClusterFeatures } from '../../config/level.js';
@@ -30,6 +32,8 @@ export interface PeerCallsOptions {
   readonly features: ClusterFeatures;
   /** Returns the ids of the cluster's nodes, which may include this one. */
   readonly listNodes: () => readonly number[];
+  /** Returns true if the node is a read replica. */
+  readonly isReader: (node: number) => boolean;
   readonly findAddress: (node: number) => string | undefined;
 }
 
@@ -46,6 +50,11 @@ export class PeerCalls {
     const { node, features, listNodes } = this.options;
     if (!features.has('redisPeers')) return [];
     return listNodes().filter((other) => other !== node);
+  }
+
+  /** Returns the other nodes for which a command may wait, which excludes the read replicas. */
+  listVotingPeers(): readonly number[] {
+    return this.listPeers().filter((node) => !this.options.isReader(node));
   }
 
   isResponsive(node: number): boolean {

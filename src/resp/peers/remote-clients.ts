@@ -1,6 +1,6 @@
 /**
  * CLIENT LIST, KILL and UNBLOCK for the connections of other nodes, by scatter-gather. A filter with
- * ids goes only to the nodes that issued them.
+ * ids goes only to the nodes that issued them, and any other filter only to the voting nodes.
  *
  * The node that received the command has checked the permissions, and its filter names the user to
  * whose connections the command is restricted (rule D120).
@@ -48,7 +48,7 @@ export class RemoteClients implements PeerClients {
         afterId = page.length < pageLinesMax ? undefined : page.at(-1)?.id;
       }
     };
-    await Promise.all(this.findNodes(sentFilter.ids).map(listNode));
+    await Promise.all(this.findNodes(filter.ids).map(listNode));
     if (bytes <= bytesMax) return lines;
     throw new CommandError(`ERR the list exceeds ${bytesMax} bytes: filter it by TYPE or ID`);
   }
@@ -80,9 +80,8 @@ export class RemoteClients implements PeerClients {
   }
 
   private findNodes(ids: readonly number[]): readonly number[] {
-    return this.calls
-      .listPeers()
-      .filter((node) => ids.length === 0 || ids.some((id) => mayHaveIssued(node, id)));
+    if (ids.length === 0) return this.calls.listVotingPeers();
+    return this.calls.listPeers().filter((node) => ids.some((id) => mayHaveIssued(node, id)));
   }
 }
 

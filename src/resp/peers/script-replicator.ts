@@ -1,10 +1,11 @@
 /**
  * Makes the scripts of the plain port known to all nodes, in three ways:
  *
- * 1. SCRIPT LOAD and SCRIPT FLUSH reach every responsive node before they reply (rule D621).
+ * 1. SCRIPT LOAD and SCRIPT FLUSH reach every responsive node before they reply (rule D621). They
+ *    are also sent to the read replicas, but do not wait for those.
  * 2. Anti-entropy covers the nodes that were down or have joined since. Once a second, a node that
  *    knows of any script compares its digest with the next node's, and sends what that node lacks.
- * 3. A node that lacks a script asks the others before it replies NOSCRIPT. That covers the second
+ * 3. A node that lacks a script asks the voters before it replies NOSCRIPT. That covers the second
  *    after a start, and the scripts of EVAL, which stay in the cache of the nodes that have run them.
  */
 import type {
@@ -147,7 +148,11 @@ export class ScriptReplicator {
       const time = this.loaded.tick(calls.options.clock.wallMs());
       const request = buildRequest(time);
       this.receive(request);
-      const replies = await Promise.all(calls.listPeers().map((node) => this.share(node, request)));
+      for (const node of calls.listPeers().filter(calls.options.isReader))
+        void this.share(node, request);
+      const replies = await Promise.all(
+        calls.listVotingPeers().map((node) => this.share(node, request)),
+      );
       if (replies.every((reply) => (reply?.previousTime ?? 0) < time)) return;
     }
   }
@@ -168,7 +173,9 @@ export class ScriptReplicator {
   ): Promise<readonly FindScriptsReply[]> {
     const { calls } = this.options;
     const request = { flushedAt: this.loaded.flushedAt, ...search };
-    const replies = calls.listPeers().map((node) => calls.call(node, rpc.findScripts, request));
+    const replies = calls
+      .listVotingPeers()
+      .map((node) => calls.call(node, rpc.findScripts, request));
     return (await Promise.all(replies)).flatMap((reply) => (reply?.hashes.length ? [reply] : []));
   }
 

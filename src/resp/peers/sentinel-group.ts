@@ -4,12 +4,13 @@
  * The nodes that have this port poll each other, and each names the plain port of the one that has
  * been serving longest. They compare the same reported times, so they agree without an election, and
  * a node that returns does not take the clients back. As in sentinel.ts, consistency never depends on
- * this choice.
+ * this choice. Read replicas are not polled, and so are never named (D677).
  */
 import type { DescribeSentinelReply } from '../../../proto/messages.js';
 import { formatAddress, parseAddress, type Address } from '../../config/address.js';
 import type { Cancel } from '../../runtime/clock.js';
 import { rpc } from '../../wire/rpc.js';
+import type { Replication } from '../cluster/roles.js';
 import type { PeerCalls } from './peer-calls.js';
 import type { PubSubBroker } from '../pubsub/broker.js';
 import type { Sentinel, SentinelInstance, SentinelView } from '../sentinel/sentinel.js';
@@ -86,6 +87,14 @@ export class SentinelGroup implements SentinelView {
     return Array.from(this.members.values(), ({ sentinel }) => sentinel);
   }
 
+  listReplicas(): readonly SentinelInstance[] {
+    return this.options.own.listReplicas();
+  }
+
+  describeReplication(): Replication {
+    return this.options.own.describeReplication();
+  }
+
   getRunId(node: number): string {
     return this.options.own.getRunId(node);
   }
@@ -95,6 +104,8 @@ export class SentinelGroup implements SentinelView {
     let sinceMs = this.options.own.servingSinceMs;
     // A node that is cut off cannot tell which of the others serve.
     if (sinceMs === undefined || !this.hasPolledAll) return { ...master, isDown: true };
+    // A read replica is no candidate, so it prefers any member that serves.
+    if (this.describeReplication().kind === 'replica') sinceMs = Infinity;
     for (const [node, { plainAddress, servingSinceMs }] of this.members) {
       const isOlder =
         servingSinceMs < sinceMs || (servingSinceMs === sinceMs && node < master.node);
@@ -107,7 +118,7 @@ export class SentinelGroup implements SentinelView {
 
   private async pollAll(): Promise<void> {
     const { calls } = this.options;
-    const peers = calls.listPeers();
+    const peers = calls.listVotingPeers();
     for (const node of this.members.keys()) if (!peers.includes(node)) this.members.delete(node);
     const due = peers.filter((node) => !this.polling.has(node));
     await Promise.all(due.map((node) => this.poll(node)));

@@ -4,7 +4,7 @@
  *
  * Invariant: once the plain port has confirmed a subscription, every responsive node counts it (rule
  * D600). The confirmation waits until the nodes have the change, and a node that has just started
- * waits for their copies before it counts.
+ * waits for their copies before it counts. Neither waits for a read replica (rule D678).
  *
  * Once a second, a node checks on each node whose subscribers it counts, whose copy it lacks, or that
  * is unresponsive. A failed check drops that node's counts. Without subscribers, nothing is sent.
@@ -30,7 +30,7 @@ export class SubscriptionReplicator {
   private readonly calls: PeerCalls;
   private readonly broker: PubSubBroker;
   private readonly peers = new Map<number, Peer>();
-  /** The first check of each node, while it is in flight. */
+  /** The first check of each voting node, while it is in flight. */
   private readonly firstChecks = new Set<Promise<void>>();
   private readonly checks: PeriodicTask;
 
@@ -72,15 +72,17 @@ export class SubscriptionReplicator {
     for (const node of nodes) if (!this.peers.has(node)) this.addPeer(node);
   }
 
-  /** Resolves when the responsive nodes have this node's current counts. Returns undefined if they already do. */
+  /** Resolves when the responsive voters have this node's current counts. Returns undefined if they already do. */
   waitUntilReplicated(): Promise<unknown> | undefined {
     const waits = [...this.peers].flatMap(([node, { sender }]) =>
-      this.calls.isResponsive(node) ? (sender.waitUntilSent() ?? []) : [],
+      this.calls.isResponsive(node) && !this.calls.options.isReader(node)
+        ? (sender.waitUntilSent() ?? [])
+        : [],
     );
     return waits.length === 0 ? undefined : Promise.all(waits);
   }
 
-  /** Resolves when the first check of every other node has ended. Returns undefined if none is in flight. */
+  /** Resolves when the first check of every voting node has ended. Returns undefined if none is in flight. */
   waitForCopies(): Promise<unknown> | undefined {
     return this.firstChecks.size === 0 ? undefined : Promise.all(this.firstChecks);
   }
@@ -102,7 +104,7 @@ export class SubscriptionReplicator {
     this.peers.set(node, peer);
     sender.sendCopy();
     const check = this.check(node, peer).finally(() => this.firstChecks.delete(check));
-    this.firstChecks.add(check);
+    if (!this.calls.options.isReader(node)) this.firstChecks.add(check);
   }
 
   private needsCheck(node: number, { sender, isChecking }: Peer): boolean {

@@ -4,6 +4,8 @@
  * Each node has a queue, and publishers wait while that of a reachable node is long. Messages are
  * numbered, so a failed batch can be sent again, and the receiver notices those that were dropped
  * (relay-receiver.ts). After a failure, empty batches probe the node until it answers.
+ *
+ * Publishers never wait for a read replica, whose queue is dropped when it overflows (rule D678).
  */
 import { randomUUID } from 'node:crypto';
 import { MiB } from '../../runtime/bytes.js';
@@ -41,6 +43,8 @@ export interface PubSubRelayOptions {
   readonly clock: Clock;
   /** Returns the gRPC client addresses of the other nodes. */
   readonly addresses: () => readonly string[];
+  /** Returns true if the node at this address is a read replica. */
+  readonly isReader: (address: string) => boolean;
   readonly features: ClusterFeatures;
   /**
    * A longer queue is dropped. Publishers already wait at a quarter of it, which leaves room for the
@@ -131,8 +135,9 @@ export class PubSubRelay {
   }
 
   private get isCongested(): boolean {
-    for (const { isReachable, bytes } of this.queuesByAddress.values())
-      if (isReachable && bytes > this.options.queuedBytesMax / 4) return true;
+    const { queuedBytesMax, isReader } = this.options;
+    for (const [address, { isReachable, bytes }] of this.queuesByAddress)
+      if (isReachable && bytes > queuedBytesMax / 4 && !isReader(address)) return true;
     return false;
   }
 

@@ -5,11 +5,14 @@
  * When a node can no longer serve, it stops naming itself and closes its connections, and its
  * clients ask the next sentinel of their list. Consistency never depends on this: a client that
  * stays on a partitioned node gets errors, not stale data.
+ *
+ * A read replica is listed as a replica, and its own sentinel names a voting node as the master (D677).
  */
 import { createHash } from 'node:crypto';
 import type { Address } from '../../config/address.js';
 import type { Cancel, Clock } from '../../runtime/clock.js';
 import type { PeerState } from '../../transport/transport.js';
+import { unknownMaster, type Replication } from '../cluster/roles.js';
 import type { PubSubBroker } from '../pubsub/broker.js';
 import { switchMasterChannel } from '../pubsub/sentinel-topics.js';
 
@@ -28,6 +31,8 @@ export interface SentinelOptions {
   /** Returns the address at which clients reach this node's plain port. */
   readonly getAddress: () => Address;
   readonly listPeers: () => readonly Pick<PeerState, 'node' | 'connected' | 'sentinelAddress'>[];
+  /** Returns true if the node, which may be this one, is a read replica. */
+  readonly isReader: (node: number) => boolean;
   readonly listShards: () => readonly ShardPlacement[];
   readonly broker: Pick<PubSubBroker, 'deliverSentinelEvent'>;
   /** Gracefully closes the plain port's connections that are at least this old. */
@@ -35,7 +40,7 @@ export interface SentinelOptions {
   readonly onChange: (state: 'serving' | 'cutOff') => void;
 }
 
-/** A node's plain port, which is both a sentinel and a master. */
+/** A node's plain port, which is a sentinel, and also a master or a replica. */
 export interface SentinelInstance extends Address {
   readonly node: number;
   readonly isDown: boolean;
@@ -46,6 +51,8 @@ export interface SentinelView {
   readonly masterName: string;
   describeMaster(): SentinelInstance;
   listOtherSentinels(): readonly SentinelInstance[];
+  listReplicas(): readonly SentinelInstance[];
+  describeReplication(): Replication;
   getRunId(node: number): string;
 }
 
@@ -71,6 +78,8 @@ export class Sentinel implements SentinelView {
   private failedChecks = 0;
   /** The other sentinels at the previous successful check, by node id. */
   private previous: ReadonlyMap<number, SentinelInstance> = new Map();
+  /** A read replica keeps naming this master while it is reachable, so that clients need not move. */
+  private namedMaster: SentinelInstance | undefined;
   private stopChecks: Cancel = () => undefined;
 
   constructor(options: SentinelOptions) {
@@ -103,16 +112,45 @@ export class Sentinel implements SentinelView {
     this.options.closeConnections(0);
   }
 
-  /** Describes this node, which is the only master that it reports. */
+  /** Describes the only master that this node reports: itself, unless it is a read replica. */
   describeMaster(): SentinelInstance {
+    const own = this.describeSelf();
+    if (!this.options.isReader(own.node)) return own;
+    const reachable = this.listOtherSentinels().filter(({ isDown }) => !isDown);
+    const master =
+      reachable.find(({ node }) => node === this.namedMaster?.node) ??
+      reachable[own.node % reachable.length];
+    this.namedMaster = master ?? this.namedMaster;
+    return { ...(this.namedMaster ?? unknownMaster), isDown: own.isDown || master === undefined };
+  }
+
+  /** Lists the read replicas that have a plain port, including those that are now unreachable. */
+  listReplicas(): readonly SentinelInstance[] {
+    const ports = [this.describeSelf(), ...this.listOtherPorts()];
+    return ports.filter(({ node }) => this.options.isReader(node));
+  }
+
+  describeReplication(): Replication {
+    if (!this.options.isReader(this.options.node))
+      return { kind: 'master', replicas: this.listReplicas().filter(({ isDown }) => !isDown) };
+    const master = this.describeMaster();
+    return { kind: 'replica', master: master.isDown ? undefined : master };
+  }
+
+  private describeSelf(): SentinelInstance {
     // The first client need not wait for the next check.
     if (this.state === 'starting' && this.reachesCluster()) this.markServing();
     const { node, getAddress } = this.options;
     return { ...getAddress(), node, isDown: this.state !== 'serving' };
   }
 
-  /** Lists the other nodes that have reported a plain port, including those that are now unreachable. */
+  /** Lists the sentinels that clients may discover. Read replicas are left out, because they may be far away. */
   listOtherSentinels(): readonly SentinelInstance[] {
+    return this.listOtherPorts().filter(({ node }) => !this.options.isReader(node));
+  }
+
+  /** Lists the other nodes that have reported a plain port, including those that are now unreachable. */
+  private listOtherPorts(): readonly SentinelInstance[] {
     return this.options
       .listPeers()
       .flatMap(({ node, connected, sentinelAddress }) =>
@@ -168,19 +206,20 @@ export class Sentinel implements SentinelView {
   }
 
   /**
-   * Offers this node to the clients of each node that has become unreachable. Some libraries keep
+   * Offers this node's master to the clients of each node that has become unreachable. Some libraries keep
    * their master until such an event, and a host that fails does not close its connections.
    */
   private announceLostNodes(): void {
-    const { masterName, getAddress, broker } = this.options;
+    const { masterName, broker } = this.options;
     const current = new Map(this.listOtherSentinels().map((other) => [other.node, other]));
-    const own = getAddress();
+    const master = this.describeMaster();
+    if (master.isDown) return;
     // A node that was removed from the cluster is only in the previous list.
     for (const [node, { host, port }] of new Map([...this.previous, ...current])) {
       const isLost =
         current.get(node)?.isDown !== false && this.previous.get(node)?.isDown !== true;
       if (!isLost) continue;
-      const event = `${masterName} ${host} ${port} ${own.host} ${own.port}`;
+      const event = `${masterName} ${host} ${port} ${master.host} ${master.port}`;
       broker.deliverSentinelEvent(switchMasterChannel, event);
     }
     this.previous = current;

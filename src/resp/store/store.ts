@@ -35,6 +35,7 @@ import type {
 } from '../../shard/apply/command.js';
 import type { Call } from '../../shard/base/call.js';
 import { mayHaveExpired } from '../../shard/reads/key-check.js';
+import { linearizable, type ReadLevel, type StaleLevel } from '../../shard/reads/read-gate.js';
 import type { ReadResult, ScanPage } from '../../shard/shard.js';
 import type { Awaitable } from '../../runtime/awaitable.js';
 import { hasWallClockTtl } from '../../shard/writes/wall-clock-ttl.js';
@@ -94,31 +95,30 @@ const plainLeaderWaitMs = 9000;
 /** A snapshot read with larger values is left to a job, which enforces the size limits of replies. */
 const snapshotBytesMax = 4 * MiB;
 
+/** Clients choose their bounds on staleness, so at most this many batchers are kept for them. */
+const staleBatchersMax = 64;
+
 type AppliedOutcome<T extends WriteOutcome> = Exclude<T, { readonly kind: 'failed' }>;
 
 /** A key's value, or `due` if its TTL seems to have ended, which only a job can confirm. */
-type ReadValue = KeyValue | 'due' | undefined;
+export type ReadValue = KeyValue | 'due' | undefined;
 
 export class Store {
   private readonly options: StoreOptions;
   private readonly readBatcher: RequestBatcher<Uint8Array, ReadValue>;
+  /** Each bound on staleness has its own batcher, so that no read waits for a stricter one. */
+  private readonly staleBatchers = new Map<number, RequestBatcher<Uint8Array, ReadValue>>();
   private readonly writeBatcher: RequestBatcher<KeyWrite, AppliedOutcome<WriteOutcome>>;
   private readonly putSessions: PutSessions<AppliedOutcome<WriteOutcome>>;
 
   constructor(options: StoreOptions) {
     this.options = options;
-    const { router, atEndOfTick, clock } = options;
-    const findOwner = (key: Uint8Array): unknown => router.getOwnerIdentity(router.findSlot(key));
-    this.readBatcher = new RequestBatcher({
-      getBatchKey: findOwner,
-      atEndOfTick,
-      measureBytes: () => 0,
-      sendBatch: (keys) => this.readBatch(keys),
-    });
+    const { atEndOfTick, clock } = options;
+    this.readBatcher = this.createReadBatcher(linearizable);
     this.writeBatcher = new RequestBatcher({
       // A batch cannot hold a revoke, so each is sent alone.
       getBatchKey: ({ operation }) =>
-        operation.kind === 'revoke' ? operation : findOwner(operation.key),
+        operation.kind === 'revoke' ? operation : this.findOwner(operation.key),
       measureBytes: ({ operation }) => (operation.kind === 'put' ? operation.value.length : 0),
       sendBatch: (writes) => this.writeBatch(writes),
       atEndOfTick,
@@ -153,16 +153,43 @@ export class Store {
    * Reads the value of a key. Throws KvError for an invalid key, and otherwise calls `done` exactly
    * once and never synchronously.
    */
-  read(key: Uint8Array, done: (result: ReadValue | KvError) => void): void {
+  read(key: Uint8Array, done: (result: ReadValue | KvError) => void, level?: StaleLevel): void {
     checkKey(key, this.options.limits);
-    this.readBatcher.add(key, done);
+    (level === undefined ? this.readBatcher : this.getStaleBatcher(level)).add(key, done);
+  }
+
+  private getStaleBatcher(level: StaleLevel): RequestBatcher<Uint8Array, ReadValue> {
+    let batcher = this.staleBatchers.get(level.maxStalenessMs);
+    if (batcher === undefined) {
+      // A batcher that is dropped here still sends the reads that it has accepted.
+      if (this.staleBatchers.size >= staleBatchersMax) this.staleBatchers.clear();
+      batcher = this.createReadBatcher(level);
+      this.staleBatchers.set(level.maxStalenessMs, batcher);
+    }
+    return batcher;
+  }
+
+  private createReadBatcher(level: ReadLevel): RequestBatcher<Uint8Array, ReadValue> {
+    return new RequestBatcher<Uint8Array, ReadValue>({
+      getBatchKey: (key) => this.findOwner(key),
+      atEndOfTick: this.options.atEndOfTick,
+      measureBytes: () => 0,
+      sendBatch: (keys) => this.readBatch(keys, level),
+    });
+  }
+
+  private findOwner(key: Uint8Array): unknown {
+    return this.options.router.getOwnerIdentity(this.slotOf(key));
   }
 
   /**
    * Tries to read the strings at valid keys atomically from the local replicas. If that fails for any
    * reason, it resolves to undefined, and the caller falls back to a job, which reports errors.
    */
-  async readSnapshot(keys: readonly Uint8Array[]): Promise<SnapshotValues | undefined> {
+  async readSnapshot(
+    keys: readonly Uint8Array[],
+    level?: StaleLevel,
+  ): Promise<SnapshotValues | undefined> {
     const { router } = this.options;
     const budget = { bytes: 0, bytesMax: snapshotBytesMax };
     try {
@@ -170,7 +197,7 @@ export class Store {
         this.describeWait(keys[0], leaderWaitMs),
         (call, done) => {
           call.replyBudget = budget;
-          readSnapshot(keys, router.findKeyRoute, call, done);
+          readSnapshot(keys, router.findKeyRoute, call, done, level);
         },
       );
       return budget.bytes > budget.bytesMax ? undefined : values;
@@ -232,7 +259,10 @@ export class Store {
     }
   }
 
-  private readBatch(keys: readonly Uint8Array[]): Promise<readonly (ReadValue | KvError)[]> {
+  private readBatch(
+    keys: readonly Uint8Array[],
+    level: ReadLevel,
+  ): Promise<readonly (ReadValue | KvError)[]> {
     const { router, clock } = this.options;
     return this.callWithDeadline(this.describeWait(keys[0]), (call, done, fail) => {
       call.isMerged = keys.length > 1;
@@ -240,7 +270,6 @@ export class Store {
       // not fit, a job reads it, because only a job can wait for memory.
       const bytesMax = call.isMerged ? this.limits.largeReplyBytesMax : recordValueBytesMax;
       call.replyBudget = { bytes: 0, bytesMax };
-      const level = { kind: 'linearizable' } as const;
       router.read(
         Object.assign(this.buildKeyRouting(call, keys), { keys, level }),
         (error, result) => {

@@ -1,6 +1,7 @@
 /** The unit of work of the executors. */
 import type { LogIndex } from '../../../raft/index.js';
 import type { Slot } from '../../slots/slot.js';
+import type { StaleLevel } from '../reads/read-gate.js';
 import type { TransactionKeyspace } from '../values/keyspace.js';
 import type { BlockingOptions } from './blocked-jobs.js';
 
@@ -10,6 +11,8 @@ export interface Job<T> {
   readonly keys: readonly Uint8Array[];
   /** True if the job may also load other keys of that slot, or scan it. */
   readonly loadsKeys?: boolean;
+  /** A read-only job in one slot may see a state of this age. By default, a job is linearizable. */
+  readonly staleLevel?: StaleLevel | undefined;
   /** True if the caller answers a `HeavyJobError` by restarting the job in a round. */
   readonly canRestartInRound?: boolean;
   /** True if the request alone shows that the job is heavy (see job-size.ts). */

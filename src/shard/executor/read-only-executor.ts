@@ -1,5 +1,5 @@
 /**
- * Executes read-only jobs on any replica, after a linearizable ReadIndex check.
+ * Executes read-only jobs on any replica, after a ReadIndex round unless they allow a stale state.
  *
  * Invariant: a key is reported as expired only once the applied log time has reached its expiry.
  * For example, if GET finds that a key expired after the last entry, the leader logs the current
@@ -12,7 +12,7 @@ import type { SlotState } from '../migration/slot-state.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { KeySnapshot, type KeysToRead } from './key-snapshot.js';
 import { yieldIfManyKeys, findRoutingError, type Job } from './optimistic-executor.js';
-import type { ReadGate, ReadLease } from '../reads/read-gate.js';
+import { linearizable, type ReadGate, type ReadLease } from '../reads/read-gate.js';
 import { abandonedError, readError } from '../base/shard-errors.js';
 import { checkOwnershipAfterRead } from '../reads/shard-reads.js';
 import { TimeScale, type ShardTime } from '../base/time-scale.js';
@@ -66,7 +66,7 @@ export class ReadOnlyExecutor {
     };
     for (;;) {
       await yieldIfManyKeys(lane, keys);
-      const lease = await gate.waitForReadIndex();
+      const lease = await gate.waitUntilReadable(job.staleLevel ?? linearizable);
       await lane.wait();
       throwIfAbandoned();
       let leaderTime: ShardTime | undefined;

@@ -16,7 +16,12 @@ const leader: PathContext = {
   plainOrder: 'connection',
   notifier: { isEnabled: false },
   features: ClusterFeatures.at(supportedClusterLevel),
-  client: { database: 0, tracking: { settings: undefined } },
+  client: {
+    database: 0,
+    tracking: { settings: undefined },
+    staleLevel: undefined,
+    transaction: { watchedCount: 0 },
+  },
   store: { limits: defaultLimits, slotOf, leads: () => true },
 };
 const follower = { ...leader, store: { ...leader.store, leads: () => false } };
@@ -33,7 +38,10 @@ const situations = {
   'at a leader of level 4': { ...leader, features: ClusterFeatures.at(4) },
   'at a follower of level 4': { ...follower, features: ClusterFeatures.at(4) },
   'in database 1': { ...leader, client: { ...leader.client, database: 1 } },
-  'for a client that caches': { ...leader, client: { database: 0, tracking: { settings: {} } } },
+  'for a client that caches': {
+    ...leader,
+    client: { ...leader.client, tracking: { settings: {} } },
+  },
   'with notifications': { ...leader, notifier: { isEnabled: true } },
 } satisfies Record<string, PathContext>;
 

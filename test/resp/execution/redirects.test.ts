@@ -103,6 +103,7 @@ class Stage {
         name: '',
         database: 0,
         readsReplicas: false,
+        staleLevel: undefined,
         isClosing: false,
         socket: new Socket(),
         replyMode: new ReplyMode(),

@@ -31,6 +31,11 @@ describe('the Sentinel ports of a cluster', () => {
           isDown: !servingSinceMs.has(node),
         }),
         listOtherSentinels: () => [],
+        listReplicas: () => [],
+        describeReplication: () =>
+          network.readers.has(node)
+            ? { kind: 'replica', master: undefined }
+            : { kind: 'master', replicas: [] },
         getRunId: String,
       },
       calls: peers.calls,
@@ -86,6 +91,13 @@ describe('the Sentinel ports of a cluster', () => {
     servingSinceMs.delete(3);
     await network.advance(2 * pollIntervalMs);
     expect(listMasters(1, 3)).to.eql([1, 'down']);
+  });
+
+  it('D677: never name a read replica, even if it has been serving longest', async () => {
+    network.readers.add(5);
+    await start(5, 1);
+    await network.advance(2 * pollIntervalMs);
+    expect(listMasters(1, 2, 3, 5)).to.eql([2, 2, 2, 2]);
   });
 
   it('name the remedy below cluster level 7', () => {

@@ -28,10 +28,11 @@ describe('pub/sub messages to another node', () => {
   let serve: UnaryMethod;
   let held: (ForwardRequest & { readonly done: UnaryDone })[];
   let level: number;
+  let isReader: boolean;
   let subscriber: RedisClient;
 
   beforeEach(async () => {
-    [held, level] = [[], 6];
+    [held, level, isReader] = [[], 6, false];
     const broker = new PubSubBroker(() => expect.fail('a message is relayed again'));
     there = await ShardRedis.open({ broker });
     const { router, jobs } = there;
@@ -42,6 +43,7 @@ describe('pub/sub messages to another node', () => {
       calls: { forward: (request, done) => void held.push({ ...request, done }) },
       clock: there.served.clock,
       addresses: () => ['there'],
+      isReader: () => isReader,
       features,
       queuedBytesMax,
     });
@@ -132,6 +134,14 @@ describe('pub/sub messages to another node', () => {
       expect(await hear()).to.deep.equal([1, 2, 3]);
     });
 
+  it('D678: do not wait for a slow read replica, which disconnects the subscribers that miss some', async () => {
+    isReader = true;
+    const publisher = here.client();
+    for (let n = 0; n < 40; n++) await publisher.ask(`PUBLISH c ${n}${'v'.repeat(9000)}`);
+    await carry('deliver', 'deliver');
+    await waitUntil('a disconnect', () => subscriber.socket.readableEnded);
+  });
+
   it('of many megabytes are encoded over several ticks, for one node at a time', async () => {
     const payload = seededBytes(5 * MiB);
     const requests: Uint8Array[] = [];
@@ -144,6 +154,7 @@ describe('pub/sub messages to another node', () => {
       },
       clock: systemClock,
       addresses: () => ['one', 'other'],
+      isReader: () => false,
       features: ClusterFeatures.at(6),
       queuedBytesMax,
     }).send({ channel: Buffer.from('c'), payload, isSharded: false });

@@ -21,6 +21,7 @@ class Fixture {
   /** The minimum age of each request to close connections. */
   readonly closings: number[] = [];
   connected: readonly number[] = [2, 3, 4, 5];
+  readers: readonly number[] = [];
   shards: readonly ShardPlacement[] = [placeShard([1, 2, 3])];
   readonly sentinel = new Sentinel({
     clock: this.clock,
@@ -35,6 +36,7 @@ class Fixture {
         connected: this.connected.includes(node),
         sentinelAddress: node === 5 ? undefined : { host: `n${node}`, port: 6379 },
       })),
+    isReader: (node) => this.readers.includes(node),
     listShards: () => this.shards,
     closeConnections: (ageMsMin) => this.closings.push(ageMsMin),
     onChange: () => undefined,
@@ -67,6 +69,32 @@ class Fixture {
 }
 
 describe("a node's Redis Sentinel", () => {
+  it('lists a read replica as a replica, and announces no failover when it is lost', () => {
+    const fixture = new Fixture();
+    fixture.readers = [4];
+    const events = fixture.subscribe('channel', '+switch-master');
+    fixture.check(1, [2, 3, 4]);
+    expect(fixture.sentinel.listOtherSentinels().map(({ node }) => node)).to.eql([2, 3]);
+    fixture.check(1, [2, 3]);
+    expect(fixture.sentinel.listReplicas()).to.eql([
+      { host: 'n4', port: 6379, node: 4, isDown: true },
+    ]);
+    expect(fixture.sentinel.describeReplication()).to.eql({ kind: 'master', replicas: [] });
+    expect(events).to.eql([]);
+  });
+
+  it('D677: on a read replica names a voter, and keeps it until it is lost', () => {
+    const fixture = new Fixture();
+    [fixture.readers, fixture.shards] = [[1, 4], [placeShard([2, 3, 5])]];
+    const events = fixture.subscribe('channel', '+switch-master');
+    const findMaster = (...connected: number[]): number | 'down' =>
+      fixture.check(1, connected) ? 'down' : fixture.sentinel.describeMaster().node;
+    expect([findMaster(2, 3, 4, 5), findMaster(2, 4, 5), findMaster(2, 3, 4, 5)]).to.eql([3, 2, 2]);
+    expect(events).to.eql(['jobs n3 6379 n2 6379']);
+    expect(findMaster(4, 5)).to.equal('down');
+    expect(fixture.sentinel.describeReplication()).to.eql({ kind: 'replica', master: undefined });
+  });
+
   it('D115: is down while the node is cut off, and keeps closing old connections', () => {
     const node = new Fixture();
     expect(node.check(1, [2])).to.equal(false);

@@ -23,6 +23,8 @@ export interface PeerNode {
 export class PeerNetwork {
   readonly clock = new ManualClock();
   readonly members = new Set<number>();
+  /** These members are read replicas. */
+  readonly readers = new Set<number>();
   level: number = supportedClusterLevel;
   remoteBytesMax = 16 * MiB;
   /** The number of calls between nodes so far. */
@@ -113,6 +115,7 @@ export class PeerNetwork {
       log: silentLog,
       features: new ClusterFeatures(() => this.level),
       listNodes: () => [...this.members],
+      isReader: (node) => this.readers.has(node),
       findAddress: String,
       broker,
       clients,

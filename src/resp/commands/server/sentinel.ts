@@ -2,15 +2,16 @@
 import { nodeScope, type NodeCommand, type NodeHandler } from '../../definition/command.js';
 import { arityError, toUpperCase, unknownSubcommandError } from '../../protocol/arguments.js';
 import { CommandError } from '../../protocol/errors.js';
-import { array, bulk, integer, nilArray, type Reply } from '../../protocol/reply.js';
+import { array, bulk, nilArray, type Reply } from '../../protocol/reply.js';
 import { downAfterMs, type SentinelView, type SentinelInstance } from '../../sentinel/sentinel.js';
 import { createCommandBuilder } from '../support/command-builder.js';
+import { role } from './replication.js';
 
 const define = createCommandBuilder('server');
 
 type Fields = Readonly<Record<string, string | number>>;
 
-/** Formats the fields that masters and sentinels share, followed by `fields`. All values are strings. */
+/** Formats the fields that all instances share, followed by `fields`. All values are strings. */
 function formatInstance(
   sentinel: SentinelView,
   { node, host, port }: SentinelInstance,
@@ -45,7 +46,7 @@ function master(sentinel: SentinelView): Reply {
     'role-reported': 'master',
     'role-reported-time': 0,
     'config-epoch': 0,
-    'num-slaves': 0,
+    'num-slaves': sentinel.listReplicas().length,
     'num-other-sentinels': sentinel.listOtherSentinels().length,
     quorum: 1,
     'failover-timeout': 0,
@@ -77,8 +78,25 @@ function getMasterAddress(sentinel: SentinelView): Reply {
   return isDown ? nilArray : array([bulk(host), bulk(String(port))]);
 }
 
-/** Lists no replicas, because clients verify a replica's role, and every node reports that it is a master. */
-const replicas = (): Reply => array([]);
+/** Lists only the read replicas, because clients verify a replica's role, and every other node is a master. */
+function replicas(sentinel: SentinelView): Reply {
+  const { host, port } = sentinel.describeMaster();
+  return array(
+    sentinel.listReplicas().map((replica) =>
+      formatInstance(sentinel, replica, {
+        name: `${replica.host}:${replica.port}`,
+        flags: replica.isDown ? 's_down,slave,disconnected' : 'slave',
+        'role-reported': 'slave',
+        'master-link-down-time': 0,
+        'master-link-status': replica.isDown ? 'err' : 'ok',
+        'master-host': host,
+        'master-port': port,
+        'slave-priority': 0,
+        'slave-repl-offset': 0,
+      }),
+    ),
+  );
+}
 
 interface Subcommand {
   readonly takesName: boolean;
@@ -113,14 +131,12 @@ const sentinelCommand: NodeHandler = ([first, ...names], { sentinel }) => {
   throw new CommandError('ERR No such master with that name');
 };
 
-const role: NodeHandler = () => array([bulk('master'), integer(0), array([])]);
-
 export const sentinelCommands: readonly NodeCommand[] = [
   define.node('sentinel', -2, sentinelCommand, {
     permission: 'user',
     forbiddenInScripts: true,
     scope: nodeScope(
-      'Each node names itself as the master, so that clients spread over the nodes. On the Sentinel port, all name the same',
+      'Each voting node names itself as the master, so that clients spread over the nodes. On the Sentinel port, all name the same',
     ),
   }),
   define.node('role', 1, role, { permission: 'user', forbiddenInScripts: true }),

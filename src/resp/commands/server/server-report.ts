@@ -4,6 +4,7 @@ import type { CommandContext, InfoSection, SlotHandler } from '../../definition/
 import { bulk, type Reply } from '../../protocol/reply.js';
 import type { DatabaseSize } from '../../../slots/databases.js';
 import type { ClusterFeatures } from '../../../config/level.js';
+import { buildReplicationSection } from './replication.js';
 
 /**
  * Returns the Redis version that Quorate reports. Clients choose their commands by it, so it rises
@@ -118,7 +119,7 @@ function collectSections(context: CommandContext): Record<string, InfoSection> {
     },
     Errorstats: connections.Errorstats,
     Persistence: { loading: 0, rdb_bgsave_in_progress: 0, aof_rewrite_in_progress: 0 },
-    Replication: { role: 'master', connected_slaves: 0, master_repl_offset: 0 },
+    Replication: buildReplicationSection(context),
     Cluster: { cluster_enabled: Number(isCluster) },
   };
 }
