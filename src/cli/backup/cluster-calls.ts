@@ -5,7 +5,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { QuorateClient } from '../../client/index.js';
 import { decodeClusterLevel } from '../../config/level.js';
-import { fetchClusterOverview } from '../cluster/cluster-overview.js';
+import { fetchVoterOverview } from '../cluster/cluster-overview.js';
 import { TransientCutFailure, type ClusterAccess } from '../../backup/cut.js';
 import { processClock } from '../../runtime/clock.js';
 
@@ -21,7 +21,7 @@ export function createClusterAccess(client: QuorateClient): ClusterAccess {
 }
 
 async function findShardLeaders(client: QuorateClient): ReturnType<ClusterAccess['findLeaders']> {
-  const { topology, groups } = await fetchClusterOverview(client);
+  const { topology, groups } = await fetchVoterOverview(client);
   const addresses = new Map(topology.nodes.map((node) => [node.nodeId, node.clientAddress]));
   const leaders = new Map<number, string>();
   for (const { id, name, leader, problem } of groups.slice(1)) {

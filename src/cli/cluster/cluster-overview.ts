@@ -19,7 +19,22 @@ export async function fetchTopology(client: QuorateClient): Promise<TopologyRepl
  * Fetches the topology and the status of every node. Rejects only if the topology is unavailable.
  */
 export async function fetchClusterOverview(client: QuorateClient): Promise<ClusterOverview> {
-  return gatherOverview(await fetchTopology(client), ({ clientAddress }) =>
+  return fetchStatuses(client, await fetchTopology(client));
+}
+
+/** Works like `fetchClusterOverview`, but leaves out the read replicas, so that a slow one causes no delay. */
+export async function fetchVoterOverview(client: QuorateClient): Promise<ClusterOverview> {
+  const topology = await fetchTopology(client);
+  // After a forced recovery, a read replica can be the voter of a shard.
+  const voters = new Set(topology.shards.flatMap(({ nodes }) => nodes));
+  topology.nodes = topology.nodes.filter(
+    ({ nodeId, role }) => role !== 'reader' || voters.has(nodeId),
+  );
+  return fetchStatuses(client, topology);
+}
+
+function fetchStatuses(client: QuorateClient, topology: TopologyReply): Promise<ClusterOverview> {
+  return gatherOverview(topology, ({ clientAddress }) =>
     client.status(clientAddress, { timeoutMs: statusTimeoutMs }),
   );
 }
