@@ -9,6 +9,14 @@ image:
 # The number of nodes. Before you lower it, run `quorate node decommission` for the last pods.
 replicaCount: 3
 
+# Read replicas hold all shards and never vote. They get the StatefulSet and the Service NAME-reader.
+# They inherit the other values of this file, except for `service`. To change one for them, set
+# options, resources, persistence, service, nodeSelector, tolerations, podAntiAffinity or
+# topologySpreadConstraints here.
+readers:
+  # Before you lower this number, run `quorate node decommission` for the last pods.
+  count: 0
+
 # Defaults to the name of the StatefulSet. It cannot change later.
 clusterId: ''
 # After the first start, set the identity that `quorate cluster status` shows. Pods that have all

@@ -108,6 +108,8 @@ const allValues = [
   'podLabels.team=storage',
 ];
 
+const readerValues = 'readers.count=2,readers.options.zone=far,readers.persistence.size=90Gi';
+
 const backupPodValues = [
   'backup.to=s3://bucket/prod',
   'backup.serviceAccount.create=true',
@@ -129,7 +131,7 @@ describe('the Helm chart', function () {
   });
 
   it('passes helm lint', async () => {
-    for (const values of [[], allValues]) {
+    for (const values of [[], [...allValues, readerValues]]) {
       const args = ['lint', '--strict', chartDirectory, ...toHelmFlags(values)];
       expect((await execute('helm', args)).stdout).to.contain('0 chart(s) failed');
     }
@@ -156,6 +158,39 @@ describe('the Helm chart', function () {
         QUORATE_LEASES: 'false',
         QUORATE_ENGINE_MEMORY_MIB: '256',
         QUORATE_EXPECT_CLUSTER: 'prod/3f9ac21b77e0',
+      })
+      .and.not.to.have.property('QUORATE_BOOTSTRAP');
+  });
+
+  it('adds read replicas that join through the voters, and changes nothing else', async () => {
+    const common = 'serviceMonitor.enabled=true,service.type=LoadBalancer,options.leases=true';
+    const manifests = await renderChart(common, readerValues);
+    const added = manifests.filter(({ metadata }) => metadata.name.includes('-reader'));
+    expect(manifests.filter((each) => !added.includes(each))).to.eql(
+      await renderChart(common, 'readers=null'),
+    );
+    expect(added.map(({ kind }) => kind)).to.have.members([
+      'Service',
+      'Service',
+      'StatefulSet',
+      'ServiceMonitor',
+    ]);
+    expect(JSON.stringify(added)).not.to.match(/LoadBalancer|io\/name":"quorate"/);
+    const { spec } = findStatefulSet(added);
+    expect(spec).to.nested.include({
+      replicas: 2,
+      'volumeClaimTemplates[0].spec.resources.requests.storage': '90Gi',
+    });
+    const variables = spec.template.spec.containers.flatMap(({ env }) => env);
+    const [voter] = await readChartWorkloads(common);
+    expect(Object.fromEntries(variables.map(({ name, value }) => [name, value])))
+      .to.include({
+        QUORATE_ROLE: 'reader',
+        QUORATE_ZONE: 'far',
+        QUORATE_LEASES: 'true',
+        QUORATE_CLUSTER_ID: 'db-quorate',
+        QUORATE_SEEDS: voter?.env['QUORATE_SEEDS'],
+        QUORATE_ADVERTISE_HOST: `$(POD_NAME).${spec.serviceName}.shop.svc.cluster.local`,
       })
       .and.not.to.have.property('QUORATE_BOOTSTRAP');
   });
@@ -250,6 +285,11 @@ describe('the Helm chart', function () {
         expect(manifests.map(({ kind }) => kind)).to.have.members(kinds);
         for (const manifest of [...manifests, createPod(manifests)]) await api.dryRun(manifest);
       }
+    });
+
+    it('accepts the read replicas', async () => {
+      for (const manifest of await renderChart(...allValues, readerValues))
+        await api.dryRun(manifest);
     });
 
     it('accepts the backup Deployment for a bucket and for a volume', async () => {

@@ -4,13 +4,26 @@
 {{- $name | trunc 52 | trimSuffix "-" -}}
 {{- end -}}
 
-{{/* The domain of the headless Service, in which each pod has a stable name. */}}
-{{- define "quorate.nodesDomain" -}}
-{{ include "quorate.name" . }}-nodes.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{/*
+The templates of the StatefulSet and its Services run a second time for the read replicas, with
+`isReader` in their context. This is the name of the StatefulSet that the context describes.
+*/}}
+{{- define "quorate.setName" -}}
+{{- if .isReader -}}
+{{ include "quorate.name" . | trunc 45 | trimSuffix "-" }}-reader
+{{- else -}}
+{{ include "quorate.name" . }}
+{{- end -}}
 {{- end -}}
 
+{{/* The domain of the headless Service, in which each pod has a stable name. */}}
+{{- define "quorate.nodesDomain" -}}
+{{ include "quorate.setName" . }}-nodes.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end -}}
+
+{{/* Read replicas have another name, so the voters' Services and disruption budget do not select them. */}}
 {{- define "quorate.selectorLabels" -}}
-app.kubernetes.io/name: quorate
+app.kubernetes.io/name: quorate{{ if .isReader }}-reader{{ end }}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end -}}
 
@@ -32,13 +45,14 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 
 {{/* The server options as environment variables. The value `options` overrides the chart's own. */}}
 {{- define "quorate.environment" -}}
-{{- $name := include "quorate.name" . -}}
+{{- $name := include "quorate.setName" . -}}
+{{- $voters := dict "Values" .Values "Release" .Release -}}
 {{- $service := printf "%s.%s" $name .Release.Namespace -}}
 {{- $hosts := list $name $service (printf "%s.svc" $service) (printf "%s.svc.%s" $service .Values.clusterDomain) -}}
 {{- $options := dict
-  "cluster-id" (.Values.clusterId | default $name)
+  "cluster-id" (.Values.clusterId | default (include "quorate.name" .))
   "expect-cluster" .Values.expectCluster
-  "seeds" (include "quorate.seeds" .)
+  "seeds" (include "quorate.seeds" $voters)
   "advertise-host" (printf "$(POD_NAME).%s" (include "quorate.nodesDomain" .))
   "zone" "$(POD_ZONE)"
   "listen-host" "0.0.0.0"
@@ -51,7 +65,9 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- if .Values.tls.secretName -}}
 {{- $_ := set $options "tls" "/etc/quorate/tls" -}}
 {{- end -}}
-{{- if .Values.bootstrap.enabled -}}
+{{- if .isReader -}}
+{{- $_ := set $options "role" "reader" -}}
+{{- else if .Values.bootstrap.enabled -}}
 {{- $_ := set $options "bootstrap" true -}}
 {{- if eq (toString .Values.bootstrap.shards) "auto" -}}
 {{- /* After a rollback, version 0.4.0 ignores this variable, but would reject auto in the option itself. */ -}}

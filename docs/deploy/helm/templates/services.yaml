@@ -1,8 +1,12 @@
+{{ include "quorate.services" . }}
+
+{{- /* readers.yaml uses this template too. */}}
+{{- define "quorate.services" -}}
 # Gives each pod the name that it advertises. Pods must find each other before they can be ready.
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ include "quorate.name" . }}-nodes
+  name: {{ include "quorate.setName" . }}-nodes
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "quorate.labels" . | nindent 4 }}
@@ -22,7 +26,7 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ include "quorate.name" . }}
+  name: {{ include "quorate.setName" . }}
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "quorate.labels" . | nindent 4 }}
@@ -40,3 +44,4 @@ spec:
     - { name: http, port: 7402, targetPort: http }
     - { name: redis-cluster, port: 7379, targetPort: redis-cluster }
     - { name: redis, port: 6379, targetPort: redis }
+{{- end }}

@@ -1,17 +1,21 @@
 {{- if and .Values.bootstrap.enabled .Values.replicaCount (lt (int .Values.replicaCount) (int .Values.bootstrap.replicas)) }}
 {{- fail "replicaCount is below bootstrap.replicas: each replica of a shard needs its own pod" }}
 {{- end }}
+{{ include "quorate.statefulSet" . }}
+
+{{- /* readers.yaml uses this template too. */}}
+{{- define "quorate.statefulSet" }}
 {{- $scheme := ternary "HTTP" "HTTPS" (empty .Values.tls.secretName) -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ include "quorate.name" . }}
+  name: {{ include "quorate.setName" . }}
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "quorate.labels" . | nindent 4 }}
 spec:
-  serviceName: {{ include "quorate.name" . }}-nodes
-  replicas: {{ .Values.replicaCount }}
+  serviceName: {{ include "quorate.setName" . }}-nodes
+  replicas: {{ if .isReader }}{{ .Values.readers.count }}{{ else }}{{ .Values.replicaCount }}{{ end }}
   # No pod is ready without a quorum, so the first one must not block the others.
   podManagementPolicy: Parallel
   updateStrategy:
@@ -124,3 +128,4 @@ spec:
         resources:
           requests:
             storage: {{ quote .Values.persistence.size }}
+{{- end }}
