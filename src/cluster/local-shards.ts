@@ -186,11 +186,14 @@ export class LocalShards {
     this.options = options;
     this.historyRing = options.historyRing;
     const { clock, host } = options;
-    // A leader sends no entries to a learner whose disk is nearly full (D232).
-    this.readerLag = new ReaderLag(
-      clock,
-      (leader) => options.isConnected(leader) && !options.isDiskFull(options.node),
-    );
+    this.readerLag = new ReaderLag(clock, {
+      // A leader sends no entries to a learner whose disk is nearly full (D232).
+      canReceiveFrom: (leader) => options.isConnected(leader) && !options.isDiskFull(options.node),
+      reachesMajority: (id) => {
+        const voters = (this.topology && findShard(this.topology, id)?.replicas) ?? [];
+        return 2 * voters.filter(({ node }) => options.isConnected(node)).length > voters.length;
+      },
+    });
     this.indexer = new Indexer({
       ...options,
       features: this.features,

@@ -31,15 +31,21 @@ interface LearnerState {
   isProbing: boolean;
 }
 
+export interface ReaderConnections {
+  /** Returns true if new entries of a leader on that node would arrive here. */
+  readonly canReceiveFrom: (leader: NodeId) => boolean;
+  /** Returns true if this node is connected to a majority of the shard's voters. */
+  readonly reachesMajority: (shard: GroupId) => boolean;
+}
+
 export class ReaderLag {
   private readonly states = new Map<GroupId, LearnerState>();
   private readonly clock: Clock;
-  private readonly canReceiveFrom: (leader: NodeId) => boolean;
+  private readonly connections: ReaderConnections;
 
-  /** `canReceiveFrom` returns true if new entries of a leader on that node would arrive here. */
-  constructor(clock: Clock, canReceiveFrom: (leader: NodeId) => boolean) {
+  constructor(clock: Clock, connections: ReaderConnections) {
     this.clock = clock;
-    this.canReceiveFrom = canReceiveFrom;
+    this.connections = connections;
   }
 
   /** Updates the lag of a learner. The node calls this about once a second for each of them. */
@@ -74,11 +80,14 @@ export class ReaderLag {
   }
 
   /**
-   * Returns true if the learner is overdue although it has a leader. Without a leader, the shard
-   * may have lost its quorum, and then no other node has newer data to offer.
+   * Returns true if the learner is overdue although it knows a leader, or reaches enough voters to
+   * elect one. Otherwise the shard may have lost its quorum, and then no node has newer data.
    */
   isFallingBehind(id: GroupId): boolean {
-    return this.isOverdue(id) && this.states.get(id)?.learner.leaderNode !== undefined;
+    if (!this.isOverdue(id)) return false;
+    return (
+      this.states.get(id)?.learner.leaderNode !== undefined || this.connections.reachesMajority(id)
+    );
   }
 
   /** Returns true if the learner should serve reads, and false if the node should forward them. */
@@ -94,7 +103,9 @@ export class ReaderLag {
   private isIdle({ learner, hasCaughtUp, confirmedIndex }: LearnerState): boolean {
     const { id, leaderNode } = learner;
     if (!hasCaughtUp || leaderNode === undefined || this.isOverdue(id)) return false;
-    return this.canReceiveFrom(leaderNode) && learner.status().lastIndex === confirmedIndex;
+    return (
+      this.connections.canReceiveFrom(leaderNode) && learner.status().lastIndex === confirmedIndex
+    );
   }
 }
 

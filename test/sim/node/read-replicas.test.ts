@@ -97,6 +97,26 @@ describe('a simulated read replica', function () {
       expect(readiness.notReadyReason()).to.equal(undefined);
     }));
 
+  it('D669: is behind if it reaches all voters except the leader, but not if the quorum is lost', () =>
+    run({ ...calm, clients: 0 }, async (script, reader) => {
+      await script.conclude();
+      const { links, nodes } = script.world;
+      const leader = reader.port?.components.shards.all()[0]?.group.leaderNode ?? 0;
+      links.cut(leader, reader.place);
+      links.cut(reader.place, leader);
+      await script.until('the reader forwards its reads', () => !script.isServing());
+      expect(reader.port?.status.describeLag()).to.contain('shard 1');
+      links.heal();
+      await script.conclude();
+      for (const lost of [1, 2])
+        for (const { place } of nodes) {
+          links.cut(lost, place);
+          links.cut(place, lost);
+        }
+      await script.pause(readerLagMsMax + 5000);
+      expect(reader.port?.status.describeLag()).to.equal(undefined);
+    }));
+
   it('lets an idle shard become quiescent, keeps serving it, and serves it again after a restart', () =>
     run({ ...calm, clients: 0, quietAfterMs: 2000 }, async (script, reader) => {
       await script.conclude();
