@@ -138,4 +138,17 @@ describe('RepairReplica on real nodes', function () {
         expect(await repair(fixture, 1, fields).catch(String)).to.contain(message);
       expect(await findReason(fixture, 1)).to.equal(undefined);
     }));
+
+  it('rebuilds the learner of a read replica, which forwards its reads meanwhile', () =>
+    withSharedCluster(async (fixture) => {
+      const { cluster, client } = fixture;
+      const key = bytes('forwarded');
+      await client.put({ key, value: key });
+      const { node, clientAddress } = await cluster.addReader();
+      await cluster.waitUntilReady(60_000);
+      for (const groupId of [1, 2]) await repair(fixture, node, { groupId });
+      const { kv } = await client.at(clientAddress, rpc.get, { key }, {});
+      expect(kv?.value).to.have.length(key.length);
+      for (const groupId of [1, 2]) await rebuild(fixture, node, groupId);
+    }));
 });

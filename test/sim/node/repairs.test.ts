@@ -2,8 +2,10 @@ import { expect } from 'chai';
 import { nodeKind } from '../kinds.js';
 import { txnKind } from '../txn/txn-sim.js';
 import { watchKind } from '../watch/watch-sim.js';
-import type { NodeRunOptions } from './node-sim.js';
+import { planOfBackups } from './backups.js';
+import { runPlan, type NodeRunOptions } from './node-sim.js';
 import { Repairs } from './repairs.js';
+import { checkIntactReplicas, damageOneReplica } from './verification.js';
 
 /** Set REPAIR_SEEDS for a longer run. */
 const seeds = Number(process.env['REPAIR_SEEDS'] ?? 2);
@@ -27,4 +29,32 @@ describe('quarantines and rebuilds during faults and migrations', () => {
       expect(counts.rebuilds).to.be.above(0);
       expect(counts.falsifiedValues > 0).to.equal(damagesReplicas);
     });
+});
+
+describe('verification that runs all the time during faults and migrations', () => {
+  for (const kind of [nodeKind, watchKind, txnKind])
+    it(`reports no difference in the ${kind.name} simulation`, async function () {
+      this.timeout(600_000);
+      const counts = { checks: 0 };
+      // Multiples of 5 and of 7 begin below the cluster level of verification, so the seeds avoid them.
+      for (let n = 0; n < seeds * (kind === nodeKind ? 2 : 1); n++) {
+        const options: NodeRunOptions = {
+          seed: 35 * n + 1 + (n % 4),
+          seconds: 6,
+          traceLines: 0,
+          newCompanion: (world, operator) => checkIntactReplicas(world, operator, counts),
+        };
+        expect((await kind.run(options)).failure, `seed ${options.seed}`).to.equal(undefined);
+      }
+      expect(counts.checks).to.be.above(0);
+    });
+
+  it('names a falsified key, and repairs its replica without an operator', async function () {
+    this.timeout(600_000);
+    for (let seed = 1; seed <= seeds; seed++) {
+      const plan = { ...planOfBackups(seed), isUpgraded: false };
+      const options = { seed, seconds: 6, traceLines: 0, newCompanion: damageOneReplica };
+      expect((await runPlan(plan, options)).failure, `seed ${seed}`).to.equal(undefined);
+    }
+  });
 });
