@@ -74,12 +74,20 @@ function countToleratedByGroup(group: GroupOverview, domains: FailureDomains): n
   return tolerated;
 }
 
+/** Quarantined voters complete a majority, but a group also needs one voter that is in service. */
+function isUnavailable({ leader, replicas }: GroupOverview): boolean {
+  const voters = leader?.status.voters ?? [];
+  const running = voters.filter((node) => replicas.get(node)?.restoring === false);
+  return (
+    2 * running.length <= voters.length || running.every((node) => replicas.get(node)?.quarantine)
+  );
+}
+
 function describeTolerance(
   { nodes, groups }: ClusterOverview,
   tolerated: ToleratedFailures,
 ): string {
-  if (groups.some((group) => countSpareVoters(group) < 0))
-    return 'Some groups are unavailable already';
+  if (groups.some(isUnavailable)) return 'Some groups are unavailable already';
   if (tolerated.nodes === 0) return 'The loss of one node can now make a group unavailable';
   const counts = new Map([['node', tolerated.nodes]]);
   if (nodes.some(({ node }) => findLabel(node, 'host') !== undefined))

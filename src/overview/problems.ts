@@ -200,7 +200,7 @@ function listGroupProblems(
   const kind = group.unservedSlots > 0 ? 'slots_not_served' : 'replicas_missing';
   return [
     {
-      ...classify(hasQuorum(group) ? kind : 'no_quorum'),
+      ...classify(hasQuorum(group) && !group.leader?.status.quarantine ? kind : 'no_quorum'),
       subject: { kind: 'group', id },
       text: `${name}: ${problem}`,
       remedy: suggestGroupRemedy(group, silent, isBlocked),
@@ -247,6 +247,9 @@ function suggestGroupRemedy(
           'lost for good, see `quorate recover --help`.'
       : `${effect} until an election ends. If it does not, check the network between the nodes.`;
   }
+  // A quarantined replica stays leader only while no intact voter can take over.
+  if (group.leader?.status.quarantine)
+    return `Requests fail until an intact replica runs. Start its node, or accept the damage with \`quorate shard repair ${id} --release NODE\`.`;
   if (group.unservedSlots > 0) return unservedSlotsRemedy;
   if (isBlocked)
     return 'The cluster cannot rebuild the replicas by itself. A warning says what it waits for.';

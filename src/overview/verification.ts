@@ -91,10 +91,15 @@ function listUnexplainedQuarantines(
     const text = `${name}: the replica on node ${node} is out of service: ${quarantine.reason}`;
     const repair =
       id === metadataGroupId ? replaceNodeRemedy : `Run \`quorate shard repair ${id}\`.`;
-    const remedy = quarantine.rebuildRequested ? 'Wait until it is rebuilt.' : repair;
+    const remedy = quarantine.rebuildRequested
+      ? `Wait until it is rebuilt. ${rebuildConditions}`
+      : repair;
     return [{ kind: 'replica_damaged', subject: { kind: 'group', id }, text, remedy }];
   });
 }
+
+const rebuildConditions =
+  'A rebuild waits while another voter is down or lags, and while the disk of its node is nearly full.';
 
 const replaceNodeRemedy =
   'Replace the node: stop it, move its data directory away, and start it on an empty one.';
@@ -121,7 +126,7 @@ function chooseRemedy(finding: CheckFinding): readonly [VerificationProblem['kin
     case 'rebuilding':
       return [
         'replica_damaged',
-        'The damaged copy is out of service, and is being rebuilt from an intact one.',
+        `The damaged copy is out of service, and is being rebuilt from an intact one. ${rebuildConditions}`,
       ];
     case 'awaitsVoters':
       return [
