@@ -92,6 +92,7 @@ export type LocalReplica = Pick<
   | 'generation'
   | 'isLeader'
   | 'leaderNode'
+  | 'distanceMs'
   | 'membership'
   | 'status'
   | 'transferLeadership'

@@ -18,6 +18,7 @@ class FakeLeader {
   firstPeer: Partial<ProgressStatus> = {};
   /** The group commits one entry each millisecond, and node 1 is this far behind. */
   lagMs = 0;
+  distanceMs = 0;
   topology = after(
     clusterOf(3),
     { kind: 'setPriority', node: 1, priority: 100 },
@@ -56,7 +57,7 @@ class FakeLeader {
   async runRound(): Promise<number | undefined> {
     this.pass(1);
     const round = this.transfers.transferToBetterLeaders(this.topology);
-    for (let step = 0; step < 6; step++) {
+    for (let step = 0; step < 6 + this.distanceMs / 50; step++) {
       await this.clock.settle();
       this.clock.jump(50);
     }
@@ -94,7 +95,8 @@ class FakeLeader {
 describe('leadership transfers by priority', () => {
   it('reach a distant node, which never has the latest entry under load', async () => {
     const leader = new FakeLeader();
-    leader.lagMs = 150;
+    leader.distanceMs = 350;
+    leader.lagMs = 400;
     expect(await leader.runRound()).to.equal(1);
   });
 

@@ -16,18 +16,19 @@ import { pollUntil } from '../../runtime/retry.js';
 import { FailureHistory } from './failure-history.js';
 
 /**
- * A successor must reach the leader's commit index of a given moment within this timeout. Under
- * load, a distant follower never has the latest commit index, because nearer ones form the quorum.
- * The timeout is short because writes wait during a transfer until the successor has the whole log.
+ * A successor must reach the leader's commit index of a given moment within a round trip plus this
+ * time. Under load, a distant follower never has the latest commit index, because nearer ones form
+ * the quorum. The limit is low because writes wait during a transfer until the successor has caught up.
  */
-const catchUpPolling = { intervalMs: 50, timeoutMs: 250 };
+const successorLagMsMax = 250;
+const pollIntervalMs = 50;
 
 /** A draining node is about to lose its replicas, so it ranks only above nodes of priority 0. */
 const drainingRankMax = 0.5;
 
 type LocalGroup = Pick<
   Group<unknown>,
-  'id' | 'isLeader' | 'leaderNode' | 'status' | 'transferLeadership'
+  'id' | 'distanceMs' | 'isLeader' | 'leaderNode' | 'status' | 'transferLeadership'
 >;
 
 interface LeaderTransfersOptions {
@@ -154,7 +155,7 @@ export class LeaderTransfers {
     const hasEnded = (): boolean => this.isClosed || !this.groups.has(group.id) || !group.isLeader;
     await pollUntil(
       this.options.clock,
-      catchUpPolling,
+      { intervalMs: pollIntervalMs, timeoutMs: successorLagMsMax + group.distanceMs },
       () => hasEnded() || findCaughtUp(group, ranked, commitIndex) === ranked[0],
     );
     return hasEnded() ? undefined : findCaughtUp(group, ranked, commitIndex);
