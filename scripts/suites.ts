@@ -42,11 +42,13 @@ const runInBackground = (part: Part): Part => ({
 const defineSimulation = (name: string, flags: string): Part =>
   runInBackground(defineScript(`sim-${name}`, 'scripts/sim', flags));
 
+/** The `txn` run has migrations, so it also gets a read replica, priorities and continuous verification. */
 const defineJepsen = (workload: string, seed: number): Part =>
   defineScript(
     `jepsen-${workload}`,
     'jepsen/jepsen',
-    `--smoke --workload ${workload} --seed ${seed}`,
+    `--smoke --workload ${workload} --seed ${seed}` +
+      (workload === 'txn' ? ' --readers 1 --priorities --verify' : ''),
   );
 
 const defineRedisSuite = (mode: string, units: string): Part =>
