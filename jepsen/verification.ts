@@ -3,12 +3,14 @@
  * of such a run damages a replica, so any difference is a bug in the replication or in the comparison.
  */
 import { readFileSync, statSync } from 'node:fs';
-import type { VerificationStatus } from '../proto/messages.js';
+import type { StatusReply } from '../src/client/index.js';
 import type { LocalCluster } from '../src/testing/local-cluster.js';
 import { tryRequest } from './nemesis/nemesis.js';
 import type { Random } from './random.js';
 import { pollUntil, sleep } from './shell.js';
 import { encodeUtf8 } from './workloads/workload.js';
+
+type VerificationStatus = NonNullable<StatusReply['verification']>;
 
 const checkEveryMs = 300;
 const resultTimeoutMs = 60_000;
