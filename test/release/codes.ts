@@ -5,11 +5,7 @@
 import { EntryKind, groupId, replicaId } from '../../raft/index.js';
 import { KeyKind, replicaPrefix } from '../../storage/index.js';
 import { RecordKind } from '../../storage/raft-log/record.js';
-import {
-  encodeMetaCommand,
-  type CommandOf,
-  type MetaCommand,
-} from '../../src/meta/commands/schema.js';
+import { encodeMetaCommand } from '../../src/meta/commands/schema.js';
 import { toSlotOrPin, slot } from '../../src/slots/slot.js';
 import * as codec from '../../src/shard/apply/codecs/command-codec.js';
 import type {
@@ -44,7 +40,7 @@ import { packNewElements } from '../../src/shard/apply/transactions/new-elements
 import { encodePrepare } from '../../src/shard/apply/transactions/part-codec.js';
 import type { Part } from '../../src/shard/apply/transactions/part.js';
 import type { StageStep } from '../../src/shard/apply/transactions/stage.js';
-import { firstNode } from '../meta/clusters.js';
+import { metaCommands } from './metadata-codes.js';
 import { encodeCommit } from '../../src/shard/apply/commands/optimistic-commit.js';
 import { encodeElement, encodeGarbageMarker } from '../../src/shard/values/element-codec.js';
 import {
@@ -373,112 +369,6 @@ const refusals: Readonly<Record<Exclude<RejectionReason, 'resultForgotten'>, tru
   sessionForgotten: true,
   sessionMismatch: true,
   tooManySlots: true,
-};
-
-const nowMs = timeMs;
-const node = firstNode(1);
-const { id: _, ...nodeFields } = node;
-const slots = [{ first: 0, last: 9 }];
-const metaCommands: { readonly [K in MetaCommand['kind']]: CommandOf<K> } = {
-  init: {
-    kind: 'init',
-    clusterId: 'c',
-    nodes: [node],
-    metadata: [{ replica: 1, node: 1 }],
-    shards: 1,
-    replication: 1,
-    nowMs,
-  },
-  addNode: { kind: 'addNode', ...nodeFields, nowMs },
-  setNodeState: { kind: 'setNodeState', node: 1, state: 'suspect', nowMs },
-  setPriority: { kind: 'setPriority', node: 1, priority: 100 },
-  setWeight: { kind: 'setWeight', node: 1, weight: 5 },
-  setLabels: { kind: 'setLabels', node: 1, labels: { host: 'a' } },
-  drain: { kind: 'drain', node: 1, to: 2, nowMs },
-  undrain: { kind: 'undrain', node: 1, nowMs },
-  removeNode: { kind: 'removeNode', node: 1, force: true, nowMs },
-  addReplica: { kind: 'addReplica', shard: 1, node: 2 },
-  removeReplica: { kind: 'removeReplica', shard: 1, node: 2 },
-  replaceReplica: { kind: 'replaceReplica', shard: 1, from: 1, to: 2, nowMs },
-  setLeader: { kind: 'setLeader', shard: 1, node: 2 },
-  createShard: { kind: 'createShard', replication: 3 },
-  setSetting: { kind: 'setSetting', name: 'repairsMax', value: 3 },
-  endOperation: { kind: 'endOperation', id: 1, state: 'done', progress: 'done', nowMs },
-  setMetadata: { kind: 'setMetadata', nodes: [1, 2, 3] },
-  hash: { kind: 'hash' },
-  recordCheck: {
-    kind: 'recordCheck',
-    group: 1,
-    difference: {
-      state: 'rebuilding',
-      damagedNodes: [3],
-      intactNodes: [1, 2],
-      reason: 'r',
-      wasLeader: true,
-      slots: [7],
-      keys: ['aw=='],
-      sinceMs: 1,
-    },
-    collections: { count: 1, keys: ['aw=='] },
-    requestMs: 2,
-    nowMs,
-  },
-  requestRepair: { kind: 'requestRepair', shard: 1, fromNode: 2, nowMs },
-  recoverGroup: {
-    kind: 'recoverGroup',
-    group: 1,
-    generation: 1,
-    members: [{ replica: 1, node: 1 }],
-  },
-  startMigrations: { kind: 'startMigrations', moves: [{ slots, source: 1, target: 2 }], nowMs },
-  setMigration: { kind: 'setMigration', id: 1, action: 'pause', reason: 'why', nowMs },
-  throttleMigration: { kind: 'throttleMigration', id: 1, bytesPerSecond: 100_000 },
-  moveSlots: { kind: 'moveSlots', id: 1, slots, keys: 1, bytes: 2, freezeMs: 3, nowMs },
-  failMigration: { kind: 'failMigration', id: 1, reason: 'why' },
-  endMigration: { kind: 'endMigration', id: 1, nowMs },
-  removeShard: { kind: 'removeShard', shard: 1 },
-  mergeShard: { kind: 'mergeShard', shard: 1, into: [2], nowMs },
-  splitShard: { kind: 'splitShard', shard: 1, into: 2, replication: 3, nowMs },
-  pinKeys: { kind: 'pinKeys', key: 'a2V5', isPrefix: false, shard: 1, nowMs },
-  unpinKeys: { kind: 'unpinKeys', key: 'a2V5', isPrefix: false, nowMs },
-  pinFilled: { kind: 'pinFilled', slot: 16384, nowMs },
-  pinGone: { kind: 'pinGone', slot: 16384 },
-  setLeaders: { kind: 'setLeaders', leaders: [{ shard: 3, node: 2 }] },
-  moveNode: {
-    kind: 'moveNode',
-    directoryId: node.directoryId,
-    peerAddress: 'a:1',
-    clientAddress: 'a:2',
-  },
-  setLevel: { kind: 'setLevel', level: 4 },
-  replaceNode: { kind: 'replaceNode', node: 1, ...nodeFields, nowMs },
-  manualChange: {
-    kind: 'manualChange',
-    change: { kind: 'createShard', replication: 1, placement: [[1]] },
-    nowMs: timeMs,
-  },
-  automaticChange: {
-    kind: 'automaticChange',
-    change: {
-      kind: 'splitShard',
-      shard: 1,
-      into: 2,
-      shares: [[{ first: 1, last: 2 }]],
-      placement: [[1]],
-      nowMs: timeMs,
-    },
-    what: 'split shard 1',
-    reason: 'it is large',
-    nowMs: timeMs,
-  },
-  recordBackup: { kind: 'recordBackup', name: 'b', takenMs: 1, intervalMs: 2, failure: 'f', nowMs },
-  enableRights: { kind: 'enableRights', enabled: true },
-  setRole: { kind: 'setRole', name: 'r', read: ['a2V5'], write: [''], backup: true, operate: true },
-  removeRole: { kind: 'removeRole', name: 'r' },
-  setUser: { kind: 'setUser', name: 'u', roles: ['r'] },
-  removeUser: { kind: 'removeUser', name: 'u' },
-  addToken: { kind: 'addToken', id: 'abcdefgh', user: 'u', hash: '0f'.repeat(32), expiresAtMs: 1 },
-  removeToken: { kind: 'removeToken', id: 'abcdefgh' },
 };
 
 /** Returns the encodings that the current build produces. */

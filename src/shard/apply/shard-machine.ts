@@ -30,16 +30,18 @@ import { timeSlice, timeSliceMs } from '../../runtime/time-slice.js';
 import { isPin, type HashSlotSegment } from '../../slots/pins.js';
 import { slotCount, slotOf, type Slot } from '../../slots/slot.js';
 import type { SlotSpan } from '../../slots/slot-spans.js';
+import {
+  isFlushCommand,
+  isHashCommand,
+  isPieceCommand,
+  isVerifyCommand,
+} from './codecs/command-header.js';
 import { applyFlush } from './commands/apply-flush.js';
 import { CommandApplier } from './commands/command-applier.js';
 import {
   decodeCommand,
   decodeSlotSpans,
   encodeSlotSpans,
-  isFlushCommand,
-  isHashCommand,
-  isPieceCommand,
-  isVerifyCommand,
   type Command,
 } from './codecs/command-codec.js';
 import type { CommandResult } from './command.js';

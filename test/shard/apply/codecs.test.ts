@@ -1,12 +1,12 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { KvError } from '../../../src/runtime/errors.js';
+import { isHashCommand } from '../../../src/shard/apply/codecs/command-header.js';
 import { slot, slotOf, type Slot } from '../../../src/slots/slot.js';
 import {
   decodeCommand,
   encodeExpire,
   encodeHashCommand,
-  isHashCommand,
   encodeTimeCommand,
   encodeWrites,
   UnknownCommand,

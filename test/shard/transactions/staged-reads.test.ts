@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { isPieceCommand } from '../../../src/shard/apply/codecs/command-codec.js';
+import { isPieceCommand } from '../../../src/shard/apply/codecs/command-header.js';
 import {
   encodeFinishPieceCommand,
   encodeStageCommand,

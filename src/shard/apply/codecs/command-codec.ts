@@ -62,7 +62,7 @@ import type { StagedCommand } from '../transactions/stage.js';
 import { decodeLeaseId, encodeLeaseId } from './value-codec.js';
 import { findReceiptKey, isOnePhase } from '../commands/write-slot.js';
 
-const formatVersion = 1;
+export const formatVersion = 1;
 export const commandKind = {
   writes: 1,
   expire: 2,
@@ -353,27 +353,6 @@ export function encodeCommitsCommand(
   writer.u32(commits.length);
   for (const run of commits) writer.raw(run);
   return writer.finish();
-}
-
-/** Returns whether this is a `hash` command, reading only its first two bytes. */
-export function isHashCommand(command: Uint8Array): boolean {
-  return command[0] === formatVersion && command[1] === commandKind.hash;
-}
-
-/** Returns whether this is a `verify` command, reading only its first two bytes. */
-export function isVerifyCommand(command: Uint8Array): boolean {
-  return command[0] === formatVersion && command[1] === commandKind.verify;
-}
-
-/** Returns whether this is a `flush` command, reading only its first two bytes. */
-export function isFlushCommand(command: Uint8Array): boolean {
-  return command[0] === formatVersion && command[1] === commandKind.flush;
-}
-
-/** Returns whether this command may carry or apply a piece, reading only its first two bytes. */
-export function isPieceCommand(command: Uint8Array): boolean {
-  const kind = command[0] === formatVersion && command[1];
-  return kind === commandKind.stage || kind === commandKind.finishPiece;
 }
 
 export function encodeSlotSpans(writer: ByteWriter, slots: readonly SlotSpan[]): void {
