@@ -207,7 +207,7 @@ describe('state machine of the metadata group', () => {
 
   const bad: readonly (readonly [string, string])[] = [
     ['invalid JSON', '{"version":1'],
-    ['another version', textOf(initNamed('x')).replace('"version":1', '"version":7')],
+    ['another version', textOf(initNamed('x')).replace('"version":1', '"version":8')],
     ['no version', textOf(initNamed('x')).replace('"version":1,', '')],
     ['another kind', '{"version":1,"command":{"kind":"paint","node":1}}'],
     [

@@ -45,9 +45,9 @@ export class FakeCluster {
     log: () => undefined,
     metadata: this,
     view: this.machine,
-    // The casts are safe, because each answer has the fields that the verifier reads.
+    // The cast is safe, because each answer has the fields that the verifier reads.
     callNode: async (node, key, request) => this.answerAtNode(node, key, request) as never,
-    callLeader: async (key, request) => this.answerAtLeader(key, request) as never,
+    callLeader: async (key, request) => this.answerAtLeader(key, request),
     fetchOverview: () => this.fetchOverview(),
   });
 

@@ -29,7 +29,7 @@ function judge(text: string, more: Partial<Evidence> = {}): string {
 
 const request = (fromNode: number): Partial<Evidence> => ({ request: { fromNode } });
 
-describe('the verdict on the replicas of a shard', () => {
+describe('D631 D632: the verdict on the replicas of a shard', () => {
   const cases: readonly (readonly [string, string, string, Partial<Evidence>?])[] = [
     ['accepts equal replicas', 'A A A -r', 'equal'],
     ['takes a missing result for no difference', 'A A -', 'incomplete'],

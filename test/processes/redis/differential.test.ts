@@ -38,6 +38,7 @@ describe('three nodes on RocksDB that take turns, compared with the redis-server
       expect(await servers.comparison.run(buildOneShardCase())).to.deep.equal([]);
       // Two of three pipelines are forwarded, and each would be a transaction without a one-phase commit.
       expect(await servers.countTransactions()).to.be.within(1, pipelineCount / 3);
+      await servers.startChecks();
       let number = 0;
       for (const testCase of generateCases(testSeed)) {
         number++;
@@ -47,6 +48,7 @@ describe('three nodes on RocksDB that take turns, compared with the redis-server
       }
       for (const kind of ['keys', 'queries'] as const)
         expect(await servers.countLocalReads(kind), `local reads of ${kind}`).to.be.above(0);
+      expect(await servers.countDifferences(), 'differences between replicas').to.equal(0);
     } finally {
       await servers.stop();
     }

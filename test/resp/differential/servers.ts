@@ -21,6 +21,10 @@ export interface Servers {
   countTransactions(): Promise<number>;
   /** Returns the number of keys, or of queries for elements, that rounds have read from local replicas. */
   countLocalReads(kind: 'keys' | 'queries'): Promise<number>;
+  /** Makes the cluster verify its replicas every few seconds, and so in many of the states that the cases leave. */
+  startChecks(): Promise<unknown>;
+  /** Waits until every group has been checked, and returns the sum of the differences that the nodes report. */
+  countDifferences(): Promise<number>;
   stop(): Promise<void>;
 }
 
@@ -40,7 +44,24 @@ export async function startServers({ redisProgram, ...options }: ServerOptions):
       sumMetric(fixture.cluster, 'quorate_transaction_jobs_total');
     const countLocalReads: Servers['countLocalReads'] = (kind) =>
       sumMetric(fixture.cluster, `quorate_transaction_local_${kind}_total`);
-    return { comparison: new Comparison(ours, theirs), countTransactions, countLocalReads, stop };
+    const startChecks = (): Promise<unknown> =>
+      fixture.client.changeCluster({ kind: 'setSetting', name: 'checkEveryMs', value: 5000 });
+    const countDifferences = async (): Promise<number> => {
+      await fixture.cluster.waitFor('a check of every group', 120_000, async () =>
+        (await fixture.cluster.statuses()).some(
+          ({ verification }) => verification?.uncheckedGroups === 0,
+        ),
+      );
+      return sumMetric(fixture.cluster, 'quorate_replica_differences_total');
+    };
+    return {
+      comparison: new Comparison(ours, theirs),
+      startChecks,
+      countDifferences,
+      countTransactions,
+      countLocalReads,
+      stop,
+    };
   } catch (error) {
     await fixture.stop();
     throw error;
