@@ -217,6 +217,7 @@ export class MetadataService implements MetadataReplica {
       getNodeLevel,
       hasTls,
       figures: this.getFigures(),
+      checks: this.machine?.checks.records,
     });
   }
 

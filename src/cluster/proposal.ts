@@ -11,6 +11,7 @@ import {
   hasFeature,
   supportedClusterLevel,
 } from '../config/level.js';
+import type { CheckRecord } from '../meta/commands/check-schema.js';
 import {
   isLayoutChange,
   requiredCommandVersion,
@@ -44,6 +45,8 @@ export interface LeaderState {
   /** True if this node uses TLS. The nodes connected to it must then use TLS too. */
   readonly hasTls: boolean;
   readonly figures?: SpaceFigures | undefined;
+  /** This map holds the result of each group's last verification. */
+  readonly checks?: ReadonlyMap<number, CheckRecord> | undefined;
 }
 
 /**
@@ -75,6 +78,8 @@ export function prepareProposal(
   if (error !== undefined) throw error;
   if (command.kind === 'enableRights') checkTlsForPermissions(command, leaderState);
   if (command.kind === 'setLeader') checkChosenLeader(command, topology);
+  if (command.kind === 'removeReplica' || (command.kind === 'removeNode' && command.force))
+    checkIntactCopyRemains(command, leaderState);
   if (command.kind === 'pinKeys') checkPinKeepsDatabase(command);
   if (command.kind === 'pinKeys' && hasFeature(topology.level, 'leases'))
     checkPinKeepsLockQueue(command);
@@ -88,6 +93,27 @@ export function prepareProposal(
   const change = createsShards ? placeNewShards(topology, command, leaderState.figures) : command;
   if (manualAtMs === undefined) return { command: change, ifVersion };
   return { command: { kind: 'manualChange', change, nowMs: manualAtMs }, ifVersion };
+}
+
+/**
+ * Rejects a removal that would leave a shard with only damaged replicas. A disconnected node may be
+ * lost for good, so it can always be removed.
+ */
+function checkIntactCopyRemains(
+  command: CommandOf<'removeNode'> | CommandOf<'removeReplica'>,
+  { topology, checks, getNodeLevel }: LeaderState,
+): void {
+  if (getNodeLevel(command.node) === undefined) return;
+  for (const { id, replicas } of topology.shards) {
+    if (command.kind === 'removeReplica' && command.shard !== id) continue;
+    const difference = checks?.get(id)?.difference;
+    if (difference === undefined || difference.state === 'resolved') continue;
+    const [only, other] = replicas.filter(({ node }) => !difference.damagedNodes.includes(node));
+    if (only?.node === command.node && other === undefined)
+      throw invalid(
+        `node ${only.node} has the only intact copy of shard ${id}: first run quorate shard repair ${id} --from ${only.node}`,
+      );
+  }
 }
 
 /**

@@ -1,6 +1,7 @@
 import { expect } from 'chai';
 import { prepareProposal, type Proposal } from '../../src/cluster/proposal.js';
 import { KvError } from '../../src/runtime/errors.js';
+import type { Difference } from '../../src/meta/commands/check-schema.js';
 import type { MetaCommand } from '../../src/meta/commands/schema.js';
 import { emptyTopology, type Topology } from '../../src/meta/topology/topology.js';
 import {
@@ -172,4 +173,42 @@ describe('D159: a pin', () => {
     for (const key of ['user:lock/{7}', 'user:lock/{7}/', 'lock/{7}.lease/a', 'block/{7}/header'])
       expect(proposed(pin(key), topology, {}).command).to.deep.equal(pin(key));
   });
+});
+
+describe('the removal of the only intact copy of a shard', () => {
+  const commands: readonly MetaCommand[] = [
+    { kind: 'removeNode', node: 1, force: true, nowMs: 1 },
+    { kind: 'removeReplica', shard: 1, node: 1 },
+  ];
+  const damage: Difference = {
+    state: 'noMajority',
+    damagedNodes: [2, 3],
+    intactNodes: [1],
+    reason: '',
+    wasLeader: false,
+    slots: [],
+    keys: [],
+    sinceMs: 1,
+  };
+
+  for (const command of commands)
+    it(`is refused by ${command.kind} while its node runs`, () => {
+      const prepare =
+        (difference: Difference, levels: Levels = { 1: 7 }) =>
+        () =>
+          prepareProposal(
+            { command, ifVersion: 0 },
+            {
+              topology: clusterOf(3),
+              getNodeLevel: (node) => levels[node],
+              hasTls: false,
+              checks: new Map([[1, { checkedMs: 1, repairedMs: 0, difference }]]),
+            },
+          );
+      expect(prepare(damage)).to.throw('first run quorate shard repair 1 --from 1');
+      expect(prepare(damage, {})).to.not.throw();
+      expect(prepare({ ...damage, state: 'resolved' })).to.not.throw();
+      expect(prepare({ ...damage, damagedNodes: [3] })).to.not.throw();
+      expect(prepare({ ...damage, damagedNodes: [1, 3] })).to.not.throw();
+    });
 });
