@@ -1,7 +1,14 @@
 import { expect } from 'chai';
-import { nodeId, type ProgressStatus, type RaftStatus, type ReplicaId } from '../../raft/index.js';
+import {
+  groupId,
+  nodeId,
+  type GroupId,
+  type ProgressStatus,
+  type RaftStatus,
+  type ReplicaId,
+} from '../../raft/index.js';
 import { LeaderTransfers } from '../../src/cluster/leaders/leader-transfers.js';
-import { metadataGroup } from '../../src/meta/topology/topology.js';
+import { findShard, metadataGroup, type ReplicaRecord } from '../../src/meta/topology/topology.js';
 import { after, clusterOf } from '../meta/clusters.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { withShardCluster } from './shard-cluster.js';
@@ -9,7 +16,7 @@ import { withShardCluster } from './shard-cluster.js';
 /** Node 3 leads a group whose nodes have the priorities 100, 50 and 10. Its transfers never complete. */
 class FakeLeader {
   readonly clock = new ManualClock();
-  readonly id = metadataGroup;
+  readonly id: GroupId;
   readonly isLeader = true;
   readonly leaderNode = nodeId(3);
   readonly disconnected = new Set<number>();
@@ -24,6 +31,7 @@ class FakeLeader {
     { kind: 'setPriority', node: 1, priority: 100 },
     { kind: 'setPriority', node: 3, priority: 10 },
   );
+  private readonly groups = new Map<GroupId, FakeLeader>();
   readonly transfers: LeaderTransfers = new LeaderTransfers(
     {
       node: this.leaderNode,
@@ -31,20 +39,27 @@ class FakeLeader {
       isConnected: (node) => !this.disconnected.has(node),
       isDiskFull: (node) => this.fullDisks.has(node),
     },
-    new Map([[this.id, this]]),
+    this.groups,
   );
   private readonly targets: ReplicaId[] = [];
 
+  constructor(id = metadataGroup) {
+    this.id = id;
+    this.groups.set(id, this);
+  }
+
+  private get replicas(): readonly ReplicaRecord[] {
+    return findShard(this.topology, this.id)?.replicas ?? this.topology.metadata;
+  }
+
   status(): RaftStatus {
     const commitIndex = this.clock.monotonicMs();
-    const progress: readonly Partial<ProgressStatus>[] = this.topology.metadata.map(
-      ({ replica, node }) => ({
-        id: replica,
-        recentlyActive: true,
-        match: commitIndex,
-        ...(node === 1 && { match: commitIndex - this.lagMs, ...this.firstPeer }),
-      }),
-    );
+    const progress: readonly Partial<ProgressStatus>[] = this.replicas.map(({ replica, node }) => ({
+      id: replica,
+      recentlyActive: true,
+      match: commitIndex,
+      ...(node === 1 && { match: commitIndex - this.lagMs, ...this.firstPeer }),
+    }));
     return { commitIndex, progress } as RaftStatus;
   }
 
@@ -88,7 +103,7 @@ class FakeLeader {
   }
 
   private findNode(id: ReplicaId | undefined): number | undefined {
-    return this.topology.metadata.find(({ replica }) => replica === id)?.node;
+    return this.replicas.find(({ replica }) => replica === id)?.node;
   }
 }
 
@@ -97,6 +112,13 @@ describe('leadership transfers by priority', () => {
     const leader = new FakeLeader();
     leader.distanceMs = 350;
     leader.lagMs = 400;
+    expect(await leader.runRound()).to.equal(1);
+  });
+
+  it('reach a distant preferred leader if all priorities are equal', async () => {
+    const leader = new FakeLeader(groupId(1));
+    leader.topology = clusterOf(3);
+    leader.distanceMs = leader.lagMs = 150;
     expect(await leader.runRound()).to.equal(1);
   });
 

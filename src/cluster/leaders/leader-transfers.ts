@@ -65,18 +65,14 @@ export class LeaderTransfers {
 
   /** Starts a transfer in each group that this node leads, if a better leader is ready. */
   async transferToBetterLeaders(topology: Topology): Promise<void> {
-    const led = this.listLedGroups();
-    if (usesPriorities(topology)) {
-      await Promise.all(led.map((group) => this.transferByPriority(topology, group)));
-      return;
-    }
-    for (const group of led) {
-      const wanted = this.listPeers(topology, group).filter(({ node }) =>
-        this.isWantedAmongEquals(topology, group, node),
-      );
-      const next = wanted.length === 0 ? undefined : findCaughtUp(group, wanted);
-      if (next !== undefined) group.transferLeadership(next.replica);
-    }
+    const hasPriorities = usesPriorities(topology);
+    await Promise.all(
+      this.listLedGroups().map((group) =>
+        hasPriorities
+          ? this.transferByPriority(topology, group)
+          : this.transferAmongEquals(topology, group),
+      ),
+    );
   }
 
   /** Chooses the next leaders before a graceful stop. Raft chooses for the groups that are left out. */
@@ -101,6 +97,19 @@ export class LeaderTransfers {
 
   private listLedGroups(): readonly LocalGroup[] {
     return [...this.groups.values()].filter(({ isLeader }) => isLeader);
+  }
+
+  private async transferAmongEquals(topology: Topology, group: LocalGroup): Promise<void> {
+    const wanted = this.listPeers(topology, group).filter(({ node }) =>
+      this.isWantedAmongEquals(topology, group, node),
+    );
+    if (wanted.length === 0) return;
+    // On a local network, a follower that keeps up often has the latest commit index, so no wait is needed.
+    const next =
+      group.distanceMs === 0
+        ? findCaughtUp(group, wanted)
+        : await this.awaitSuccessor(topology, group, wanted);
+    if (next !== undefined) group.transferLeadership(next.replica);
   }
 
   private async transferByPriority(topology: Topology, group: LocalGroup): Promise<void> {
