@@ -12,7 +12,7 @@ import { createActor, type Actor, type Workload } from './workloads/workload.js'
 export interface ClientsOptions {
   readonly endpoints: readonly string[];
   readonly redisEndpoints: readonly string[];
-  /** The topology lists these addresses, which differ from `endpoints` behind proxies. */
+  /** The client addresses in the topology. They differ from `endpoints` if nodes are behind proxies. */
   readonly advertisedEndpoints: readonly string[];
   /** A quarter of the clients sends its requests only to these read replicas, if there are any. */
   readonly readerNodes: readonly LocalNode[];
@@ -84,7 +84,7 @@ export class Clients {
     for (const client of this.connections) client.close();
   }
 
-  /** Connects a client of the last quarter to a read replica, and returns undefined for the others. */
+  /** Connects the last 25 % of the clients to a read replica. Returns undefined for other clients. */
   private connectToReader(client: number): Pick<Actor, 'kv' | 'redisEndpoints'> | undefined {
     const { readerNodes, clients, timeoutMs, advertisedEndpoints } = this.options;
     if (readerNodes.length === 0 || client < Math.floor(0.75 * clients)) return undefined;

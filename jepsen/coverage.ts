@@ -52,7 +52,7 @@ export function evaluateCoverage(options: {
   readonly spans: readonly FaultSpan[];
   readonly requested: readonly string[];
   readonly effectsWanted: RequiredEffects;
-  /** A run with read replicas gives their number, and that of the successful operations through them. */
+  /** The number of read replicas, if any, and the number of successful operations sent to them. */
   readonly readers?: number;
   readonly readerOperations?: number;
 }): Coverage {

@@ -23,7 +23,7 @@ const quarantineMessage = 'replica quarantined';
 
 export class ContinuousVerification {
   private readonly cluster: LocalCluster;
-  /** A log file may begin with the lines of an earlier run, so this map holds each file's first size. */
+  /** The size of each log file when this run began. Lines before that offset are from earlier runs. */
   private readonly logOffsets: ReadonlyMap<string, number>;
   private checksAtStart = 0;
 

@@ -83,7 +83,7 @@ export class RaftCore {
     this.wake();
     if (role.kind === 'follower') role.reportQuarantine();
     if (role.kind !== 'leader') return;
-    // A released leader needs a new term, because its state machine must not lead twice in the same one.
+    // A leader steps down when its quarantine ends: its state machine must not lead twice in one term.
     if (mode === undefined) this.becomeFollower(noReplica);
     else role.passOnLeadership();
   }
@@ -259,7 +259,7 @@ export class RaftCore {
    */
   private wakeOnMessage(message: Message): void {
     if (message.type !== 'heartbeat' && message.type !== 'heartbeatReply') this.wake();
-    // Round 0 comes from `requestHeartbeats`.
+    // A heartbeat reply with round 0 is a read replica's request to wake up (`requestHeartbeats`).
     else if (
       message.round === 0 &&
       this.role.kind === 'leader' &&

@@ -84,7 +84,7 @@ export interface Heartbeat extends MessageHeader<'heartbeat'> {
  */
 export type QuarantineState = 'held' | 'rebuild' | 'installing';
 
-/** The driver chooses one of these states. The core reports `installing` by itself. */
+/** The quarantine states that the driver can set. Only the Raft core enters `installing`. */
 export type QuarantineMode = Exclude<QuarantineState, 'installing'>;
 
 /**
@@ -95,7 +95,7 @@ export type QuarantineMode = Exclude<QuarantineState, 'installing'>;
 export interface HeartbeatReply extends MessageHeader<'heartbeatReply'> {
   /** The sequence number of the heartbeat round that is being answered. */
   readonly round: number;
-  /** Only a quarantined member sets this field. With round 0, it reports its state without being asked. */
+  /** The sender's quarantine state, if any. In an unsolicited report of that state, `round` is 0. */
   readonly quarantine?: QuarantineState;
 }
 

@@ -142,7 +142,7 @@ export function readInstalledMarker(
 /** A replica has this marker while it is out of service because its state is damaged (D640). */
 export interface QuarantineMarker {
   readonly reason: string;
-  /** The quarantine began at this wall-clock time. */
+  /** The wall-clock time at which the quarantine began. */
   readonly sinceMs: number;
   /** True if the replica led its group at that time. */
   readonly wasLeader: boolean;

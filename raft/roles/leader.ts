@@ -100,7 +100,7 @@ export class Leader {
     for (const peer of this.replication.peers) advanceRebuild(this.replica, this.replication, peer);
     if (this.replica.quarantine !== undefined) this.passOnLeadership();
     if (this.transferTo !== noReplica && ++this.transferElapsedTicks >= options.electionTicks) {
-      // A quarantined leader serves nothing, so it makes way once an intact voter has its whole log.
+      // A quarantined leader serves no requests, so it steps down once an intact voter has its whole log.
       if (this.replica.quarantine !== undefined && this.hasSentTimeoutNow) return 'stepDown';
       // Abort the transfer after an election timeout and accept proposals again (thesis §3.10). It is safe if
       // the target still wins an election later.

@@ -21,7 +21,7 @@ import type { LogIndex, ReplicaId } from '../types.js';
 /** The progress of the rebuild of a quarantined follower, which rebuilds.ts explains. */
 export interface Rebuild {
   readonly phase: 'checking' | 'draining' | 'sending';
-  /** The phase waits for this index, which was the leader's last one when the phase began. */
+  /** The log index that this phase waits for: the leader's last index when the phase began. */
   readonly index: LogIndex;
   /** A member counts as running once it has answered a later heartbeat round than this one. */
   readonly round: number;
@@ -54,7 +54,7 @@ export class Progress {
   round = 0;
   /** The leader's last index when this learner's current catch-up round began (thesis §4.2.1). */
   catchUpIndex: LogIndex = 0;
-  /** The follower has reported this quarantine in its latest heartbeat reply. */
+  /** The quarantine state in the follower's latest heartbeat reply. */
   quarantine: QuarantineState | undefined;
   rebuild: Rebuild | undefined;
   /** The tick at which this learner's current catch-up round began. */

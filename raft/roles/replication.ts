@@ -321,7 +321,7 @@ export class Replication {
       this.replica.countDropped('roundFromTheFuture');
       return undefined;
     }
-    // A delayed reply must not hide a quarantine. The next round corrects one that has ended.
+    // Any reply can set the quarantine state, but only the reply to a newer round can clear it.
     if (message.quarantine !== undefined || message.round > peer.round)
       peer.quarantine = message.quarantine;
     peer.round = Math.max(peer.round, message.round);

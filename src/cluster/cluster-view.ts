@@ -30,7 +30,10 @@ export interface SlotOwner {
 const initialEpoch = 1;
 
 export class ClusterView {
-  /** Returns the leader that this node's replica follows, if that replica is quarantined. The node sets this function. */
+  /**
+   * Returns the leader known to the local replica of a shard, if that replica is quarantined. The node
+   * installs this callback.
+   */
   findLeaderOfQuarantined: (shard: ShardRecord['id']) => NodeId | undefined = () => undefined;
   /** The client addresses that seeds have reported and the topology does not have yet, by node id. */
   readonly movedNodes = new Map<number, string>();

@@ -25,7 +25,10 @@ export interface DecisionInput extends ClusterFacts {
   readonly reports: ReadonlyMap<GroupId, MembershipReport>;
   /** The timestamp to put into the commands, in Unix milliseconds. */
   readonly wallMs: number;
-  /** Maps each shard whose right replica is unknown to the nodes that an intact majority contradicts. */
+  /**
+   * Maps each shard whose correct replica is unknown to the nodes whose replicas differ from an intact
+   * majority.
+   */
   readonly disputedShards?: ReadonlyMap<number, readonly number[]>;
 }
 
@@ -105,7 +108,7 @@ function mayMoveDisputedData(
   { disputedShards, topology }: DecisionInput,
 ): boolean {
   if (disputedShards === undefined || disputedShards.size === 0) return false;
-  // An outvoted replica is still replaced once its node is lost or drained.
+  // A replica that differs from the majority is still replaced once its node is lost or drained.
   if (
     command.kind === 'replaceReplica' &&
     disputedShards.get(command.shard)?.includes(command.from)

@@ -124,7 +124,7 @@ export class MetadataService implements MetadataReplica {
     return this.group?.leaderNode !== undefined && !this.group.isQuarantined;
   }
 
-  /** The results of verification are empty unless this node has a metadata replica. */
+  /** The stored results of replica verification. They are empty on a node without a metadata replica. */
   get checks(): CheckResults {
     return this.machine?.checks ?? noCheckResults;
   }

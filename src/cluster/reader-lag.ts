@@ -22,7 +22,10 @@ type Learner = Pick<Group<unknown>, 'id' | 'leaderNode' | 'isRestoring' | 'readI
 
 interface LearnerState {
   readonly learner: Learner;
-  /** The monotonic time at which the learner was last known to be current, or else was opened. */
+  /**
+   * The monotonic time at which the learner was last known to be up to date. Initially, it is the time
+   * at which the learner was opened.
+   */
   currentAtMs: number;
   /** True if a probe has completed since the learner was opened, or began to install a snapshot. */
   hasCaughtUp: boolean;

@@ -114,7 +114,7 @@ export interface Overview extends Gathered {
   readonly faultTolerance: string;
   /** One sentence that gives the time of the last good backup. */
   readonly backups: string;
-  /** These sentences say when the replicas were last compared. They are empty before the first check. */
+  /** Display text that says when the replicas were last compared, or '' before the first check. */
   readonly verification: string;
   /** The disk usage, in percent, above which the page highlights a disk. */
   readonly diskPercentMax: number;

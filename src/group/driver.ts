@@ -57,7 +57,7 @@ export interface DriverOptions<R> {
   readonly raft: RaftOptions;
   /** The Raft state that was loaded from disk, or that of a new replica. */
   readonly state: RestoredState;
-  /** The replica has this marker if it was quarantined before the node started. */
+  /** The stored quarantine marker, if the replica was quarantined before the node started. */
   readonly quarantineMarker: QuarantineMarker | undefined;
   /**
    * True for the one initial member that campaigns at once, so that a new group need not wait for

@@ -131,7 +131,7 @@ function compareLogs(a: ReplicaListing, b: ReplicaListing): number {
   return b.lastTerm - a.lastTerm || b.lastIndex - a.lastIndex;
 }
 
-/** Among equal logs, a voter is preferred, because a shard must move off a read replica again. */
+/** Among equal logs, prefers a voter: a shard recovered on a read replica must be moved afterwards. */
 function compareSurvivors(a: ReplicaListing, b: ReplicaListing): number {
   const votes = ({ majorities, replica }: ReplicaListing): number =>
     Number(majorities.flat().includes(replica));

@@ -38,7 +38,7 @@ export class StateHashes<R> {
   private readonly completedHashes = new Map<LogIndex, ReplicaHash>();
   private readonly context: GroupContext<R>;
   private closed = false;
-  /** The hash of this index is the latest that has failed at a bad block, which must not stop the node (D634). */
+  /** The log index of the latest hash that hit a corrupt block, which must not stop the node (D634). */
   private badBlockIndex: LogIndex | undefined;
 
   constructor(context: GroupContext<R>) {

@@ -149,7 +149,7 @@ export class StoppedNode {
     return recoverReplica(recovered, this.engine, replicaPrefix(group, replica));
   }
 
-  /** Returns why a quarantined replica must not be the survivor (D643), or '' for any other replica. */
+  /** Explains why forced recovery must not use a quarantined replica (D643). Returns '' for others. */
   private async describeQuarantine({ group, replica }: RecoveredGroup): Promise<string> {
     const marker = await readQuarantineMarker(this.engine, replicaPrefix(group, replica));
     if (marker === undefined) return '';

@@ -144,7 +144,8 @@ export class ClusterAdmission {
     };
     const fetchStatus = (address: string): Promise<StatusReply> =>
       infrastructure.link.call(address, rpc.status, {}, { withinMs: statusTimeoutMs });
-    // This check runs beside those of a replacement, because each can take `statusTimeoutMs`.
+    // The disk check runs concurrently with the node replacement checks, because each can take
+    // `statusTimeoutMs`.
     const diskCheck =
       role === 'reader' ? checkReaderDisk(request, view.topology, fetchStatus) : undefined;
     const nodeId = await admitNode(joining, {

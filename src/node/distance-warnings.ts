@@ -1,7 +1,10 @@
 /** Warns of peers that are too far away for this node's election timeout. */
 import type { PeerState } from '../transport/transport.js';
 
-/** A leadership transfer and a follower's read each take up to two round trips, and end at the election timeout. */
+/**
+ * The election timeout must cover this many round trips, because a leadership transfer or a follower
+ * read can take that long, and is aborted at the election timeout.
+ */
 const roundTripsPerTimeoutMin = 2;
 /** The advised timeout leaves room for jitter and load as well. */
 const advisedRoundTrips = 5;

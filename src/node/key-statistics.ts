@@ -11,7 +11,7 @@ import { listedKeysMax } from '../slots/largest-keys.js';
 import { pinSlotMax } from '../slots/slot.js';
 import type { NodeComponents } from './components.js';
 
-/** The names in a reply to HotKeys have at most this size. Only very long keys reach it. */
+/** The maximum total size of the key names in a HotKeys reply. Only very long keys reach it. */
 const nameBytesMax = MiB;
 /** A node reads at most this many pages of big keys at once. */
 const runningPagesMax = 4;
@@ -78,7 +78,7 @@ export class KeyStatistics {
   }
 }
 
-/** Returns the prefixes of the keys that are both requested and readable. No prefix requests all keys. */
+/** Returns the key prefixes that are both requested and readable. An empty `requested` means all keys. */
 function narrowToReadable(requested: readonly Uint8Array[], access: UserPermissions): Uint8Array[] {
   const wanted = requested.length === 0 ? [noBytes] : requested;
   return [

@@ -127,7 +127,7 @@ export class NodeStatus {
     return this.components.shards.readerLag.longestLagMs;
   }
 
-  /** Lists the shards of which the topology gives this node a learner, because it is a read replica. */
+  /** Lists the shards for which the topology names this node as a read replica. */
   private listReaderShards(): readonly GroupId[] {
     const { view, infrastructure } = this.components;
     return view.topology.shards

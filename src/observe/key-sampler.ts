@@ -45,7 +45,7 @@ export interface SampleSink {
 export interface KeySamplerOptions {
   readonly clock: Pick<Clock, 'monotonicMs'>;
   readonly findShard: (key: Uint8Array) => number;
-  /** Longer keys cannot exist. They are ignored, which bounds the memory of the summary. */
+  /** The key size limit. The sampler ignores longer keys, which bounds its memory. */
   readonly keyBytesMax: number;
 }
 
@@ -104,7 +104,7 @@ export class KeySampler implements SampleSink {
   private current = new Summary();
   private previous = new Summary();
   private samplesInWindow = 0;
-  /** The mean distance between two samples, and so the weight of the next one. */
+  /** The mean number of operations per sample, which is also the weight of the next sample. */
   private period = 1;
   private operationsUntilSample = 1;
   /** The state of a xorshift generator. Its fixed seed keeps simulated nodes deterministic. */

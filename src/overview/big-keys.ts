@@ -22,7 +22,7 @@ import { iterateSlots } from '../slots/slot-spans.js';
 import { countNoun } from './format.js';
 
 const retryDelayMs = 200;
-/** Every other node would answer with these errors too. */
+/** The errors that are not retried, because every other node would return them too. */
 const finalCodes: readonly ErrorCode[] = ['KV_INVALID', 'KV_UNAUTHENTICATED', 'KV_FORBIDDEN'];
 
 export interface BigKeySearchOptions {
@@ -98,7 +98,7 @@ class BigKeySearch {
 
   private listUnfinishedSlots({ slots, pins }: TopologyReply): ReadonlyMap<number, number[]> {
     const { finishedSlots } = this;
-    // The keys of a pin that has ended before its search are back in their hash slot.
+    // If a pin was removed before its slot was searched, its keys are back in their hash slot.
     const pinSlots = new Set(pins.map(({ slot }) => slot));
     for (const { slot, hashSlot } of this.knownPins) {
       if (finishedSlots.has(slot) || pinSlots.has(slot)) continue;
@@ -139,7 +139,7 @@ class BigKeySearch {
       }
   }
 
-  /** Puts the nodes that have failed last. Among the others, the shard's preferred leader comes last. */
+  /** Orders a shard's nodes for querying: followers, the preferred leader, and then nodes that failed. */
   private sortReplicas({ shards, nodes }: TopologyReply, shard: number): readonly NodeInfo[] {
     return (shards.find(({ shardId }) => shardId === shard)?.nodes ?? [])
       .flatMap((id) => nodes.find(({ nodeId }) => nodeId === id) ?? [])

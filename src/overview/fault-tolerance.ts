@@ -74,7 +74,7 @@ function countToleratedByGroup(group: GroupOverview, domains: FailureDomains): n
   return tolerated;
 }
 
-/** Quarantined voters complete a majority, but a group also needs one voter that is in service. */
+/** Quarantined voters count towards the quorum, but a group also needs one voter that is in service. */
 function isUnavailable({ leader, replicas }: GroupOverview): boolean {
   const voters = leader?.status.voters ?? [];
   const running = voters.filter((node) => replicas.get(node)?.restoring === false);

@@ -24,7 +24,7 @@ export function withoutReaders(overview: ClusterOverview): ClusterOverview {
   return { ...overview, nodes: overview.nodes.filter(({ node }) => !isReadReplica(node)) };
 }
 
-/** Counts the shards of which the topology gives a read replica a learner. It returns 0 for other nodes. */
+/** Counts the shards that list `node` as a read replica. Returns 0 for a voting node. */
 export function countReaderShards(shards: readonly ShardInfo[], node: number): number {
   return shards.filter(({ readerNodes }) => readerNodes?.includes(node)).length;
 }

@@ -64,7 +64,7 @@ export interface ComparisonOptions extends Patience {
   readonly atIndex: number;
   readonly nodes: readonly number[];
   readonly checkReplica: (node: number, request: CheckReplicaRequest) => Promise<CheckReplicaReply>;
-  /** The comparison awaits this after each step, with the bytes that count against its rate. Rejecting ends it. */
+  /** The rate limiter, awaited after each step with the bytes to charge. A rejection ends the comparison. */
   readonly pace: (bytes: number) => Promise<void>;
 }
 
@@ -73,11 +73,11 @@ export interface Comparison {
   readonly roots: ReadonlyMap<number, HashTreeRoot>;
   /** Says why each node was left out, from the start or during the descent. */
   readonly errors: ReadonlyMap<number, string>;
-  /** These slots differ between replicas, or contradict their checksum or indexes on one. */
+  /** The slots that differ between replicas, or that do not match their checksum or indexes on a replica. */
   readonly slots: readonly number[];
-  /** These user keys differ. */
+  /** The user keys whose records differ between replicas. */
   readonly keys: readonly Uint8Array[];
-  /** These engine keys, without the replica's prefix, name the differing records. */
+  /** The engine keys of the differing records, without the replica's prefix. */
   readonly recordKeys: readonly Uint8Array[];
 }
 
@@ -172,7 +172,7 @@ class TreeDescent {
       if (replicas.every(({ reply }) => reply?.root)) return replicas;
       if (bytes === 0) await sleep(clock, pollIntervalMsMin);
       bytes = Math.max(...(await Promise.all(replicas.map((each) => this.step(each, request)))));
-      // The descent runs at full speed, because a damaged replica serves until it has ended.
+      // Only the root level is throttled, because a damaged replica serves until the comparison ends.
       await pace(depth === TreeDepth.root ? bytes : 0);
     }
   }

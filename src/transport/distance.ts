@@ -6,7 +6,7 @@
  * example, pings of 152, 150 and 900 ms give 150 ms.
  */
 
-/** The minimum is taken over this many pings, which last a minute. */
+/** The number of recent pings over which the minimum is taken. They span one minute. */
 const samplesMax = 120;
 /** Fewer pings than this give no estimate, because a starting node may answer all of them late. */
 const samplesMin = 10;
@@ -15,9 +15,9 @@ const samplesMin = 10;
  * delays all pings alike, whereas an overloaded node scatters them.
  */
 const steadyFactorMax = 1.25;
-/** The limits for a local network suffice below this round trip. */
+/** A round trip below this threshold counts as a local network, and gives a distance of 0. */
 const distanceMsMin = 20;
-/** No limit allows for a longer round trip than this. */
+/** The upper bound on the distance, and so on how far windows and timeouts are extended for it. */
 const distanceMsMax = 400;
 
 export class BaseRoundTrip {

@@ -6,7 +6,7 @@ import { bytes, startCluster, type RunningCluster } from '../processes/support/f
 import { QuorateCommand } from '../processes/support/quorate-command.js';
 import { useBrowser } from './tab.js';
 
-/** Each step of the load reads each key this often. */
+/** The number of reads of each key in one step of the load. */
 const readsByKey = { 'shop/sale': 400, secret: 100, 'shop/cart:17': 40, 'shop/stock': 20 };
 
 describe("the dashboard's hot keys and big keys", function () {

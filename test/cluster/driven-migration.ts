@@ -53,7 +53,7 @@ export class DrivenMigration {
   isTargetAway: () => boolean = () => false;
   /** Delay until the target replies. */
   targetMs = 0;
-  /** The most bytes of packed chunks that have awaited their replies at once. */
+  /** The peak total size of the packed chunks in flight. */
   peakBytesInFlight = 0;
   private bytesInFlight = 0;
   /** The target applies one request at a time, as its log would. */

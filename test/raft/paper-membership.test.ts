@@ -245,7 +245,7 @@ describe('Raft paper: a membership change', () => {
         member.acknowledge(4, lastIndex);
         return isVoter(inForce(member), replicaId(4));
       };
-      // The first acknowledgement only begins a round.
+      // The learner's first acknowledgement only begins a catch-up round.
       expect([0, 3, 2].map(isPromotedAfter)).to.deep.equal([false, false, true]);
     });
 

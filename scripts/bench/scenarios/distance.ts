@@ -21,7 +21,7 @@ import { median } from '../median.js';
 /** With a faster link, the CPU that the three nodes share would limit all transfers. */
 const link = { kilobitsPerSecond: 100_000, jitterMs: 1 };
 const linkBytesPerSecond = (link.kilobitsPerSecond * 1000) / 8;
-/** The network takes this process for a node with this id when it plays a distant client. */
+/** The node id that this process has in the simulated network when it acts as a distant client. */
 const distantClientId = 4;
 const distances: readonly Distance[] = [
   { between: [1, 2], roundTripMs: 10, ...link },
@@ -188,7 +188,10 @@ async function* measureMigration(cluster: LocalCluster): AsyncGenerator<Row> {
   yield ['its longest freeze', `${migration.freezeMsMax} ms`];
 }
 
-/** Lets node 3 miss some writes. The rate omits the first and last tenth of the transfer, and so the node's start. */
+/**
+ * Measures how fast node 3 catches up on missed writes. The first and last 10 % of the transfer are
+ * excluded, so that the node's startup time does not count.
+ */
 async function measureCatchUp(cluster: LocalCluster, mib: number): Promise<Row> {
   const countSnapshots = (): Promise<number> =>
     readMetric(cluster, 1, 'quorate_shard_snapshots_sent_total{shard="1"}');

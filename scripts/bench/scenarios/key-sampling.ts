@@ -16,9 +16,9 @@ import { startQuorateRedis } from '../stores/redis-server.js';
 
 /** Many evenly used keys are the worst case, because nearly every sample evicts a counter. */
 const keyCount = 100_000;
-/** One turn of the sampler passes over all keys this often. */
+/** The number of passes over all keys in one measurement of the sampler. */
 const samplerPasses = 20;
-/** The compactions after the initial writes get this long to end. */
+/** The maximum wait for compactions to finish after the initial writes. */
 const idleTimeoutMs = 5000;
 const loads = [
   { title: 'GET', depth: 1, calls: 20_000 },

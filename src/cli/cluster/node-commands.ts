@@ -197,7 +197,7 @@ overrides the server option --priority, also after a restart.`,
           node: parseNodeId(id),
           priority: parseInteger('priority', priority, 0, priorityMax),
         };
-        // A node of an earlier release does not know the command, and could not name the remedy.
+        // Check the cluster level here: an older node would reject the command without advising an upgrade.
         const { level } = await fetchTopology(client);
         ClusterFeatures.at(decodeClusterLevel(level)).require(
           'leaderPriority',

@@ -27,7 +27,7 @@ interface NodeHistory {
   readonly priority: number | undefined;
   isConnected: boolean;
   disconnections: Failures | undefined;
-  /** Lost leaderships count for each group, because the cause may lie in a single replica. */
+  /** Lost leaderships are counted per group, because the cause may lie in a single replica. */
   readonly lostLeaderships: Map<GroupId, Failures>;
 }
 

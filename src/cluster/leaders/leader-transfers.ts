@@ -42,7 +42,7 @@ export class LeaderTransfers {
   private readonly options: LeaderTransfersOptions;
   private readonly groups: ReadonlyMap<GroupId, LocalGroup>;
   private readonly failures: FailureHistory;
-  /** This map holds the node that each group last followed, or was last handed to. */
+  /** Each group's expected leader: its last known leader, or the target of its last transfer. */
   private readonly expectedLeaders = new WeakMap<LocalGroup, NodeId>();
   private isClosed = false;
 
@@ -53,7 +53,7 @@ export class LeaderTransfers {
     this.failures = new FailureHistory(options.clock);
   }
 
-  /** Samples the connections and the leaders, from which failures are counted. */
+  /** Records disconnections and lost leaderships in the failure history. */
   observe(topology: Topology): void {
     if (!usesPriorities(topology)) return;
     const { node: own, isConnected } = this.options;

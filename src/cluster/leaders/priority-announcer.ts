@@ -21,7 +21,7 @@ type Announcement =
   | { readonly kind: 'warn'; readonly warning: string }
   | { readonly kind: 'propose'; readonly command: CommandOf<'setPriority'> };
 
-/** Decides what a node does about its `--priority`, which is `option`. */
+/** Decides whether a node should store its `--priority` value (`option`) in the topology. */
 export function planAnnouncement(
   topology: Topology,
   node: number,

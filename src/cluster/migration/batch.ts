@@ -11,7 +11,10 @@ import type { MigrationSpec, SourceShard } from './spec.js';
  * for longer: at full load the p99 is 110 ms for 128 slots and 132 ms for 256.
  */
 const batchSlotsMax = 128;
-/** Between distant nodes, round trips take most of a freeze, so a batch may have more slots. */
+/**
+ * The slot limit of a batch between distant nodes. It is higher because round trips, and not the batch's
+ * size, then dominate the time for which the slots are frozen.
+ */
 const distantBatchSlotsMax = 512;
 const batchBytesMax = 2 * MiB;
 /**

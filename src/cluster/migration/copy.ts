@@ -49,7 +49,7 @@ export const noChunks: Chunks = { steps: [], bytes: 0, records: 0 };
 export class MigrationCopy {
   private readonly options: MigrationCopyOptions;
   private readonly packedScan: PackedScan;
-  /** The factor for the size of a chunk that is not packed, and for the lag that allows a freeze. */
+  /** The multiplier for the size of unpacked chunks and for `freezeLagMax`: 1 or `distantScale`. */
   private scale = 1;
   private cautiousRoundsLeft = 0;
   private catchUpRounds = 0;

@@ -310,7 +310,7 @@ export class MigrationDriver {
     return true;
   }
 
-  /** Reads the chunks that travel with `importBegin`. A parallel scan waits for that request, so it stays small. */
+  /** Reads the chunks sent with `importBegin`. They are kept small if a parallel scan waits for them. */
   private readFirstChunks(spec: MigrationSpec, slots: readonly Slot[]): Promise<Chunks> {
     if (!this.canScanInParallel(spec, slots))
       return this.copy.readNextChunks(slots, spec.bytesPerSecond);
@@ -330,7 +330,7 @@ export class MigrationDriver {
       distanceMs: spec.distanceMs,
       getBytesPerSecond: () => {
         const current = this.getActiveSpec();
-        // After another leader's term, or a refusal by the target, `advance` must decide again.
+        // If the leadership has changed or the target has refused a slot, `advance` must decide again.
         const isUnchanged =
           shard.leadership === this.caughtUpLeadership &&
           slots.every((slot) => this.target.getSlotMigration(slot) !== undefined);

@@ -1,4 +1,4 @@
-/** Converts the stored results of checks into the findings of the status. */
+/** Converts the stored results of replica verification into `CheckFinding` messages for status replies. */
 import type { CheckFinding } from '../../../proto/messages.js';
 import type { CheckRecord } from '../../meta/commands/check-schema.js';
 import { repairMemoryMs } from './group-check.js';

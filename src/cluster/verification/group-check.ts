@@ -28,7 +28,10 @@ import type { ClusterView } from '../cluster-view.js';
 import type { MetadataService } from '../metadata-service.js';
 import { decideVerdict, forbidsMoves, type DamageVerdict, type Evidence } from './verdict.js';
 
-/** A second difference within this time after a repair points to a bug. A resolved one is shown for as long. */
+/**
+ * How long a repair is remembered. If replicas differ again within this time, a bug is likely. The
+ * status also shows a resolved difference for this long.
+ */
 export const repairMemoryMs = 86_400_000;
 const stallMsMax = 20_000;
 
@@ -57,7 +60,7 @@ export interface CheckServices {
 
 export interface CheckJob {
   readonly group: GroupOverview;
-  /** The group's stored result dates from before this check. */
+  /** The stored result of the group's previous check. */
   readonly record: CheckRecord;
   /** Limits the rate of reading. It rejects once this node no longer leads the metadata group. */
   readonly pace: (bytes: number) => Promise<void>;
@@ -126,7 +129,10 @@ export class GroupCheck {
     });
   }
 
-  /** The metadata group is small, and has neither slots nor checksums, so its flat hashes are compared. */
+  /**
+   * Compares the metadata replicas by one hash of their whole state. The group needs no hash tree,
+   * because it is small and has neither slots nor checksums.
+   */
   private async compareMetadata(nodes: readonly number[], atIndex: number): Promise<Comparison> {
     const { clock, callNode } = this.services;
     const roots = new Map<number, HashTreeRoot>();
@@ -279,7 +285,10 @@ export class GroupCheck {
     await this.store(difference, collections, requestMs);
   }
 
-  /** Runs the deep check on the shard's leader. If that ends early without a finding, the last result stays. */
+  /**
+   * Checks the consistency of collections on the shard's leader (the deep check). If the check ends
+   * early without finding damage, the previous result is kept.
+   */
   private async checkCollections(): Promise<CheckRecord['collections']> {
     const { callLeader, log } = this.services;
     const { group, record, pace } = this.job;

@@ -20,10 +20,13 @@ export interface CheckedReplica {
 export interface Evidence {
   readonly replicas: readonly CheckedReplica[];
   readonly hasMixedVersions: boolean;
-  /** Says what was repaired within the last day, if a difference would be a new one since then. */
+  /** The kind of replica last repaired, if a difference now would count as a recurrence of damage. */
   readonly recentRepair: 'voter' | 'learner' | undefined;
   readonly isAutopilotOn: boolean;
-  /** An operator's request overrides the three fields above. Its `fromNode`, unless 0, replaces the majority. */
+  /**
+   * An operator's repair request, which overrides the three fields above. If `fromNode` is not 0, that
+   * node's replica is taken as correct, regardless of the majority.
+   */
   readonly request: { readonly fromNode: number } | undefined;
 }
 

@@ -20,9 +20,12 @@ import { listFindings } from './findings.js';
 import { describeVoters, GroupCheck, type CheckServices } from './group-check.js';
 import { forbidsMoves } from './verdict.js';
 
-/** A replica reads at this rate, unless the cluster is too large to be checked in time that way. */
+/** The minimum read rate of a check. The rate is raised if the cluster could not be checked in time. */
 const bytesPerSecondMin = 8 * MiB;
-/** The rate lets the stored bytes be read this often per interval. Indexes and the deep check need the rest. */
+/**
+ * The read rate is sized for this many passes over the stored data per check interval, which leaves time
+ * to check indexes and collections too.
+ */
 const passesPerInterval = 4;
 /** A group's first check waits this long after an election, so that a new or upgraded cluster can settle. */
 const firstCheckDelayMs = 600_000;
@@ -34,7 +37,7 @@ const repairRetryDelayMs = 5000;
 const recheckDelayMs = 3_600_000;
 /** While the schedule is held up, the nodes are asked for their status at this interval. */
 const blockedPollMs = 10_000;
-/** For this long after a request or the start of a rebuild, the status is polled in every round of the controller. */
+/** How long the status is polled on every controller tick after a repair request or a rebuild's start. */
 const closeWatchMs = 60_000;
 const pauseBetweenChecksMs = 100;
 
@@ -85,7 +88,10 @@ export class Verifier {
     this.tenure = undefined;
   }
 
-  /** Maps each shard whose right replica is unknown to the nodes that an intact majority contradicts. */
+  /**
+   * Maps each shard whose correct replica is unknown to the nodes whose replicas differ from an intact
+   * majority.
+   */
   get disputedShards(): ReadonlyMap<number, readonly number[]> {
     const disputed = new Map<number, readonly number[]>();
     for (const id of this.listGroups()) {
@@ -197,7 +203,8 @@ export class Verifier {
     const repairs = ready
       .filter((group) => this.needsRepair(group))
       .sort((a, b) => this.measureAgeMs(b.id) - this.measureAgeMs(a.id));
-    // A difference that persists must not starve the other groups, so it goes first only after a change.
+    // A group that needs repair has priority only if its situation has changed since its last check.
+    // Otherwise a persistent difference would starve the other groups.
     const changed = repairs.find(
       (group) => tenure.delays.get(group.id)?.situation !== this.describeSituation(group),
     );
@@ -242,7 +249,7 @@ export class Verifier {
           return `the replica of ${nameGroups([id])} on node ${node} is not in service`;
       }
     }
-    // Moves may go on for days, so a check gives way to them only for half an interval.
+    // Replica moves and migrations can last days, so they delay a check by at most half an interval.
     if (this.measureAgeMs(oldest) >= 1.5 * this.everyMs) return '';
     if (runningReplacements(topology).length > 0) return 'replicas are being moved';
     return topology.migrations.some(({ state }) => state === 'running')
@@ -269,7 +276,7 @@ export class Verifier {
       const hasAllVoters = group.leader?.status.voters.every(
         (node) => group.replicas.get(node)?.restoring === false,
       );
-      // The return of a missing voter changes the situation, so an early retry would only repeat the scan.
+      // Retry early only if no voter is missing. The return of a missing voter triggers a check anyway.
       if (hasAllVoters === true)
         delayMs = this.needsRepair(group) ? repairRetryDelayMs : retryDelayMs;
     }

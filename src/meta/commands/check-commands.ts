@@ -12,9 +12,9 @@ import {
 import { rejected, unchanged, type CommandEffect } from './effect.js';
 
 export interface CheckResults {
-  /** The cluster has completed this many checks. */
+  /** The total number of completed checks. */
   readonly checks: number;
-  /** The checks have found this many differences. One that several checks see counts once. */
+  /** The total number of differences found. A difference seen by several checks counts once. */
   readonly differences: number;
   /** Holds the last result of each group. A removed shard keeps its entry until the next command. */
   readonly records: ReadonlyMap<number, CheckRecord>;
@@ -23,9 +23,9 @@ export interface CheckResults {
 export const noCheckResults: CheckResults = { checks: 0, differences: 0, records: new Map() };
 export const uncheckedRecord: CheckRecord = { checkedMs: 0, repairedMs: 0 };
 
-/** The stored results have keys with this prefix. */
+/** The key prefix of the stored check results. */
 export const checkKeysStart = 'checks/';
-/** The keys of the stored results all sort before this one. */
+/** The exclusive upper bound of the keys of the stored check results. */
 export const checkKeysEnd = 'checks0';
 const totalsKey = `${checkKeysStart}totals`;
 

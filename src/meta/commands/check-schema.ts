@@ -3,7 +3,7 @@ import { z } from 'zod';
 
 /** A stored result names at most this many keys. */
 export const storedKeysMax = 16;
-/** A longer key is stored with only this many of its first bytes. */
+/** The maximum length of a key in a stored result. Longer keys are truncated. */
 export const storedKeyBytesMax = 256;
 
 const countSchema = z.number().int().nonnegative();
@@ -36,24 +36,24 @@ const differenceSchema = z
     wasLeader: z.boolean(),
     slots: idsSchema,
     keys: keysSchema,
-    /** The difference entered its state at this Unix time. */
+    /** The Unix time at which `state` last changed. */
     sinceMs: countSchema,
   })
   .readonly();
 
 const resultFields = {
   difference: differenceSchema.exactOptional(),
-  /** The deep check has found this many damaged collections, of which it names the first. */
+  /** The number of damaged collections that the deep check found, and the keys of the first few. */
   collections: z.strictObject({ count: countSchema, keys: keysSchema }).readonly().exactOptional(),
 };
 
 export const checkRecordSchema = z
   .strictObject({
-    /** The last check ended at this Unix time, which is 0 before the first one. */
+    /** The Unix time at which the last check ended, or 0 before the first check. */
     checkedMs: countSchema,
-    /** The last rebuild of a replica was ordered at this Unix time, which is 0 if there was none. */
+    /** The Unix time at which a replica's rebuild was last requested, or 0 if none was. */
     repairedMs: countSchema,
-    /** An operator's `shard repair` stays here until a check has answered it. */
+    /** The pending `quorate shard repair` request. It is cleared once a check has handled it. */
     request: z
       .strictObject({ atMs: countSchema, fromNode: countSchema })
       .readonly()
@@ -70,7 +70,7 @@ export const checkCommandSchemas = [
     kind: z.literal('recordCheck'),
     group: countSchema,
     ...resultFields,
-    /** The check answers the operator's request with this time, or none if it is 0. */
+    /** The `atMs` of the repair request that this check has handled, or 0 if there was none. */
     requestMs: countSchema,
     nowMs: countSchema,
   }),
@@ -78,7 +78,7 @@ export const checkCommandSchemas = [
   z.strictObject({
     kind: z.literal('requestRepair'),
     shard: countSchema,
-    /** The replica on this node is taken to be right. With 0, the majority decides. */
+    /** The node whose replica is taken as correct, or 0 to let the majority decide. */
     fromNode: countSchema,
     nowMs: countSchema,
   }),

@@ -73,7 +73,7 @@ export interface ClientState {
   database: number;
   /** True after READONLY, which lets followers serve the client's reads. */
   readsReplicas: boolean;
-  /** CLIENT STALENESS sets this level. Reads get it through `findStaleLevel`. */
+  /** The staleness bound set by CLIENT STALENESS. Reads must look it up through `findStaleLevel`. */
   staleLevel: StaleLevel | undefined;
   readonly subscriptions: Subscriptions;
   readonly tracking: ClientTracking;

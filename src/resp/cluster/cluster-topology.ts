@@ -46,7 +46,7 @@ export interface ClusterNode extends Address {
 
 /** A read replica, which has the keys of all masters. */
 export interface Replica extends ClusterNode {
-  /** The replica names this master wherever Redis allows only one. It is undefined if none is reachable. */
+  /** The master reported in replies that allow only one per replica. Undefined if none is reachable. */
   readonly master: Master | undefined;
 }
 

@@ -104,7 +104,7 @@ export class SentinelGroup implements SentinelView {
     let sinceMs = this.options.own.servingSinceMs;
     // A node that is cut off cannot tell which of the others serve.
     if (sinceMs === undefined || !this.hasPolledAll) return { ...master, isDown: true };
-    // A read replica is no candidate, so it prefers any member that serves.
+    // A read replica cannot be the master, so it ranks itself behind every node that is serving.
     if (this.describeReplication().kind === 'replica') sinceMs = Infinity;
     for (const [node, { plainAddress, servingSinceMs }] of this.members) {
       const isOlder =

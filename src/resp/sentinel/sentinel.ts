@@ -78,7 +78,7 @@ export class Sentinel implements SentinelView {
   private failedChecks = 0;
   /** The other sentinels at the previous successful check, by node id. */
   private previous: ReadonlyMap<number, SentinelInstance> = new Map();
-  /** A read replica keeps naming this master while it is reachable, so that clients need not move. */
+  /** The master that this read replica reports. It is kept while reachable, so clients need not move. */
   private namedMaster: SentinelInstance | undefined;
   private stopChecks: Cancel = () => undefined;
 

@@ -95,7 +95,7 @@ const plainLeaderWaitMs = 9000;
 /** A snapshot read with larger values is left to a job, which enforces the size limits of replies. */
 const snapshotBytesMax = 4 * MiB;
 
-/** Clients choose their bounds on staleness, so at most this many batchers are kept for them. */
+/** The maximum number of cached batchers for stale reads. Each staleness bound of a client needs one. */
 const staleBatchersMax = 64;
 
 type AppliedOutcome<T extends WriteOutcome> = Exclude<T, { readonly kind: 'failed' }>;

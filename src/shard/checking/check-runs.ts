@@ -29,7 +29,7 @@ const pollWaitMs = 500;
 const findingsPerPollMax = 50;
 /** A run rests for as long as it has worked, but no longer than this. */
 const restMsMax = 50;
-/** A run in the background rests this many times as long, because nobody waits for it. */
+/** A background check pauses this many times longer than a foreground one, because nobody waits for it. */
 const backgroundRestFactor = 9;
 
 export interface CheckProgress {

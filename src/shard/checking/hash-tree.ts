@@ -44,7 +44,7 @@ import {
 
 /** A step ends after it has read this much, so that other tasks get the thread. */
 const stepBytes = MiB;
-/** A slot counts as this many bytes besides its records, because a shard may have thousands of empty ones. */
+/** The fixed cost in bytes charged for each slot, because a shard may have thousands of empty slots. */
 const slotBytes = 64;
 const bitsPerLevel = 10;
 /** The leaves of one reply carry engine keys up to this total size. Further leaves have only a hash. */
@@ -76,11 +76,11 @@ interface StepInput {
 
 interface StepOutput {
   readonly bytes: number;
-  /** The level is undefined until enough steps with the same query have run. */
+  /** The requested level of the tree, or undefined if the query needs more steps. */
   readonly level: TreeLevel | undefined;
 }
 
-/** Each step continues to compute the level of its query. Another query discards an unfinished one. */
+/** Runs one step of computing the queried tree level. A different query discards an unfinished level. */
 export const stepHashTree: ScanTask<StepInput, StepOutput> = {
   module: import.meta.url,
   name: 'stepHashTree',
@@ -229,7 +229,10 @@ class HashTree {
     return nodes;
   }
 
-  /** Names the user key of each leaf. An element knows only its collection's id, so values are searched for it. */
+  /**
+   * Adds the user key to each leaf. The record of a collection element holds only the collection's id,
+   * so the value records are searched for that id.
+   */
   private *addUserKeys(leaves: HashTreeNode[], slots: readonly number[]): MeteredRead<void> {
     const { prefix } = this.state;
     const leavesByCollection = new Map<string, HashTreeNode[]>();

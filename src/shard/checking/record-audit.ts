@@ -26,7 +26,10 @@ import {
 import type { SlotState } from '../migration/slot-state.js';
 import { deriveScoreKey } from '../values/element-codec.js';
 
-/** A long read yields the bytes that it has just read, so that its caller can suspend it. */
+/**
+ * A long read as a generator, which yields the number of bytes just read so that its caller can pause
+ * it.
+ */
 export type MeteredRead<T> = Generator<number, T, void>;
 
 /** A point lookup needs a seek, so it counts as this many bytes of a sequential read. */
@@ -39,9 +42,9 @@ export function addKeyToChecksum(checksum: number, key: Uint8Array): number {
 }
 
 export class RecordAudit {
-  /** The slot has this many values that keep their elements in separate records. */
+  /** The number of collections in the slot: values that keep their elements in separate records. */
   collections = 0;
-  /** This checksum covers the slot's user keys, for the comparison with the key index. */
+  /** The checksum of the slot's user keys, which is compared with that of the key index. */
   keysChecksum = 0;
   private readonly prefix: Uint8Array;
   private readonly stored: SlotTotals;

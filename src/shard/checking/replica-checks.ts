@@ -15,7 +15,7 @@ import { pinSlotMax } from '../../slots/slot.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { stepHashTree, type ScannedState, type TreeQuery } from './hash-tree.js';
 
-/** A replica keeps at most this many scans open: that of the schedule, and that of an operator. */
+/** The maximum number of open scans per replica: one for a scheduled check, and one for an operator's. */
 const openScansMax = 2;
 /** A scan is closed if nobody reads it for this long, because it keeps deleted data on the disk. */
 export const scanIdleMsMax = 60_000;

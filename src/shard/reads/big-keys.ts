@@ -111,7 +111,7 @@ class PageSearch {
     return Math.max(this.request.bytesMin, this.largest.bytesMin);
   }
 
-  /** Puts the slot that the previous page has begun first, and then the others by descending size. */
+  /** Orders the slots: first the one that the previous page left unfinished, then by descending size. */
   private sortSlots(): readonly Slot[] {
     const { slots, resumeSlot, resumeKey } = this.request;
     const { live } = this.source.machine;

@@ -10,7 +10,7 @@ import type { Group, ReadOutcome } from '../../group/group.js';
 import type { Clock } from '../../runtime/clock.js';
 import { notAppliedError } from '../../runtime/errors.js';
 
-/** A round that takes this long is late. The time is half of the client library's first attempt. */
+/** The maximum wait for a ReadIndex round. It is half the timeout of the client library's first attempt. */
 export const lagWaitMsMax = 1000;
 
 /** A read replica gives this answer to a read while it lags. `Router` then passes the read to the leader. */
@@ -29,9 +29,9 @@ interface WaitingRead {
 export class ReaderRounds {
   private readonly group: Pick<Group<unknown>, 'readIndex'>;
   private readonly clock: Clock;
-  /** These reads wait for their rounds, in the order of their arrival. */
+  /** The reads that are waiting for a ReadIndex round, oldest first. */
   private readonly waitingReads = new Set<WaitingRead>();
-  /** This many reads have gone to the leader, and their rounds have not ended yet. */
+  /** The number of reads that were forwarded to the leader and whose ReadIndex round is still pending. */
   private lateCount = 0;
   private hasTimer = false;
   private isRefreshing = false;

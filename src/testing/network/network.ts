@@ -26,7 +26,7 @@ export interface Link {
 /** The latency and bandwidth of one direction of a link. */
 export interface LinkShape extends Link {
   readonly delayMs: number;
-  /** The most random delay that is added to `delayMs`. */
+  /** The maximum random delay that is added to `delayMs`. */
   readonly jitterMs: number;
   /** The bandwidth that the link's connections share, or Infinity. */
   readonly kilobitsPerSecond: number;
@@ -67,7 +67,7 @@ export interface Network {
 
 /** A network that can also simulate distance. */
 export interface ShapedNetwork extends Network {
-  /** Gives these links their shapes, and removes the shapes of all others. */
+  /** Sets the latency and bandwidth of these links, and removes such limits from all other links. */
   shape(links: readonly LinkShape[]): Promise<void>;
 }
 

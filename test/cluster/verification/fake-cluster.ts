@@ -27,7 +27,7 @@ export class FakeCluster {
   readonly engine = new MemoryEngine();
   readonly machine = this.createMachine();
   readonly isLeader = true;
-  /** The replicas in this set have another hash. A replica is named by its group and node, as in `1@3`. */
+  /** The replicas whose hash differs from the rest, each as `group@node`, such as `1@3`. */
   readonly differing = new Set<string>();
   readonly quarantines = new Map<string, { readonly rebuildRequested: boolean }>();
   readonly stoppedNodes = new Set<number>();

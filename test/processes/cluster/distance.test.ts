@@ -1,4 +1,4 @@
-/** Runs real nodes in three zones. The tests on the manual clock count their round trips. */
+/** Runs real nodes in three distant zones. Round trips are counted by other tests, on the manual clock. */
 import { expect } from 'chai';
 import { connect, QuorateClient } from '../../../src/client/index.js';
 import { processClock } from '../../../src/runtime/clock.js';

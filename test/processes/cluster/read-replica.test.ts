@@ -57,7 +57,7 @@ describe('a cluster with a read replica', function () {
   });
 
   it('D666: fails no write and finishes a split while it is paused, partitioned or killed', async () => {
-    // Small shares keep the splits short.
+    // Each split moves only a few slots, so that it finishes quickly.
     const split = (first: number): Command => ({
       kind: 'splitShard',
       shard: 1,

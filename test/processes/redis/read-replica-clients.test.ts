@@ -125,7 +125,7 @@ describe('the clients of a read replica', function () {
       expect(await writer.hget('hash', 'field')).to.equal(port);
       const redis = openRedis(reader[port]);
       await redis.call('CLIENT', 'STALENESS', 60_000);
-      // The reader also runs rounds in the background, but the 21 reads would add one each.
+      // Background ReadIndex rounds also raise the metric, but 21 linearizable reads would add one each.
       await running.cluster.waitFor('reads without rounds', 30_000, async () => {
         const before = await readMetric(reader, 'shard_reads_total');
         let found: unknown[] = [];

@@ -21,7 +21,7 @@ export interface Servers {
   countTransactions(): Promise<number>;
   /** Returns the number of keys, or of queries for elements, that rounds have read from local replicas. */
   countLocalReads(kind: 'keys' | 'queries'): Promise<number>;
-  /** Makes the cluster verify its replicas every few seconds, and so in many of the states that the cases leave. */
+  /** Verifies the replicas every few seconds, so that checks cover many states left by the test cases. */
   startChecks(): Promise<unknown>;
   /** Waits until every group has been checked, and returns the sum of the differences that the nodes report. */
   countDifferences(): Promise<number>;

@@ -36,7 +36,7 @@ export interface NodeRunOptions {
   readonly newCompanion?: (world: NodeWorld, operator: NodeOperator) => Companion;
 }
 
-/** A companion adds its own actions to a run of any kind. */
+/** A script that runs alongside any kind of simulation and adds its own actions. */
 export interface Companion {
   /** True if the state hashes of replicas may differ until `play` has ended. */
   readonly damagesReplicas: boolean;

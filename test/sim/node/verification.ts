@@ -43,7 +43,7 @@ export function checkIntactReplicas(
       if (marker) throw new Error(`a false quarantine: ${marker.reason}`);
     }
     counts.checks += checks;
-    // The last checks of a run wait for logs that no longer grow.
+    // Stop verification: it appends entries, and the run's final assertions wait for idle logs.
     await setCheckInterval(operator, 0);
   };
   return { damagesReplicas: false, play };

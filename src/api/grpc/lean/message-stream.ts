@@ -29,7 +29,7 @@ const messagesPerTick = 256;
 const sharedBytesMin = KiB;
 /** A stream asks for a wider flow-control window after a message of this size. Smaller ones rarely fill the window. */
 const bulkMessageBytes = 16 * KiB;
-/** The window of such a stream grows by this much, if the request budget has room for it. */
+/** The bytes added to a bulk stream's flow-control window, if the request budget has room for them. */
 const extraWindowBytes = 4 * MiB;
 
 export interface MessageStreamOptions {

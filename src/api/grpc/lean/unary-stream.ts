@@ -16,7 +16,10 @@ import { recordValueBytesMax } from '../../../config/limits.js';
 const overloadResponse = encodeTrailersOnlyResponse(toStatusTrailers(overloadError));
 /** A request gets a wider flow-control window once this much of it has arrived. */
 const largeRequestBytes = 256 * KiB;
-/** The window of a large request grows by this much. That takes no memory, because a unary call never withholds its window. */
+/**
+ * The bytes added to a large request's flow-control window. This costs no extra memory, because a unary
+ * call never applies backpressure.
+ */
 const extraWindowBytes = 15 * MiB;
 
 interface UnaryStreamOptions {
