@@ -163,7 +163,8 @@ describe('the Helm chart', function () {
   });
 
   it('adds read replicas that join through the voters, and changes nothing else', async () => {
-    const common = 'serviceMonitor.enabled=true,service.type=LoadBalancer,options.leases=true';
+    const common =
+      'serviceMonitor.enabled=true,service.type=LoadBalancer,options.leases=true,options.instances=2';
     const manifests = await renderChart(common, readerValues);
     const added = manifests.filter(({ metadata }) => metadata.name.includes('-reader'));
     expect(manifests.filter((each) => !added.includes(each))).to.eql(
@@ -179,20 +180,20 @@ describe('the Helm chart', function () {
     const { spec } = findStatefulSet(added);
     expect(spec).to.nested.include({
       replicas: 2,
+      'template.spec.containers[0].args[1]': '--role=reader',
       'volumeClaimTemplates[0].spec.resources.requests.storage': '90Gi',
     });
     const variables = spec.template.spec.containers.flatMap(({ env }) => env);
     const [voter] = await readChartWorkloads(common);
     expect(Object.fromEntries(variables.map(({ name, value }) => [name, value])))
       .to.include({
-        QUORATE_ROLE: 'reader',
         QUORATE_ZONE: 'far',
         QUORATE_LEASES: 'true',
         QUORATE_CLUSTER_ID: 'db-quorate',
         QUORATE_SEEDS: voter?.env['QUORATE_SEEDS'],
         QUORATE_ADVERTISE_HOST: `$(POD_NAME).${spec.serviceName}.shop.svc.cluster.local`,
       })
-      .and.not.to.have.property('QUORATE_BOOTSTRAP');
+      .and.not.to.have.any.keys('QUORATE_BOOTSTRAP', 'QUORATE_INSTANCES');
   });
 
   it('passes the schedule to backup run, and rejects a directory without a volume', async () => {

@@ -65,9 +65,7 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- if .Values.tls.secretName -}}
 {{- $_ := set $options "tls" "/etc/quorate/tls" -}}
 {{- end -}}
-{{- if .isReader -}}
-{{- $_ := set $options "role" "reader" -}}
-{{- else if .Values.bootstrap.enabled -}}
+{{- if and .Values.bootstrap.enabled (not .isReader) -}}
 {{- $_ := set $options "bootstrap" true -}}
 {{- if eq (toString .Values.bootstrap.shards) "auto" -}}
 {{- /* After a rollback, version 0.4.0 ignores this variable, but would reject auto in the option itself. */ -}}
@@ -82,6 +80,9 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- end -}}
 {{- range $flag, $value := .Values.options -}}
 {{- $_ := set $options $flag $value -}}
+{{- end -}}
+{{- if .isReader -}}
+{{- $options = omit $options "instances" "priority" -}}
 {{- end -}}
 - name: POD_NAME
   valueFrom:
