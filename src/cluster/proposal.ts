@@ -21,6 +21,7 @@ import {
 import { listOpenMigrations } from '../meta/topology/migrations.js';
 import { decodePinKey, describePin, findPinByKey } from '../meta/topology/pins.js';
 import type { SpaceFigures } from '../meta/topology/placement.js';
+import { getSettingVersion } from '../meta/topology/settings.js';
 import type { Topology } from '../meta/topology/topology.js';
 import { findDatabase, getDatabasePrefix } from '../slots/databases.js';
 import { completeInit, placeNewShards } from './autopilot/new-shards.js';
@@ -216,8 +217,15 @@ function withInitialLevel(
     needs: requiredCommandVersion(plain),
   });
   if (error !== undefined) throw error;
-  if (hasFeature(level, 'autopilot')) return completeInit({ ...command, level });
-  return level > baseClusterLevel ? { ...plain, level } : plain;
+  if (!hasFeature(level, 'autopilot'))
+    return level > baseClusterLevel ? { ...plain, level } : plain;
+  // An older node would reject a setting that it does not know, while the newer ones would accept it.
+  for (const name of Object.keys(command.settings ?? {})) {
+    const needs = getSettingVersion(name);
+    const tooNew = checkClusterLevel(`the setting ${name}`, { has: level, needs });
+    if (tooNew !== undefined) throw tooNew;
+  }
+  return completeInit({ ...command, level });
 }
 
 /** Throws an error that lists the nodes that are disconnected or do not support `level`. */

@@ -77,6 +77,14 @@ describe('D16: checks by the metadata leader before it proposes a command', () =
     expect(silent.message).to.contain('node 3 is not connected').and.not.contain('node 2');
   });
 
+  it('creates no cluster with a setting that one of its nodes does not know', () => {
+    const init = { ...initOf(firstNodes(2)), settings: { checkEveryMs: 0 } };
+    expect(refusal(init, emptyTopology, { 1: 7, 2: 6 }).message).to.contain(
+      'checkEveryMs needs cluster level 7',
+    );
+    expect(proposed(init, emptyTopology, { 1: 7, 2: 7 }).command).to.include({ level: 7 });
+  });
+
   it('rejects an address that other nodes cannot connect to', () => {
     const bad = ['0.0.0.0:7400', '0:7400', '[::]:7400', 'node-1:0'];
     for (const clientAddress of bad) {
