@@ -42,7 +42,7 @@ export interface SlowOptions {
   readonly kilobitsPerSecond?: number | undefined;
   /** The time that every byte needs to reach another node. Default: 0. */
   readonly delayMs?: number | undefined;
-  /** The most random delay that is added to `delayMs`. Bytes still arrive in order. Default: 0. */
+  /** The maximum random delay that is added to `delayMs`. Bytes still arrive in order. Default: 0. */
   readonly jitterMs?: number | undefined;
 }
 

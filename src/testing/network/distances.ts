@@ -8,7 +8,7 @@ export interface Distance {
   readonly between: readonly [number, number];
   /** The round-trip time. Each direction takes half of it. */
   readonly roundTripMs: number;
-  /** The most random delay that is added in each direction. Default: 0. */
+  /** The maximum random delay that is added in each direction. Default: 0. */
   readonly jitterMs?: number | undefined;
   /** The bandwidth of each direction, which all its connections share. Default: no limit. */
   readonly kilobitsPerSecond?: number | undefined;
