@@ -61,6 +61,11 @@ export interface WriteOptions {
   readonly scrubbedUntilMs?: number;
   /** The earlier backups that version 0.4.0 has found damaged, to store in the manifest. */
   readonly damagedBackups?: readonly string[];
+  /**
+   * The last time at which a replica was known to be damaged, in Unix milliseconds. An older base is not
+   * used, because it may hold damaged records in slots that look unchanged.
+   */
+  readonly lastDamageMs?: number;
   /** Overrides the default sizes of pack files and of their blocks. */
   readonly sizes?: PackSizes;
   /**
@@ -120,7 +125,7 @@ async function runAttempt(
   try {
     options.onBegun?.(attempt.id);
     await attempt.markPending();
-    const work = readBaseManifest(repository, cut, options.since).then(async (base) => {
+    const work = readBaseManifest(repository, cut, options).then(async (base) => {
       await attempt.probeStore();
       return new BackupWriter(repository, { attempt, base }, cut, options).run();
     });
@@ -152,7 +157,7 @@ async function rejectOnAbort(
 async function readBaseManifest(
   repository: BackupRepository,
   cut: Cut,
-  since: string | undefined,
+  { since, lastDamageMs = 0 }: WriteOptions,
 ): Promise<Manifest | undefined> {
   if ((await repository.listCompleteBackups()).length === 0) return undefined;
   // A full backup needs a manifest only to compare the clusters, so it can skip damaged ones (D410).
@@ -162,7 +167,7 @@ async function readBaseManifest(
       : await repository.read(since);
   if (manifest === undefined) return undefined;
   if (isSameCluster(manifest, { ...cut, slots: cut.sources.map(({ metadata }) => metadata) }))
-    return since === undefined ? undefined : manifest;
+    return since === undefined || manifest.takenMs < lastDamageMs ? undefined : manifest;
   const [stored, own] = [manifest, cut].map(({ identity, clusterId }) => identity ?? clusterId);
   const remedy =
     manifest.clusterId === cut.clusterId

@@ -458,6 +458,7 @@ export class QuorateNode {
       status: (_request, _forwarded, access) => ({
         ...this.readStatus(),
         verification: describeVerificationFor(access, this.verifier, components) ?? null,
+        lastDamageMs: components.metadata.checks.lastDamageMs || null,
         autopilot: this.controller.describeAutopilot() ?? null,
         cpuLoad: this.cpuLoad.read() ?? null,
         hotKey: keyStatistics.sampler.describeHottest() ?? null,

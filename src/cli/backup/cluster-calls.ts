@@ -20,6 +20,12 @@ export function createClusterAccess(client: QuorateClient): ClusterAccess {
   };
 }
 
+/** Returns the last time at which a replica was known to be damaged, in Unix milliseconds, or 0. */
+export async function fetchLastDamageMs(client: QuorateClient): Promise<number> {
+  const { nodes } = await fetchVoterOverview(client);
+  return Math.max(0, ...nodes.map(({ reply }) => reply?.lastDamageMs ?? 0));
+}
+
 async function findShardLeaders(client: QuorateClient): ReturnType<ClusterAccess['findLeaders']> {
   const { topology, groups } = await fetchVoterOverview(client);
   const addresses = new Map(topology.nodes.map((node) => [node.nodeId, node.clientAddress]));

@@ -5,7 +5,7 @@ import { parseDurationMs } from '../duration.js';
 import { parseBytes, withClient, type ClientFlags } from '../options.js';
 import { formatBytes, formatCount, printJson, reportError, UsageError } from '../output.js';
 import { startProgressBar } from '../terminal.js';
-import { createClusterAccess } from './cluster-calls.js';
+import { createClusterAccess, fetchLastDamageMs } from './cluster-calls.js';
 import { configurationSchema, type Configuration } from '../../backup/configuration.js';
 import type { BackupRepository } from '../../backup/repository.js';
 import { decodeClusterLevel, hasFeature } from '../../config/level.js';
@@ -76,6 +76,7 @@ export async function takeBackup(
     written = await writeBackup(repository, cut, {
       ...options,
       configuration: await fetchConfiguration(client),
+      lastDamageMs: options.since === undefined ? 0 : await fetchLastDamageMs(client),
       onProgress: ({ slots }) => bar?.update(slots),
     });
   } finally {

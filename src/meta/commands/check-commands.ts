@@ -16,11 +16,18 @@ export interface CheckResults {
   readonly checks: number;
   /** The total number of differences found. A difference seen by several checks counts once. */
   readonly differences: number;
+  /** The last time at which a check found or resolved damage in a shard, in Unix milliseconds, or 0. */
+  readonly lastDamageMs: number;
   /** Holds the last result of each group. A removed shard keeps its entry until the next command. */
   readonly records: ReadonlyMap<number, CheckRecord>;
 }
 
-export const noCheckResults: CheckResults = { checks: 0, differences: 0, records: new Map() };
+export const noCheckResults: CheckResults = {
+  checks: 0,
+  differences: 0,
+  lastDamageMs: 0,
+  records: new Map(),
+};
 export const uncheckedRecord: CheckRecord = { checkedMs: 0, repairedMs: 0 };
 
 /** The key prefix of the stored check results. */
@@ -72,7 +79,13 @@ export function applyCheckCommand(
     ...(collections && { collections }),
   });
   const isNew = hasOpenDifference(command) && !hasOpenDifference(before);
-  return { checks: results.checks + 1, differences: results.differences + Number(isNew), records };
+  const damageMs = group === metadataGroup ? 0 : (difference?.sinceMs ?? 0);
+  return {
+    checks: results.checks + 1,
+    differences: results.differences + Number(isNew),
+    lastDamageMs: Math.max(results.lastDamageMs, damageMs),
+    records,
+  };
 }
 
 /** Lists the stored records that have changed. The text of a deleted record is undefined. */
@@ -81,7 +94,8 @@ export function* diffCheckRecords(
   after: CheckResults,
 ): Generator<readonly [name: string, text: string | undefined]> {
   if (before === after) return;
-  yield [totalsKey, JSON.stringify({ checks: after.checks, differences: after.differences })];
+  const { checks, differences, lastDamageMs } = after;
+  yield [totalsKey, JSON.stringify({ checks, differences, lastDamageMs })];
   for (const group of new Set([...before.records.keys(), ...after.records.keys()])) {
     const record = after.records.get(group);
     // Parsing puts the fields into a fixed order, so a restarted replica stores the same bytes (R41).
@@ -95,7 +109,7 @@ export function* diffCheckRecords(
 
 export function decodeCheckResults(stored: readonly (readonly [string, string])[]): CheckResults {
   const records = new Map<number, CheckRecord>();
-  let totals = { checks: 0, differences: 0 };
+  let totals = { checks: 0, differences: 0, lastDamageMs: 0 };
   for (const [name, text] of stored) {
     const json: unknown = JSON.parse(text);
     if (name === totalsKey) totals = checkTotalsSchema.parse(json);

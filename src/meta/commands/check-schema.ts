@@ -62,7 +62,11 @@ export const checkRecordSchema = z
   })
   .readonly();
 
-export const checkTotalsSchema = z.strictObject({ checks: countSchema, differences: countSchema });
+export const checkTotalsSchema = z.strictObject({
+  checks: countSchema,
+  differences: countSchema,
+  lastDamageMs: countSchema,
+});
 
 export const checkCommandSchemas = [
   /** Stores the result of a group's check. */

@@ -9,6 +9,7 @@ import { slotOf } from '../../../src/slots/slot.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { KeyKind, replicaPrefix, RocksEngine, slotKey } from '../../../storage/index.js';
 import { bytes, shareCluster, text, type Fixture } from '../support/fixture.js';
+import { argv } from '../support/quorate-command.js';
 import { ReusedQuorateCommand } from '../support/reused-command.js';
 
 const waitMsMax = 90_000;
@@ -146,6 +147,11 @@ describe('the scheduled verification of replicas', function () {
         3,
         /shard 1: slots .*; keys "added-\d+", "changed-\d+" and "removed-\d+"/,
       );
+      const backups = join(fixture.directory, 'backups');
+      const backUp = argv`backup create ${backups} --since latest`;
+      const printChanged = argv`backup cat ${backups} --prefix changed-`;
+      await quorate.json(backUp);
+      await quorate.expect(printChanged, 0, /"wrong"/);
       await configure(fixture, 'checkEveryMs', 500);
       await underLoad(fixture, async () => {
         for (const victims of all) {
@@ -160,6 +166,9 @@ describe('the scheduled verification of replicas', function () {
       expect(existsSync(join(cluster.node(3).directory, 'diagnosis-1.json'))).to.equal(true);
       await quorate.expect('cluster check', 0, /^ok: 3 shards, 9 replicas/);
       await quorate.expect('cluster status', 0, /shard 2: was repaired on node 3; slots/);
+      // The damaged slots have not been written since, so an increment would keep their wrong values.
+      await quorate.json(backUp);
+      await quorate.expect(printChanged, 0, /^(.*"right".*\n){2}/);
     }));
 
   it('repairs nothing if two of three replicas have the same damage, until an operator names the intact one', () =>
