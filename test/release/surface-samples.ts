@@ -63,7 +63,7 @@ export const serverOptions: readonly Readonly<Record<string, string | number | b
     instances: 4,
     advertiseHost: 'db4.example.com',
     join: '10.0.0.1:7500,10.0.0.2:7500',
-    role: 'reader',
+    role: 'voter',
   },
   {
     clusterId: 'prod',
