@@ -127,10 +127,13 @@ const releaseOnlyFiles: readonly string[] = [
   'release/downtime-upgrade',
   'processes/security/moving-to-tls',
   // Slow files about features that other files test in CI.
+  'processes/backup/backup-create',
   'processes/backup/field-expiry',
+  'processes/backup/large-dump',
   'processes/backup/s3-servers',
   'processes/backup/streams',
   'processes/cli/bench-command',
+  'processes/cli/coordination',
   'processes/cli/dev-command',
   'processes/cli/user-input',
   'processes/cli/walkthrough',
@@ -144,6 +147,8 @@ const releaseOnlyFiles: readonly string[] = [
   'processes/cluster/nodes',
   'processes/cluster/quarantine',
   'processes/cluster/seeds',
+  'processes/cluster/sharded',
+  'processes/cluster/stuck-locks',
   'processes/migration/commands',
   'processes/migration/control',
   'processes/migration/large-changes',
@@ -159,8 +164,11 @@ const releaseOnlyFiles: readonly string[] = [
   'processes/redis/redis-flush-space',
   'processes/redis/redis-import',
   'processes/security/security-page',
+  'processes/watch/chunked-strings',
+  'release/backup-location',
   'release/damaged-collections',
   'sim/watch/range-deletions',
+  'sim/watch/rolling-history',
 ];
 
 const tierPatterns = tierAssignments.flatMap(([tier, names]) =>
