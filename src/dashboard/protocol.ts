@@ -30,7 +30,7 @@ export interface Routes {
   'POST api/key-changes': { readonly request: KeyWatch; readonly reply: KeyChanges };
   /** The node caches the rates of the keys for 2 s. */
   'GET api/hot-keys': { readonly reply: HotKeys };
-  /** Each request starts a search, which takes up to about 15 s. */
+  /** This route searches the cluster for its largest keys, which takes up to about 15 s. */
   'POST api/big-keys': { readonly request: object; readonly reply: BigKeys };
   'POST api/preview': { readonly request: { readonly action: Action }; readonly reply: Preview };
   'POST api/confirm': { readonly request: Confirmation; readonly reply: ActionResult };

@@ -6,9 +6,9 @@ import { replicaPrefix, type Engine } from '../../storage/index.js';
 import { KiB } from '../runtime/bytes.js';
 import type { Group } from './group.js';
 
-/** A diagnosis holds at most this many records. */
+/** The maximum number of differing records that a damaged replica saves in its diagnosis file. */
 export const diagnosisRecordsMax = 100;
-/** A diagnosis holds at most this many bytes of each key and of each value. */
+/** The diagnosis file truncates each key and each value to this size. */
 export const diagnosisFieldBytesMax = 8 * KiB;
 
 type DiagnosedReplica = Pick<Group<unknown>, 'id' | 'replica' | 'status' | 'quarantineMarker'>;

@@ -13,7 +13,7 @@ import { unavailableError } from '../runtime/errors.js';
 import { Semaphore } from '../runtime/semaphore.js';
 import type { GroupContext } from './group-context.js';
 
-/** A longer reason is truncated, because every status reply repeats it. */
+/** The reason for a quarantine is truncated to this length, because every status reply repeats it. */
 const reasonLengthMax = 1000;
 
 type QuarantineContext = Pick<

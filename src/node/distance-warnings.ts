@@ -6,7 +6,7 @@ import type { PeerState } from '../transport/transport.js';
  * read can take that long, and is aborted at the election timeout.
  */
 const roundTripsPerTimeoutMin = 2;
-/** The advised timeout leaves room for jitter and load as well. */
+/** The recommended election timeout also leaves room for jitter and load. */
 const advisedRoundTrips = 5;
 
 /** Returns at most one warning, which names the farthest peer. */

@@ -20,7 +20,7 @@ const prefixesMax = 1024;
 
 export class KeyStatistics {
   readonly sampler: KeySampler;
-  /** The metrics describe the busiest key, but never name it. */
+  /** The metrics report the load on the busiest key, but never its name. */
   readonly gauges = {
     hot_key_operations_per_second: (): number =>
       this.sampler.describeHottest()?.operationsPerSecond ?? 0,

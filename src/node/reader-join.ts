@@ -1,4 +1,4 @@
-/** The checks that precede the join of a read replica, on the joining node and on the member that admits it. */
+/** Checks whether a read replica may join. Some checks run on it, and others on the node that admits it. */
 import type { JoinRequest, StatusReply } from '../../proto/messages.js';
 import { decodeClusterLevel, featureTable, hasFeature } from '../config/level.js';
 import { listVotingNodes } from '../meta/topology/readers.js';

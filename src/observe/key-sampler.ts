@@ -15,7 +15,7 @@ import type { Clock } from '../runtime/clock.js';
 
 /** The rates of slots and keys are computed over windows of this length. */
 export const loadWindowMs = 10_000;
-/** The summary has at most this many counters. */
+/** The Space-Saving summary of hot keys tracks at most this many keys. */
 const countersMax = 256;
 /**
  * A window first samples every operation, so that a light load is counted exactly. The mean
@@ -60,7 +60,7 @@ interface Counter {
   readonly index: number;
 }
 
-/** The samples of one window. */
+/** A Space-Saving summary counts the keys that were sampled in one time window. */
 class Summary {
   readonly counters: Counter[] = [];
   readonly operationsByShard = new Map<number, number>();

@@ -10,7 +10,7 @@ import { isUnfinished } from './slot-moves.js';
 
 /** A key dominates its shard if it gets at least this share of the shard's operations. */
 const dominantShareMin = 0.25;
-/** A key with fewer operations per second needs no remedy, whatever its share. */
+/** `quorate kv hot` advises pinning a key only if it gets at least this many operations per second. */
 const dominantRateMin = 100;
 
 export interface HotKeyAdvice {

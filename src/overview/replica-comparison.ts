@@ -19,7 +19,7 @@ import { pinSlotMax } from '../slots/slot.js';
 
 /** Names the levels of a hash tree. The levels between `slots` and `records` hold buckets of records. */
 export const TreeDepth = { root: 0, slots: 1, records: 4 } as const;
-/** A difference lists at most this many slots. */
+/** A comparison of replicas reports at most this many differing slots. */
 export const reportedSlotsMax = 32;
 /** The search for differing keys reads at most this many slots. */
 export const narrowedSlotsMax = 4;
@@ -69,7 +69,7 @@ export interface ComparisonOptions extends Patience {
 }
 
 export interface Comparison {
-  /** Holds the root of each node that has a result. */
+  /** Maps each node that has finished its scan to the root of its hash tree. */
   readonly roots: ReadonlyMap<number, HashTreeRoot>;
   /** Says why each node was left out, from the start or during the descent. */
   readonly errors: ReadonlyMap<number, string>;

@@ -101,7 +101,7 @@ function chooseRepairState(
   return isComplete ? 'rebuilding' : 'awaitsVoters';
 }
 
-/** Returns true if a move could discard the only right copy of a shard in this state (D633). */
+/** Returns true if it is unknown which replica is correct, so that moving one could lose that copy (D633). */
 export function forbidsMoves(state: Difference['state'] | undefined): boolean {
   return (
     state === 'noMajority' ||

@@ -1,7 +1,7 @@
 /** Defines the results of verification that the metadata group stores, and the commands that change them. */
 import { z } from 'zod';
 
-/** A stored result names at most this many keys. */
+/** The stored result of a replica check lists at most this many damaged keys. */
 export const storedKeysMax = 16;
 /** The maximum length of a key in a stored result. Longer keys are truncated. */
 export const storedKeyBytesMax = 256;

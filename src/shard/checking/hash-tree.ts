@@ -42,7 +42,7 @@ import {
   type SlotTotals,
 } from './record-audit.js';
 
-/** A step ends after it has read this much, so that other tasks get the thread. */
+/** Hashing pauses after it has read this many bytes, so that other tasks get the thread. */
 const stepBytes = MiB;
 /** The fixed cost in bytes charged for each slot, because a shard may have thousands of empty slots. */
 const slotBytes = 64;
@@ -70,7 +70,7 @@ export interface TreeLevel {
 
 interface StepInput {
   readonly query: TreeQuery;
-  /** Only the first step of a scan carries the state, which is large. */
+  /** The slots' stored totals are large, so only the first call of the scan task receives them. */
   readonly state: ScannedState | undefined;
 }
 

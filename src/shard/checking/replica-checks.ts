@@ -24,7 +24,7 @@ interface OpenScan {
   readonly opening: Promise<EngineScan>;
   /** The machine's `loadCount` shows whether a snapshot has since replaced the scanned state. */
   readonly loadCount: number;
-  /** The state is kept here only until the first step has received it. */
+  /** The slots' stored checksums and key counts. The field is cleared once the scan task has them. */
   state: ScannedState | undefined;
   /** The first error ends the scan, because a later step could skip records. */
   failure?: Error;

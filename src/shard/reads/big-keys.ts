@@ -31,11 +31,11 @@ import { chunkBytes } from '../values/string/chunk-codec.js';
 
 /** One engine read returns at most this many records. The search may yield after each read. */
 const recordsPerRead = 256;
-/** A page ends once it has read this many records. */
+/** One BigKeys call reads at most about this many records. */
 const recordsPerPageMax = 32_768;
-/** A page ends after this time, so that a slow disk does not exceed the caller's timeout. */
+/** One BigKeys call stops after this time, so that a slow disk does not exceed the caller's timeout. */
 const pageMsMax = 200;
-/** A page ends once the names of its keys have this size. */
+/** One BigKeys call stops once the key names in its reply have this total size. */
 const nameBytesMax = MiB;
 /** The search must not evict the blocks that clients use from the cache. */
 const snapshotOptions = { fillsCache: false, isForwardOnly: true };
@@ -142,7 +142,7 @@ class PageSearch {
     return prefix && pickHigherKey(key, prefix);
   }
 
-  /** Reads some records of a slot. Returns the key at which to continue, or undefined at its end. */
+  /** Measures the next batch of a slot's keys. Returns the key to resume from, or undefined after the last. */
   private async readRecords(slot: Slot, from: Uint8Array): Promise<Uint8Array | undefined> {
     const { machine } = this.source;
     const { instance } = machine.live.slotState(slot);

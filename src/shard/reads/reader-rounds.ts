@@ -41,7 +41,7 @@ export class ReaderRounds {
     this.clock = clock;
   }
 
-  /** Runs a round for one read. Calls `done` exactly once and never synchronously. */
+  /** Requests a read index for one read. Calls `done` exactly once and never synchronously. */
   readIndex(options: { readonly lease: boolean }, done: WaitingRead['done']): void {
     if (this.lateCount > 0) return queueMicrotask(() => done({ kind: 'lagging' }));
     const read = { dueMs: this.clock.monotonicMs() + lagWaitMsMax, done };

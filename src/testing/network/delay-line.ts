@@ -9,7 +9,7 @@ import { MiB } from '../../runtime/bytes.js';
 import type { Cancel, Clock } from '../../runtime/clock.js';
 import type { LinkShape } from './network.js';
 
-/** A line holds this many bytes before it stops its sender, which allows 5 Gbit/s at a delay of 100 ms. */
+/** A delayed link buffers this much before it applies backpressure, which allows 5 Gbit/s at 100 ms. */
 export const heldBytesMax = 64 * MiB;
 /** A sender may run this far ahead of the bandwidth, so that a late timer leaves the link busy. */
 const backlogMsMax = 20;

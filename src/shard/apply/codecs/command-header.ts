@@ -16,7 +16,7 @@ export function isFlushCommand(command: Uint8Array): boolean {
   return command[0] === formatVersion && command[1] === commandKind.flush;
 }
 
-/** Returns whether this command may carry or apply a piece, reading only its first two bytes. */
+/** Returns whether this command may stage or apply part of a large commit, reading only its first two bytes. */
 export function isPieceCommand(command: Uint8Array): boolean {
   const kind = command[0] === formatVersion && command[1];
   return kind === commandKind.stage || kind === commandKind.finishPiece;
