@@ -183,6 +183,8 @@ export const featureTable = {
   leaderPriority: { level: 7, summary: 'Nodes can have a leader priority' },
   keyStatistics: { level: 7, summary: '`quorate kv hot` and `quorate kv big`' },
   readReplicas: { level: 7, summary: 'Nodes can join as read replicas' },
+  restorePoints: { level: 7, summary: '`quorate backup run` can store restore points' },
+  standby: { level: 7, summary: 'A new cluster can follow restore points as a standby' },
 } as const;
 
 export type Feature = keyof typeof featureTable;
