@@ -78,6 +78,11 @@ const backupSchema = z.object({
   damagedBackups: z.array(z.string()).readonly().exactOptional(),
   /** The settings and permissions. They are absent below cluster level 6. */
   configuration: configurationSchema.exactOptional(),
+  /**
+   * The restore point that has the same cut as this backup, and the hash of its file. Version 0.4.0
+   * ignores this field.
+   */
+  point: z.object({ number: nonNegativeInt, sha256: packSchema.shape.sha256 }).exactOptional(),
   isConsistent: z.boolean(),
   /** The backup that this one was compared with. It may have been pruned since. */
   base: z.string().exactOptional(),

@@ -57,6 +57,8 @@ export interface WriteOptions {
   readonly bytesPerSecond?: number | undefined;
   /** The settings and permissions to store in the manifest. */
   readonly configuration?: Configuration | undefined;
+  /** The restore point that was taken from the same cut, to name in the manifest. */
+  readonly point?: Manifest['point'];
   /** The progress of the rolling verification, to store in the manifest. */
   readonly scrubbedUntilMs?: number;
   /** The earlier backups that version 0.4.0 has found damaged, to store in the manifest. */
@@ -223,7 +225,7 @@ class BackupWriter {
 
   async run(): Promise<WrittenBackup> {
     const { base } = this;
-    const { configuration, scrubbedUntilMs, damagedBackups = [] } = this.options;
+    const { configuration, point, scrubbedUntilMs, damagedBackups = [] } = this.options;
     const { clusterId, identity, takenMs, cutEndMs, isConsistent, requestChanges } =
       this.clusterSnapshot;
     const baseSlots = await this.listAvailableBaseSlots();
@@ -249,6 +251,7 @@ class BackupWriter {
       ...(scrubbedUntilMs !== undefined && { scrubbedUntilMs }),
       ...(damagedBackups.length > 0 && { damagedBackups }),
       ...(configuration !== undefined && { configuration }),
+      ...(point !== undefined && { point }),
       isConsistent,
       // Below cluster level 5 the manifest names no base, which keeps it in format 1.
       ...(base !== undefined && requestChanges !== undefined && { base: base.id }),
