@@ -27,7 +27,11 @@ export function encodeBackupFailure(
   const [newest] = damaged;
   const suffix = hasGoodBackup ? '' : ', no good one is left';
   const damage = newest && `damaged backups: ${damaged.length}, the newest is ${newest}${suffix}`;
-  const text = [damage, failure].filter(Boolean).join('; ');
+  return toReportLine([damage, failure].filter(Boolean).join('; '));
+}
+
+/** Turns the text of a failure into the single line of limited length that a report allows. */
+export function toReportLine(text: string): string {
   return text.replaceAll(/\p{Cc}+/gu, ' ').slice(0, failureLengthMax);
 }
 

@@ -22,11 +22,23 @@ export function createBackupMetadataMethods(
   return {
     GetConfiguration: async () => Promise.resolve(buildConfigurationReply(copies)),
     RecordBackup: async (request) => {
-      const { name, takenMs, intervalMs, failure } = request as RecordBackupRequest;
-      const command = { kind: 'recordBackup', name, takenMs, intervalMs, failure };
+      const command = buildReportCommand(request as RecordBackupRequest);
       await metadataCalls.submitJsonCommand(JSON.stringify(command), false);
       return {};
     },
+  };
+}
+
+function buildReportCommand(request: RecordBackupRequest): object {
+  const { name, takenMs, intervalMs, failure } = request;
+  const command = { kind: 'recordBackup', name, takenMs, intervalMs, failure };
+  if ((request.pointIntervalMs ?? 0) === 0) return command;
+  return {
+    ...command,
+    pointIntervalMs: request.pointIntervalMs,
+    pointNumber: request.pointNumber ?? 0,
+    pointTakenMs: request.pointTakenMs ?? 0,
+    pointFailure: request.pointFailure ?? '',
   };
 }
 
@@ -44,6 +56,16 @@ export function buildBackupStatus(
   nowMs: number,
 ): { readonly backups?: BackupStatus } {
   if (backups === undefined) return {};
-  const { sinceMs, ...report } = backups;
-  return { backups: { ...report, waitedMs: Math.max(0, Math.floor(nowMs - sinceMs)) } };
+  const measureWait = (sinceMs = nowMs): number => Math.max(0, Math.floor(nowMs - sinceMs));
+  const { name, takenMs, intervalMs, failure, pointIntervalMs } = backups;
+  const status = { name, takenMs, intervalMs, failure, waitedMs: measureWait(backups.sinceMs) };
+  if (pointIntervalMs === undefined) return { backups: status };
+  const points = {
+    intervalMs: pointIntervalMs,
+    number: backups.pointNumber ?? 0,
+    takenMs: backups.pointTakenMs ?? 0,
+    failure: backups.pointFailure ?? '',
+    waitedMs: measureWait(backups.pointSinceMs),
+  };
+  return { backups: { ...status, points } };
 }

@@ -1,5 +1,6 @@
 /** Applies the reports of `quorate backup run` to the topology. */
 import { isDeepStrictEqual } from 'node:util';
+import type { BackupSchedule } from '../topology/backup-schedule.js';
 import type { Topology } from '../topology/topology.js';
 import { changed, unchanged, type CommandEffect } from './effect.js';
 import type { CommandOf } from './schema.js';
@@ -18,6 +19,32 @@ export function applyRecordBackup(
   if (intervalMs === 0) return before === undefined ? unchanged() : changed(unscheduled);
   const isKnown = before !== undefined && (command.name === '' || command.name === before.name);
   const { name, takenMs, sinceMs } = isKnown ? before : { ...command, sinceMs: command.nowMs };
-  const backups = { name, takenMs, intervalMs, failure, sinceMs };
+  const backups = { name, takenMs, intervalMs, failure, sinceMs, ...recordPoint(command, before) };
   return isDeepStrictEqual(backups, before) ? unchanged() : changed({ ...topology, backups });
+}
+
+/**
+ * Returns the schedule's fields for restore points. Only a newer point restarts the wait for the
+ * next one (D740). A report names an older point if the later ones are damaged, and the start of
+ * the wait then moves back by the time between the two points.
+ */
+function recordPoint(
+  command: CommandOf<'recordBackup'>,
+  before: Partial<BackupSchedule> = {},
+): Partial<BackupSchedule> {
+  const { pointIntervalMs, pointNumber = 0, pointTakenMs = 0, pointFailure = '', nowMs } = command;
+  if (pointIntervalMs === undefined) return {};
+  const known = {
+    pointIntervalMs,
+    pointFailure,
+    pointNumber: before.pointNumber ?? 0,
+    pointTakenMs: before.pointTakenMs ?? 0,
+    pointSinceMs: before.pointSinceMs ?? nowMs,
+  };
+  if (pointNumber === 0) return known;
+  // Both comparisons are needed: numbers restart in a new location, and a clock can be set back.
+  const olderByMs = known.pointTakenMs - pointTakenMs;
+  const isNewer = pointNumber > known.pointNumber || olderByMs < 0;
+  const pointSinceMs = isNewer ? nowMs : Math.max(0, known.pointSinceMs - olderByMs);
+  return { ...known, pointNumber, pointTakenMs, pointSinceMs };
 }

@@ -603,6 +603,10 @@ function requiresVersion7(command: MetaCommand): boolean {
   if (command.kind === 'setPriority') return true;
   if (concernsReaders(command)) return true;
   if (isCheckCommand(command)) return true;
+  if (command.kind === 'recordBackup') {
+    const { pointIntervalMs, pointNumber, pointTakenMs, pointFailure } = command;
+    return (pointIntervalMs ?? pointNumber ?? pointTakenMs ?? pointFailure) !== undefined;
+  }
   return command.kind === 'setSetting' && getSettingVersion(command.name) >= 7;
 }
 

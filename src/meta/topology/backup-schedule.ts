@@ -5,14 +5,21 @@
 import { z } from 'zod';
 
 const millisecondsSchema = z.number().int().nonnegative();
+const dateSchema = millisecondsSchema.max(Date.UTC(9999, 0));
+/** Terminals display the text of a failure, so it must not contain control characters. */
+const failureSchema = z.string().regex(/^\P{Cc}{0,1000}$/u);
 
 /** The fields of a report, which RecordBackupRequest in backup.proto describes. */
 export const backupReportFields = {
   name: z.string().regex(/^[\w.-]{0,100}$/),
-  takenMs: millisecondsSchema.max(Date.UTC(9999, 0)),
+  takenMs: dateSchema,
   intervalMs: millisecondsSchema,
-  // Terminals display this text, so it must not contain control characters.
-  failure: z.string().regex(/^\P{Cc}{0,1000}$/u),
+  failure: failureSchema,
+  // The remaining fields are absent while restore points are off, because level 6 rejects them.
+  pointIntervalMs: millisecondsSchema.positive().exactOptional(),
+  pointNumber: z.number().int().nonnegative().exactOptional(),
+  pointTakenMs: dateSchema.exactOptional(),
+  pointFailure: failureSchema.exactOptional(),
 };
 
 export const backupScheduleSchema = z.strictObject({
@@ -22,6 +29,8 @@ export const backupScheduleSchema = z.strictObject({
    * backup `name` was first reported, or that of the first report if there is no backup yet.
    */
   sinceMs: millisecondsSchema,
+  /** The start of the wait for the next restore point, by the cluster's clock. */
+  pointSinceMs: millisecondsSchema.exactOptional(),
 });
 
 export type BackupSchedule = Readonly<z.output<typeof backupScheduleSchema>>;
