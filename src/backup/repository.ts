@@ -272,7 +272,8 @@ export class BackupRepository {
    */
   async rejectUnrelatedFiles(): Promise<void> {
     const isOwn: Readonly<Record<string, (name: string) => boolean>> = {
-      '': (name) => [`${manifestDirectory}/`, `${packDirectory}/`, 'lost+found/'].includes(name),
+      '': (name) =>
+        [`${manifestDirectory}/`, `${packDirectory}/`, 'log/', 'lost+found/'].includes(name),
       [manifestDirectory]: isOwnFile,
       [packDirectory]: isPackName,
     };

@@ -19,7 +19,7 @@ import { createFakeCut, createStringRecord } from './support/fake-cut.js';
 import { InjectedStoreFailure, MemoryStore } from './support/memory-store.js';
 
 const anyStep = fc.record({
-  kind: fc.constantFrom('write', 'write', 'write', 'read', 'readPart', 'remove', 'list'),
+  kind: fc.constantFrom('write', 'write', 'create', 'create', 'read', 'readPart', 'remove', 'list'),
   directory: fc.constantFrom('', 'data', 'data'),
   name: fc.constantFrom('a', 'a.b', 'a b+c', "<&'>", '%41', 'é'),
   bytes: fc.uint8Array({ maxLength: 30 }),
@@ -34,7 +34,8 @@ async function runStep(
   const path = directory === '' ? name : `${directory}/${name}`;
   switch (kind) {
     case 'write':
-      return store.write(path, bytes);
+    case 'create':
+      return store[kind](path, bytes);
     case 'read':
     case 'readPart':
       return (await store.read(path, kind === 'read' ? undefined : part))?.toString('hex');

@@ -90,6 +90,7 @@ const transientCodes: ReadonlySet<string | undefined> = new Set([
   'InternalError',
   'ServiceUnavailable',
   'OperationAborted',
+  'ConditionalRequestConflict',
   // The following codes mean that the request body was corrupted in transit.
   'BadDigest',
   'IncompleteBody',

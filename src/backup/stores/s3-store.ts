@@ -14,7 +14,7 @@ import {
 } from './s3-replies.js';
 import { parseS3Settings, type Environment, type S3Settings } from './s3-settings.js';
 import { escapeUri, signRequest } from './s3-signature.js';
-import type { BackupStore } from './store.js';
+import { createAndReadBack, type BackupStore } from './store.js';
 
 /** How long a request is retried after its first failure. */
 const retryMsMax = 5 * 60_000;
@@ -61,6 +61,7 @@ export class S3Store implements BackupStore {
   private readonly retryEnvironment: RetryEnvironment;
   private hasServiceReplied = false;
   private hasExhaustedRetries = false;
+  private acceptsConditions = true;
 
   /** `name` is s3://BUCKET/PATH. Throws UsageError if it or an environment variable is malformed. */
   constructor(name: string, environment: Environment, host = createRetryEnvironment()) {
@@ -132,14 +133,48 @@ export class S3Store implements BackupStore {
   }
 
   write(path: string, body: Uint8Array): Promise<void> {
+    return this.sendWithRetries(this.createPutRequest(path, body), requireSuccess);
+  }
+
+  create(path: string, body: Uint8Array): Promise<boolean> {
+    return createAndReadBack(this, path, body, async () => {
+      if (this.acceptsConditions && (await this.writeIfAbsent(path, body))) return;
+      await this.write(path, body);
+      // Only the success of the plain write proves that the service objected to the condition.
+      if (this.acceptsConditions)
+        this.retryEnvironment.warn(
+          `warning: ${this.name} does not support conditional writes: never run two commands that write restore points to it`,
+        );
+      this.acceptsConditions = false;
+    });
+  }
+
+  /** Writes an object unless it exists. Returns false if the service rejects such a request. */
+  private writeIfAbsent(path: string, body: Uint8Array): Promise<boolean> {
+    const request = this.createPutRequest(path, body, { 'if-none-match': '*' });
+    return this.sendWithRetries(request, (reply) => {
+      const { status } = reply;
+      if ([400, 501].includes(status) && !createServiceFailure(reply).isTransient) return false;
+      // Status 412, or 304 on some services, means that the object exists.
+      if (status !== 412 && status !== 304) requireSuccess(reply);
+      return true;
+    });
+  }
+
+  private createPutRequest(
+    path: string,
+    body: Uint8Array,
+    condition: S3Request['headers'] = {},
+  ): S3Request {
     // Buckets with Object Lock reject an upload without this checksum.
     const md5 = createHash('md5').update(body).digest('base64');
     const headers = {
       'content-md5': md5,
       'content-type': 'application/octet-stream',
       ...this.settings.encryptionHeaders,
+      ...condition,
     };
-    return this.sendWithRetries({ method: 'PUT', path, headers, body }, requireSuccess);
+    return { method: 'PUT', path, headers, body };
   }
 
   remove(path: string): Promise<void> {

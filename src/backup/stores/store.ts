@@ -4,6 +4,7 @@
  */
 import { randomBytes } from 'node:crypto';
 import {
+  link,
   lstat,
   mkdir,
   open,
@@ -44,14 +45,47 @@ export interface BackupStore {
   measureAgeMs(path: string): Promise<number | undefined>;
   /** Creates or replaces a file. The caller must not modify `bytes` until the call has ended. */
   write(path: string, bytes: Uint8Array): Promise<void>;
+  /**
+   * Creates a file unless it exists, and returns whether the file now contains `bytes`. Of several
+   * calls with different bytes, only one returns true (D710). If the storage has no conditional
+   * writes, that holds only for calls that do not overlap.
+   */
+  create(path: string, bytes: Uint8Array): Promise<boolean>;
   /** Removes a file, if it exists. */
   remove(path: string): Promise<void>;
+}
+
+/**
+ * Implements `BackupStore.create` with a conditional write whose result cannot be trusted. The first
+ * read protects an existing file from storage that ignores the condition. The second read decides
+ * who has won, because a write that is repeated after a lost reply conflicts with itself.
+ */
+export async function createAndReadBack(
+  store: BackupStore,
+  path: string,
+  bytes: Uint8Array,
+  writeIfAbsent: () => Promise<void>,
+): Promise<boolean> {
+  const stored = (await store.read(path)) ?? (await writeIfAbsent().then(() => store.read(path)));
+  if (stored !== undefined) return stored.equals(bytes);
+  throw new Error(
+    `${store.name} does not return the new file ${path}: check the storage service, and any proxy before it`,
+  );
 }
 
 /** Backups hold every key and value, so only their owner may read them. */
 const fileMode = 0o600;
 /** Only the owner may list, add or delete the files of a repository. */
 const directoryMode = 0o700;
+/** File systems without hard links, such as exFAT and many SMB shares, fail `link` with these codes. */
+const noHardLinkCodes: readonly string[] = [
+  'EPERM',
+  'EACCES',
+  'ENOTSUP',
+  'ENOSYS',
+  'EMLINK',
+  'EXDEV',
+];
 
 /**
  * Returns the name that a temporary file gets when it is complete. Other names are returned
@@ -135,7 +169,22 @@ export class DirectoryStore implements BackupStore {
     }
   }
 
-  async write(path: string, bytes: Uint8Array): Promise<void> {
+  write(path: string, bytes: Uint8Array): Promise<void> {
+    return this.writeAtomically(path, bytes, rename);
+  }
+
+  create(path: string, bytes: Uint8Array): Promise<boolean> {
+    return createAndReadBack(this, path, bytes, () =>
+      this.writeAtomically(path, bytes, renameIfAbsent),
+    );
+  }
+
+  /** Writes and syncs a temporary file, which `publish` then moves to its final name. */
+  private async writeAtomically(
+    path: string,
+    bytes: Uint8Array,
+    publish: (part: string, target: string) => Promise<void>,
+  ): Promise<void> {
     const target = join(this.name, path);
     const part = createTemporaryPath(target);
     await makeDirectoryDurably(dirname(target));
@@ -147,7 +196,7 @@ export class DirectoryStore implements BackupStore {
       } finally {
         await file.close();
       }
-      await rename(part, target);
+      await publish(part, target);
     } catch (error) {
       await rm(part, { force: true });
       throw error;
@@ -162,6 +211,19 @@ export class DirectoryStore implements BackupStore {
     // it.
     await ignoreNotFound(syncDirectory(dirname(target)));
   }
+}
+
+/** Moves the file `part` to `target`, or deletes it if `target` exists. */
+async function renameIfAbsent(part: string, target: string): Promise<void> {
+  try {
+    await link(part, target);
+  } catch (error) {
+    const { code = '' } = error as NodeJS.ErrnoException;
+    if (code !== 'EEXIST' && !noHardLinkCodes.includes(code)) throw error;
+    if (code !== 'EEXIST' && (await ignoreNotFound(lstat(target))) === undefined)
+      await rename(part, target);
+  }
+  await rm(part, { force: true });
 }
 
 /** Creates a directory and its missing parents, and syncs their entries so that they survive a crash. */

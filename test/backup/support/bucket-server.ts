@@ -73,6 +73,8 @@ export class BucketServer {
     // A bucket with Object Lock requires the MD5 checksum.
     else if (request.method === 'PUT' && request.headers['content-md5'] !== md5)
       end(400, formatErrorXml('InvalidRequest'));
+    else if (request.headers['if-none-match'] === '*' && this.objects.has(key))
+      end(412, formatErrorXml('PreconditionFailed'));
     else if (request.method === 'PUT') {
       this.objects.set(key, body);
       end(200);

@@ -61,6 +61,14 @@ export class MemoryStore implements BackupStore {
     });
   }
 
+  create(path: string, bytes: Uint8Array): Promise<boolean> {
+    return this.run(() => {
+      const stored = this.files.get(path) ?? Buffer.from(bytes);
+      this.files.set(path, stored);
+      return stored.equals(bytes);
+    });
+  }
+
   remove(path: string): Promise<void> {
     return this.run(() => {
       this.files.delete(path);
