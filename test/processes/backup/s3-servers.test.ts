@@ -1,76 +1,27 @@
 /** Takes, verifies, prunes and restores backups on two real S3 servers, which listen on loopback only. */
 import { expect } from 'chai';
-import { spawn, type ChildProcess } from 'node:child_process';
-import { once } from 'node:events';
-import { mkdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
-import { signRequest } from '../../../src/backup/stores/s3-signature.js';
 import { S3Store } from '../../../src/backup/stores/s3-store.js';
 import { KiB } from '../../../src/runtime/bytes.js';
-import { freePorts, host } from '../../../src/testing/ports.js';
 import { BucketServer } from '../../backup/support/bucket-server.js';
 import { RoleServer } from '../../backup/support/role-server.js';
-import { isolatedAwsEnvironment, resetAwsEnvironment } from '../../support/aws-environment.js';
+import { resetAwsEnvironment } from '../../support/aws-environment.js';
 import { seededBytes } from '../../support/seeded-random.js';
 import { isInstalled } from '../deploy/deploy-files.js';
 import { bytes, startCluster, text, type RunningCluster } from '../support/fixture.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
 import { readRestored } from '../support/restored-cluster.js';
+import { RunningCommand } from '../support/running-command.js';
+import { S3Server } from '../support/s3-server.js';
 
-const credentials = { accessKeyId: 'tester', secretAccessKey: 'secret', region: 'us-east-1' };
-const keyVariables = {
-  AWS_ACCESS_KEY_ID: credentials.accessKeyId,
-  AWS_SECRET_ACCESS_KEY: credentials.secretAccessKey,
-};
 const location = 's3://bucket/R&D backups';
-
-/** Returns the arguments that make a program serve its working directory. `weed` is SeaweedFS. */
-async function buildServerArguments(
-  program: 'weed' | 'rclone',
-  port: number,
-): Promise<readonly string[]> {
-  if (program === 'rclone')
-    return [
-      'serve',
-      's3',
-      '.',
-      `--addr=${host}:${port}`,
-      `--auth-key=${Object.values(keyVariables).join()}`,
-    ];
-  const portFlags = ['master', 'volume', 'filer']
-    .flatMap((part) => [`${part}.port`, `${part}.port.grpc`])
-    .concat('s3.port.grpc');
-  const ports = await freePorts(portFlags.length);
-  return [
-    '-logtostderr',
-    'server',
-    '-dir=.',
-    `-ip=${host}`,
-    `-ip.bind=${host}`,
-    '-master.telemetry=false',
-    '-master.peers=none',
-    '-volume.max=32',
-    '-volume.minFreeSpace=0',
-    '-filer.localSocket=filer.sock',
-    '-s3',
-    '-s3.localSocket=s3.sock',
-    '-s3.port.iceberg=0',
-    `-s3.port=${port}`,
-    ...portFlags.map((flag, index) => `-${flag}=${ports[index]}`),
-  ];
-}
-
-/** SeaweedFS creates a Unix socket in /tmp for each of its gRPC ports, and leaves it behind. */
-function removeSockets({ spawnargs }: ChildProcess): void {
-  for (const [, part, port] of spawnargs.join(' ').matchAll(/-(\w+)\.port\.grpc=(\d+)/g))
-    rmSync(`/tmp/seaweedfs-${part}-grpc-${port}.sock`, { force: true });
-}
 
 describe('backups of a cluster in S3', function () {
   this.timeout(600_000);
   const values = new Map<string, string>();
   let source: RunningCluster;
-  let server: ChildProcess | undefined;
+  const server = new S3Server();
+  let backupRun: RunningCommand | undefined;
 
   async function putKeys(count: number, version: string): Promise<void> {
     const puts = Array.from({ length: count }, (_, index) => {
@@ -82,46 +33,13 @@ describe('backups of a cluster in S3', function () {
     await Promise.all(puts);
   }
 
-  /** Starts a server with an empty bucket, and points the environment at it. */
-  async function startServer(program: 'weed' | 'rclone'): Promise<void> {
-    const [port = 0] = await freePorts(1);
-    const cwd = join(source.directory, program);
-    mkdirSync(cwd);
-    const env = {
-      ...isolatedAwsEnvironment,
-      ...keyVariables,
-      PATH: process.env['PATH'],
-      HOME: cwd,
-    };
-    const child = spawn(program, await buildServerArguments(program, port), {
-      cwd,
-      env,
-      stdio: ['ignore', 'ignore', 'pipe'],
-    });
-    server = child;
-    let log = '';
-    child.stderr.on('data', (piece: Buffer) => (log += piece.toString()));
-    const url = new URL(`http://${host}:${port}/bucket`);
-    const request = { method: 'PUT', url, headers: {}, body: undefined };
-    await source.cluster.waitFor(`${program} creates a bucket`, 120_000, async () => {
-      expect(child.exitCode, log).to.equal(null);
-      const headers = await signRequest(request, credentials, Date.now());
-      return fetch(url, { method: 'PUT', headers }).then(
-        ({ ok }) => ok,
-        () => false,
-      );
-    });
-    resetAwsEnvironment({ ...keyVariables, AWS_ENDPOINT_URL_S3: url.origin });
-  }
-
   before(async () => {
     source = await startCluster({ shards: 2, startMsMax: 120_000 });
   });
 
   afterEach(async () => {
-    resetAwsEnvironment();
-    if (server?.kill('SIGKILL') === true) await once(server, 'exit');
-    if (server !== undefined) removeSockets(server);
+    await backupRun?.stop('SIGKILL');
+    await server.stop();
   });
 
   after(() => source.stop());
@@ -129,7 +47,7 @@ describe('backups of a cluster in S3', function () {
   for (const program of ['weed', 'rclone'] as const)
     it(`D580: are taken, pruned, verified and restored with ${program}`, async function () {
       if (!isInstalled(program)) this.skip();
-      await startServer(program);
+      await server.start(program, source);
       const quorate = new QuorateCommand(source.cluster.endpoints);
       // The second backup replaces all files of the first, and the third adds increments.
       for (const [round, count] of [200, 200, 5].entries()) {
@@ -165,25 +83,16 @@ describe('backups of a cluster in S3', function () {
       ...roles.getVariables('instance'),
       AWS_ENDPOINT_URL_S3: await bucket.start(),
     });
-    let output = '';
     const args = argv`backup run ${location} --every 1s`;
-    const ended = new QuorateCommand(source.cluster.endpoints).run(args, '', (out, child) => {
-      server = child;
-      if (out === '')
-        for (const stream of [child.stdout, child.stderr])
-          stream?.on('data', (piece: Buffer) => (output += piece.toString()));
-    });
-    const waitForOutput = (pattern: RegExp): Promise<void> =>
-      source.cluster.waitFor(pattern.source, 60_000, () => Promise.resolve(pattern.test(output)));
+    backupRun = new RunningCommand(args, source.cluster.endpoints);
     try {
-      await waitForOutput(/is complete/);
+      await backupRun.waitForOutput(/is complete/);
       roles.isRefusing = true;
       roles.expiries.clear();
-      await waitForOutput(/cannot get AWS credentials/);
+      await backupRun.waitForOutput(/cannot get AWS credentials/);
       roles.isRefusing = false;
-      await waitForOutput(/cannot get AWS credentials[^]*is complete/);
-      server?.kill('SIGTERM');
-      expect((await ended).code, output).to.equal(0);
+      await backupRun.waitForOutput(/cannot get AWS credentials[^]*is complete/);
+      expect(await backupRun.stop(), backupRun.output).to.equal(0);
     } finally {
       bucket.close();
       roles.close();
