@@ -145,6 +145,7 @@ export const rpc = {
   releaseView: defineRpc('Backup/Release', { permission: 'backup' }),
   readView: defineRpc('Backup/Read', { permission: 'backup' }),
   readChanges: defineRpc('Backup/ReadChanges', { permission: 'backup' }),
+  readJournal: defineRpc('Backup/ReadJournal', { permission: 'backup' }),
   closeView: defineRpc('Backup/Close', { permission: 'backup' }),
   getConfiguration: defineRpc('Backup/GetConfiguration', { permission: 'backup' }),
   recordBackup: defineRpc('Backup/RecordBackup', { permission: 'backup', audited: true }),

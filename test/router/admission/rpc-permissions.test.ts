@@ -82,6 +82,7 @@ const expected: Readonly<Record<string, RpcPermission>> = {
   'Backup/Release': 'backup',
   'Backup/Read': 'backup',
   'Backup/ReadChanges': 'backup',
+  'Backup/ReadJournal': 'backup',
   'Backup/Close': 'backup',
 };
 
