@@ -18,6 +18,7 @@ import { Unhealthy, UsageError } from '../runtime/command-errors.js';
 import { systemClock, type Clock } from '../runtime/clock.js';
 import { decodeManifest, encodeManifest, type Manifest } from './manifest.js';
 import { isPackName, packDirectory } from './packs.js';
+import { formatPointMarker, parsePointMarker, type PointMarker } from './point-markers.js';
 import { stripTemporarySuffix, type BackupStore } from './stores/store.js';
 
 const manifestDirectory = 'backups';
@@ -43,6 +44,8 @@ export const pendingMarkerPath = (name: string): string =>
 /** `name` is the hash of a pack, or the id of a backup. */
 export const damageMarkerPath = (name: string): string =>
   `${manifestDirectory}/${name}${damageSuffix}`;
+export const pointMarkerPath = (marker: PointMarker): string =>
+  `${manifestDirectory}/${formatPointMarker(marker)}`;
 
 /** The result of one listing of `backups/`. The lists are sorted. */
 export interface BackupListing {
@@ -56,6 +59,10 @@ export interface BackupListing {
   readonly mismatched: readonly string[];
   /** The names of the packs that are marked as damaged. */
   readonly damagedPacks: ReadonlySet<string>;
+  /** The restore points that have failed a check. */
+  readonly markedPoints: readonly PointMarker[];
+  /** All markers of restore points, even the cleared ones. */
+  readonly pointMarkers: readonly PointMarker[];
   /** The paths of heartbeats, half-written manifests and cleared `.pending` markers. */
   readonly temporaryFiles: readonly string[];
   /** The packs and backups that have a `.damaged` marker, even a cleared one. */
@@ -108,6 +115,7 @@ export class BackupRepository {
       namesWith(suffix).filter((name) => sizes.get(name + suffix) === 0);
     const isTemporary = (file: string): boolean =>
       file.endsWith(pendingSuffix) ? sizes.get(file) !== 0 : /\.(alive|json\.)/.test(file);
+    const pointMarkers = files.flatMap((file) => parsePointMarker(file) ?? []);
     return {
       manifests: namesWith(manifestSuffix),
       begun: namesWith(markerSuffix).filter(isBackupId),
@@ -115,6 +123,8 @@ export class BackupRepository {
       mismatched: markedWith(damageSuffix).filter(isBackupId),
       damageMarkers: namesWith(damageSuffix).filter((name) => isOwnFile(name + damageSuffix)),
       damagedPacks: new Set(markedWith(damageSuffix).filter(isPackName)),
+      markedPoints: pointMarkers.filter((marker) => sizes.get(formatPointMarker(marker)) === 0),
+      pointMarkers,
       temporaryFiles: files
         .filter((file) => isOwnFile(file) && isTemporary(file))
         .map((file) => `${manifestDirectory}/${file}`),
@@ -274,7 +284,7 @@ export class BackupRepository {
     const isOwn: Readonly<Record<string, (name: string) => boolean>> = {
       '': (name) =>
         [`${manifestDirectory}/`, `${packDirectory}/`, 'log/', 'lost+found/'].includes(name),
-      [manifestDirectory]: isOwnFile,
+      [manifestDirectory]: (name) => isOwnFile(name) || parsePointMarker(name) !== undefined,
       [packDirectory]: isPackName,
     };
     for (const [directory, accepts] of Object.entries(isOwn)) {

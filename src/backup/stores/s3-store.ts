@@ -154,7 +154,7 @@ export class S3Store implements BackupStore {
     const request = this.createPutRequest(path, body, { 'if-none-match': '*' });
     return this.sendWithRetries(request, (reply) => {
       const { status } = reply;
-      if ([400, 501].includes(status) && !createServiceFailure(reply).isTransient) return false;
+      if (isUnsupported(reply)) return false;
       // Status 412, or 304 on some services, means that the object exists.
       if (status !== 412 && status !== 304) requireSuccess(reply);
       return true;
@@ -239,6 +239,11 @@ function isTokenExpired(reply: S3Reply): boolean {
     reply.status >= 400 &&
     ['ExpiredToken', 'TokenRefreshRequired'].includes(parseErrorCode(reply) ?? '')
   );
+}
+
+function isUnsupported(reply: S3Reply): boolean {
+  const codes = ['NotImplemented', 'InvalidArgument', 'InvalidRequest', 'UnsupportedHeader'];
+  return reply.status === 501 || codes.includes(parseErrorCode(reply) ?? '');
 }
 
 function isObjectNotFound(reply: S3Reply): boolean {
