@@ -2,31 +2,34 @@
  * Imports slots from a backup into one shard of a new cluster. It sends the same steps as the
  * source of a migration: `importBegin`, chunks of records, `seal` and `activate`.
  */
-import { ByteReader, ByteWriter, KiB, MiB } from '../runtime/bytes.js';
+import { MiB } from '../runtime/bytes.js';
 import type { QuorateClient } from '../client/index.js';
 import { hasFeature } from '../config/level.js';
 import {
-  encodeStep,
   buildStepArgs,
   type ChunkPart,
   type MigrationStep,
-  type ScanProgress,
   type SlotStepKind,
   type SlotStepArgs,
 } from '../shard/migration/migration-step.js';
 import {
-  decodeSlotState,
   hasImportedChanges,
   SlotOwnership,
   type SlotState,
 } from '../shard/migration/slot-state.js';
 import { changeNumberGap } from '../shard/apply/commands/apply-advance.js';
-import { RecordCursor } from '../shard/export/backup-records.js';
 import type { Slot } from '../slots/slot.js';
 import { Unhealthy, UsageError } from '../runtime/command-errors.js';
 import type { BackupRepository } from './repository.js';
 import type { Manifest, SlotChain } from './manifest.js';
-import { decodeRecords, type RecordTotals } from './records.js';
+import {
+  buildScanSteps,
+  readCopyProgress,
+  sendSteps,
+  sourceShardId,
+  type CopyProgress,
+} from './import-steps.js';
+import type { RecordTotals } from './records.js';
 import { SlotChainReader } from './slot-chain-reader.js';
 
 /** The backed-up data of a hash slot, including its keys that were pinned to slots of their own. */
@@ -57,13 +60,6 @@ export interface ImportOptions {
 
 /** The migration id that cluster bootstrap reserves for a restore. */
 const restoreMigrationId = 1;
-/**
- * The source shard id in the migration steps of a restore. The data comes from files, so the id is
- * 0, which no real shard has.
- */
-const sourceShardId = 0;
-const chunkBytesMax = 512 * KiB;
-const chunkRecordsMax = 2048;
 /** The size limits of a batch of slots, which begin to serve together. */
 const batchSlotsMax = 256;
 const batchBytesMax = 64 * MiB;
@@ -102,8 +98,7 @@ export class ShardImport {
     state: SlotState | undefined,
   ): readonly PendingImport[] {
     if (state?.migration?.id === restoreMigrationId) {
-      const { cursor, copied } = state.migration;
-      const sent = cursor.byteLength === 0 ? 0 : new ByteReader(cursor).u64();
+      const { copied, sent } = readCopyProgress(state.migration);
       const acceptsPacked = copied || !hasImportedChanges(state.migration);
       return [{ ...hashSlot, copied, sent, acceptsPacked }];
     }
@@ -121,16 +116,9 @@ export class ShardImport {
     const isPacked =
       hasFeature(this.options.level, 'packedChunks') &&
       hashSlots.every((each) => each.acceptsPacked);
-    let [parts, bytes]: [ScanPart[], number] = [[], 0];
-    for (const hashSlot of hashSlots)
-      for await (const part of readScanParts(hashSlot, reader)) {
-        parts.push(part);
-        bytes += part.records.length;
-        if (bytes < chunkBytesMax) continue;
-        await this.executeSteps([], [buildScanStep(parts, isPacked)]);
-        [parts, bytes] = [[], 0];
-      }
-    if (parts.length > 0) await this.executeSteps([], [buildScanStep(parts, isPacked)]);
+    const copies = hashSlots.map((each) => ({ ...each, blocks: reader.readAll(each.chains) }));
+    for await (const step of buildScanSteps(restoreMigrationId, copies, isPacked))
+      await this.executeSteps([], [step]);
     const ends = hashSlots.map((hashSlot) => ({
       ...buildSlotStepArgs(hashSlot),
       change: hashSlot.change + changeNumberGap,
@@ -168,27 +156,17 @@ export class ShardImport {
    * Executes migration steps on the shard's leader, and returns the resulting states of the given
    * slots.
    */
-  private async executeSteps(
+  private executeSteps(
     hashSlots: readonly HashSlotData[],
     steps: readonly MigrationStep[],
   ): Promise<readonly SlotState[]> {
     const { client, shardId } = this.options;
-    const encoded = steps.map((step) => {
-      const writer = new ByteWriter();
-      encodeStep(writer, step);
-      return writer.finish();
-    });
     const slots = hashSlots.map(({ slot }) => slot);
-    const { states } = await client.stepMigration({ shardId, steps: encoded, slots });
-    return states.map(decodeSlotState);
+    return sendSteps(client, shardId, steps, slots);
   }
 }
 
-interface PendingImport extends HashSlotData {
-  /** True if the shard has received all records of the slot. */
-  readonly copied: boolean;
-  /** The number of records that the shard has received. */
-  readonly sent: number;
+interface PendingImport extends HashSlotData, CopyProgress {
   /**
    * False if a concurrent restore has raised the slot's change number before its last record. The
    * shard then ignores packed chunks for the slot.
@@ -209,69 +187,6 @@ function* splitIntoBatches(hashSlots: readonly HashSlotData[]): Generator<readon
     bytes += hashSlot.totals.bytes;
   }
   if (batch.length > 0) yield batch;
-}
-
-/** Consecutive records of a slot. A backup stores them in the encoding of a packed chunk. */
-interface ScanPart extends ScanProgress {
-  readonly slot: Slot;
-  readonly records: Uint8Array;
-}
-
-/**
- * Yields the records that the shard does not have yet. The import cursor is the number of records
- * already sent.
- */
-async function* readScanParts(
-  { slot, chains, sent, copied }: PendingImport,
-  reader: SlotChainReader,
-): AsyncGenerator<ScanPart> {
-  if (copied) return;
-  let [recordsRead, after] = [0, sent];
-  // A part is held back until the next record is read, which tells whether it ends the slot.
-  let held: ScanPart | undefined;
-  for await (const block of reader.readAll(chains)) {
-    let start = 0;
-    for (const record = new RecordCursor(block); record.advance();) {
-      if (record.isTombstone) throw new RangeError('only an increment may contain tombstones');
-      const end = record.endOffset;
-      if (++recordsRead <= sent) start = end;
-      const isFull = end - start >= chunkBytesMax || recordsRead - after >= chunkRecordsMax;
-      if (end === start || (!isFull && end < block.length)) continue;
-      if (held !== undefined) yield held;
-      const cursors = { after: encodeCursor(after), next: encodeCursor(recordsRead) };
-      held = { slot, ...cursors, end: false, records: block.subarray(start, end) };
-      [start, after] = [end, recordsRead];
-    }
-  }
-  const cursor = encodeCursor(after);
-  yield {
-    ...(held ?? { slot, after: cursor, next: cursor, records: new Uint8Array() }),
-    end: true,
-  };
-}
-
-function buildScanStep(parts: readonly ScanPart[], isPacked: boolean): MigrationStep {
-  if (!isPacked)
-    return buildChunkStep(
-      parts.map(({ slot, after, next, end, records }) => ({
-        slot,
-        progress: { kind: 'scan', after, next, end },
-        records: [...decodeRecords(records)],
-      })),
-    );
-  return {
-    kind: 'packedChunk',
-    id: restoreMigrationId,
-    peer: sourceShardId,
-    parts: parts.map(({ slot, after, next, end, records: { length } }) => ({
-      slot,
-      after,
-      next,
-      end,
-      length,
-    })),
-    records: Buffer.concat(parts.map(({ records }) => records)),
-  };
 }
 
 /**
@@ -298,14 +213,4 @@ function buildSlotStepArgs({ slot, change, logTimeMs }: HashSlotData): SlotStepA
 
 function buildMigrationStep(kind: SlotStepKind, slots: readonly SlotStepArgs[]): MigrationStep {
   return { kind, id: restoreMigrationId, peer: sourceShardId, slots };
-}
-
-/**
- * Encodes a record count as an import cursor. Zero is the empty cursor, with which every new import
- * starts.
- */
-function encodeCursor(sent: number): Uint8Array {
-  const writer = new ByteWriter();
-  if (sent > 0) writer.u64(sent);
-  return writer.finish();
 }

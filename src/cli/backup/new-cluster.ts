@@ -1,0 +1,154 @@
+/** Sets up the layout, permissions and configuration of a cluster that a restore or a standby fills. */
+import {
+  restoreSettings,
+  restoreTokens,
+  restoreUsers,
+  type Configuration,
+} from '../../backup/configuration.js';
+import type { RestoreOptions } from '../../backup/restore.js';
+import { KvError, type QuorateClient } from '../../client/index.js';
+import { processClock } from '../../runtime/clock.js';
+import { pollUntil } from '../../runtime/retry.js';
+import { rpc } from '../../wire/rpc.js';
+import {
+  readCredentials,
+  parseEndpoints,
+  parseInteger,
+  parseShardCount,
+  withClient,
+  type ClientFlags,
+} from '../options.js';
+import { Unhealthy } from '../output.js';
+import {
+  bootstrapPermissionsIfEmpty,
+  formatAdminTokenNotice,
+  readCertificateUser,
+  type CreatedToken,
+} from '../security/auth-steps.js';
+
+/**
+ * How long to wait until all nodes enforce permissions. Normally each node learns of the change
+ * within 2 s, or has failed and is soon marked as down.
+ */
+const enforcementTimeoutMs = 60_000;
+const pollIntervalMs = 100;
+const requestTimeoutMs = 3000;
+
+export interface LayoutFlags extends ClientFlags {
+  readonly shards: string;
+  readonly replicas: string;
+}
+
+export interface ConfigurationFlags {
+  readonly withTokens?: boolean;
+  readonly dataOnly?: boolean;
+}
+
+export function parseLayout(flags: LayoutFlags): RestoreOptions {
+  return {
+    endpoints: parseEndpoints(flags.endpoints),
+    shards: parseShardCount(flags.shards),
+    replicas: parseInteger('--replicas', flags.replicas, 1, 7),
+  };
+}
+
+/**
+ * With TLS, calls `createCluster` and enables permissions, as `cluster init` does. Returns the first
+ * user's token if this call has created it.
+ */
+export async function enablePermissions(
+  flags: ClientFlags,
+  createCluster: (client: QuorateClient) => Promise<unknown>,
+): Promise<CreatedToken | undefined> {
+  const { tls } = readCredentials(flags);
+  if (typeof tls !== 'string') return undefined;
+  const first = await withClient(flags, async (client) => {
+    await createCluster(client);
+    return bootstrapPermissionsIfEmpty(client, readCertificateUser(tls) ?? 'admin', {
+      evenWithTokens: true,
+    });
+  });
+  // The token is printed immediately, because a user without a certificate needs it to continue an
+  // interrupted command.
+  if (first !== undefined)
+    (flags.output === 'json' ? console.error : console.log)(formatAdminTokenNotice(first));
+  return first;
+}
+
+/** Waits until the nodes enforce permissions, or warns if permissions are expected but off. */
+export async function confirmPermissions(
+  client: QuorateClient,
+  flags: ClientFlags,
+  configuration: Configuration | undefined,
+  first?: CreatedToken,
+): Promise<void> {
+  const hasTls = readCredentials(flags).tls !== undefined;
+  if (hasTls && (first !== undefined || (await client.rights()).enabled))
+    await waitUntilPermissionsEnforced(client);
+  else if (hasTls || (configuration?.users.length ?? 0) > 0) console.error(permissionsOffWarning);
+}
+
+/**
+ * Applies a saved configuration. A cluster that has served clients gets only the tokens, because its
+ * operator may have changed the settings and users since.
+ */
+export async function applyConfiguration(
+  client: QuorateClient,
+  configuration: Configuration,
+  { withTokens = false }: ConfigurationFlags,
+  hasServed: boolean,
+): Promise<void> {
+  if (!hasServed) {
+    await restoreSettings(client, configuration, console.error);
+    await restoreUsers(client, configuration, console.error);
+  }
+  if (withTokens) await restoreTokens(client, configuration, console.error);
+  else if (configuration.tokens.length > 0)
+    console.error(
+      'tokens are not restored: create new ones, or repeat this command with --with-tokens',
+    );
+}
+
+const permissionsOffWarning =
+  'warning: permissions are off in this cluster, so everyone who reaches a node may read and write all keys: ' +
+  'start every node with --tls-mode require, create users, and run quorate auth enable';
+
+/**
+ * Waits until every node that is not down enforces permissions. A node that does not would serve
+ * restored keys to anyone.
+ */
+async function waitUntilPermissionsEnforced(client: QuorateClient): Promise<void> {
+  const polling = { intervalMs: pollIntervalMs, timeoutMs: enforcementTimeoutMs };
+  const enforcing = new Set<number>();
+  let lateNode: number | undefined;
+  await pollUntil(processClock, polling, async () => {
+    const { nodes } = await client.topology();
+    const waiting = nodes.filter(({ state }) => state !== 'removed' && state !== 'down');
+    for (const { nodeId, clientAddress } of waiting)
+      if (!enforcing.has(nodeId) && (await enforcesPermissions(client, clientAddress)))
+        enforcing.add(nodeId);
+    lateNode = waiting.find(({ nodeId }) => !enforcing.has(nodeId))?.nodeId;
+    return lateNode === undefined;
+  });
+  if (lateNode !== undefined)
+    throw new Unhealthy(
+      `node ${lateNode} does not confirm that it enforces permissions: see quorate cluster status, then repeat ` +
+        'the same command',
+    );
+}
+
+async function enforcesPermissions(client: QuorateClient, address: string): Promise<boolean> {
+  try {
+    const { document } = await client.at(
+      address,
+      rpc.getRights,
+      {},
+      { timeoutMs: requestTimeoutMs },
+    );
+    return (JSON.parse(document) as { readonly enabled: boolean }).enabled;
+  } catch (error) {
+    // The node is not listening yet, or is still fetching the permissions.
+    if (error instanceof KvError) return false;
+    throw error;
+  }
+}
