@@ -107,7 +107,8 @@ export class PackWriter {
     return places;
   }
 
-  private async writeBlock(records: Uint8Array): Promise<Extent> {
+  /** Compresses and appends one block. Calls must not overlap. */
+  async writeBlock(records: Uint8Array): Promise<Extent> {
     const { buffer } = this;
     const compressed = await compress(records);
     const size = blockHeaderBytes + compressed.byteLength;

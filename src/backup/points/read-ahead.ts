@@ -1,0 +1,24 @@
+/** Hides the latency of an object store from a loop that needs its files in order. */
+
+/**
+ * Yields `read(item)` for each item in order, with up to `concurrency` reads in flight. A failure is
+ * thrown when its item's turn comes. No read is still running when the generator has ended.
+ */
+export async function* readAhead<T, R>(
+  items: Iterable<T>,
+  concurrency: number,
+  read: (item: T) => Promise<R>,
+): AsyncGenerator<R, void> {
+  const pending: Promise<R>[] = [];
+  try {
+    for (const item of items) {
+      const result = read(item);
+      // This handler keeps a failure from counting as unhandled before its turn.
+      result.catch(() => undefined);
+      if (pending.push(result) >= concurrency) yield* pending.splice(0, 1);
+    }
+    yield* pending;
+  } finally {
+    await Promise.allSettled(pending);
+  }
+}
