@@ -2,6 +2,7 @@
 import { Command, Option } from 'commander';
 import type * as reports from './repository-commands.js';
 import type { CreateFlags } from './create-command.js';
+import type { RetentionFlags } from './prune-command.js';
 import type { RestoreFlags } from './restore-command.js';
 import type { RunFlags } from './run-command.js';
 import { parseOutputFormat, shardsHelp, withClientFlags, type ClientFlags } from '../options.js';
@@ -126,8 +127,8 @@ function addRepositoryCommands(backup: Command): void {
   backup
     .command('verify <directory> [backup]')
     .description('read and verify a whole backup; exit code 3 if something is missing or damaged')
-    .action(async (...args: Parameters<RepositoryCommands['runVerify']>) =>
-      (await importRepositoryCommands()).runVerify(...args),
+    .action(async (location: string, name: string | undefined) =>
+      (await import('./verify-command.js')).runVerify(location, name),
     );
   backup
     .command('cat <directory> [backup]')
@@ -142,8 +143,8 @@ function addRepositoryCommands(backup: Command): void {
     .description('remove old backups, and files that no backup needs')
     .requiredOption('--keep <n>', keepHelp)
     .option('--keep-daily <days>', keepDailyHelp, '0')
-    .action(async (...args: Parameters<RepositoryCommands['runPrune']>) =>
-      (await importRepositoryCommands()).runPrune(...args),
+    .action(async (location: string, flags: RetentionFlags) =>
+      (await import('./prune-command.js')).runPrune(location, flags),
     );
 }
 

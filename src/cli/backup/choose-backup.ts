@@ -14,6 +14,15 @@ const timeSchema = z.union([
   z.iso.datetime({ offset: true, precision: z.TimePrecision.Minute }),
 ]);
 
+/** Parses the value of `--at` into Unix milliseconds. */
+export function parseTime(at: string): number {
+  if (!timeSchema.safeParse(at).success)
+    throw new UsageError(
+      `--at must be an ISO 8601 time with its zone, such as 2026-05-04T13:30Z or 2026-05-04T15:30:00+02:00, got '${at}'`,
+    );
+  return Date.parse(at);
+}
+
 /**
  * Reads the manifest of the named backup, or of the last backup before the time `at`. In the second
  * case it also prints and returns the gap between that backup and `at`, whose writes the backup
@@ -26,11 +35,7 @@ export async function chooseBackup(
 ): Promise<{ readonly manifest: Manifest; readonly gapMs?: number }> {
   if (at === undefined) return { manifest: await chooseByName(repository, name) };
   if (name !== undefined) throw new UsageError('give either the name of a backup or --at');
-  if (!timeSchema.safeParse(at).success)
-    throw new UsageError(
-      `--at must be an ISO 8601 time with its zone, such as 2026-05-04T13:30Z or 2026-05-04T15:30:00+02:00, got '${at}'`,
-    );
-  const manifest = await findBackupBefore(repository, Date.parse(at));
+  const manifest = await findBackupBefore(repository, parseTime(at));
   const gapMs = Date.parse(at) - manifest.takenMs;
   repository.warn(
     `using backup ${manifest.id}, which lacks the writes of the ${formatDuration(gapMs)} before ${at}`,

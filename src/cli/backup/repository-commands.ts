@@ -1,9 +1,8 @@
 /**
- * Implements the backup commands that need no cluster: `list`, `show`, `verify`, `cat` and `prune`.
+ * Implements the backup commands that only read a repository: `list`, `show` and `cat`.
  */
 import { once } from 'node:events';
 import { sumBy } from '../../runtime/collections.js';
-import { parseInteger } from '../options.js';
 import {
   ExitCode,
   formatBytes,
@@ -15,15 +14,12 @@ import {
   type OutputFormat,
 } from '../output.js';
 import { formatDumpLine } from '../kv/load-dump.js';
-import { startProgressBar } from '../terminal.js';
 import { chooseBackup } from './choose-backup.js';
 import { AttachedKeys } from '../../backup/attached-keys.js';
 import { BackupRepository, type StoredBackup } from '../../backup/repository.js';
 import type { Manifest, ManifestSlot } from '../../backup/manifest.js';
-import { pruneBackups, type PruneResult } from '../../backup/prune.js';
 import { DirectoryStore } from '../../backup/stores/store.js';
 import { readDumpItems } from '../../backup/read-items.js';
-import { verifyAndMark } from '../../backup/scrub.js';
 import { tuneRuntime } from '../../config/runtime.js';
 import { shellQuote } from '../../config/shell-quote.js';
 
@@ -215,21 +211,6 @@ function describePin({ pin }: ManifestSlot): readonly {
   return [{ ...encodeBytesField('key', Buffer.from(pin.key, 'base64')), isPrefix: pin.isPrefix }];
 }
 
-export async function runVerify(path: string, name: string | undefined): Promise<void> {
-  const repository = await openRepository(path);
-  const manifest = await repository.read(name);
-  const bar = process.stderr.isTTY
-    ? startProgressBar(manifest.slots.length, progressBarOptions)
-    : undefined;
-  await verifyAndMark(repository, manifest, (slots) => bar?.update(slots)).finally(() =>
-    bar?.stop(),
-  );
-  const { keys, bytes } = summarizeBackup(manifest);
-  console.log(
-    `backup ${manifest.id} is complete: ${formatCount(keys)} keys, ${formatBytes(bytes)}`,
-  );
-}
-
 export const progressBarOptions = {
   format: '{bar} {percentage}% | {value}/{total} slots | {duration_formatted}',
   stream: process.stderr,
@@ -248,40 +229,4 @@ export async function runCat(
     if (!process.stdout.write(`${formatDumpLine(item)}\n`)) await once(process.stdout, 'drain');
   if (attachedKeys.count > 0)
     console.error(`keys omitted because they are attached to leases: ${attachedKeys.count}`);
-}
-
-export interface RetentionFlags {
-  readonly keep: string;
-  readonly keepDaily?: string;
-}
-
-export function parseRetention({
-  keep,
-  keepDaily = '0',
-}: RetentionFlags): Record<keyof RetentionFlags, number> {
-  return {
-    keep: parseInteger('--keep', keep, 1, 100_000),
-    keepDaily: parseInteger('--keep-daily', keepDaily, 0, 100_000),
-  };
-}
-
-export async function runPrune(path: string, flags: RetentionFlags): Promise<void> {
-  const { keep, keepDaily } = parseRetention(flags);
-  const repository = await openRepository(path);
-  const result = await pruneBackups(repository, keep, keepDaily);
-  // A location with neither backups nor leftovers is probably mistyped, so this read fails for it.
-  if (result.packs === 0 && result.running === undefined) await repository.read();
-  printPruneResult(result, console.log);
-}
-
-export function printPruneResult(
-  { backups, packs, running }: PruneResult,
-  log: (line: string) => void,
-): void {
-  log(`${backups.length} backups and ${packs} files removed`);
-  if (running === undefined) return;
-  console.error(
-    `no data files were removed, because backup ${running} is being written, or was killed only recently: repeat ` +
-      `this command when it has ended; if no backup is running, remove backups/${running}.begun first`,
-  );
 }

@@ -12,12 +12,8 @@ import { formatDuration, printJson } from '../output.js';
 import { processClock } from '../../runtime/clock.js';
 import { sleep } from '../../runtime/waits.js';
 import { parseRate, takeBackup, withAbortOnSignal, type TakeOptions } from './create-command.js';
-import {
-  openRepository,
-  parseRetention,
-  printPruneResult,
-  type RetentionFlags,
-} from './repository-commands.js';
+import { parseRetention, printPruneResult, type RetentionFlags } from './prune-command.js';
+import { openRepository } from './repository-commands.js';
 
 /**
  * A failed cut (the snapshot of all shards) is retried for this long before it is reported, so that
