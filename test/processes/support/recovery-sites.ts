@@ -13,6 +13,7 @@
 import { mkdirSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { PointLog } from '../../../src/backup/points/point-log.js';
 import { S3Store } from '../../../src/backup/stores/s3-store.js';
 import { DirectoryStore, type BackupStore } from '../../../src/backup/stores/store.js';
 import { QuorateClient } from '../../../src/client/index.js';
@@ -82,8 +83,7 @@ export class RecoverySites {
 
   /** Returns the number of the newest stored point, or 0 if the location has none. */
   async findNewestPoint(): Promise<number> {
-    const names = [...(await this.openStore().list('log')).keys()];
-    return Math.max(0, ...names.map((name) => Number(/^(\d+)\.json$/.exec(name)?.[1] ?? 0)));
+    return (await new PointLog(this.openStore()).list()).numbers.at(-1) ?? 0;
   }
 
   /**

@@ -10,6 +10,7 @@ const waitMsMax = 120_000;
 export class RunningCommand {
   /** The command's standard output and standard error so far. */
   output = '';
+  readonly pid: number;
   private readonly name: string;
   private readonly child: ChildProcess;
   private readonly closed: Promise<unknown>;
@@ -22,12 +23,17 @@ export class RunningCommand {
     for (const stream of [child.stdout, child.stderr])
       stream.setEncoding('utf8').on('data', (piece: string) => (this.output += piece));
     this.child = child;
+    this.pid = child.pid ?? NaN;
     this.closed = once(child, 'close').then(() => (this.hasEnded = true));
   }
 
   /** Polls a condition. Rejects with the command's output if the command ends first, or at the timeout. */
-  async waitFor(what: string, isDone: () => boolean | Promise<boolean>): Promise<void> {
-    const deadlineMs = performance.now() + waitMsMax;
+  async waitFor(
+    what: string,
+    isDone: () => boolean | Promise<boolean>,
+    timeoutMs = waitMsMax,
+  ): Promise<void> {
+    const deadlineMs = performance.now() + timeoutMs;
     while (!(await isDone())) {
       if (this.hasEnded || performance.now() > deadlineMs)
         throw new Error(`gave up waiting until ${what}; ${this.name} printed:\n${this.output}`);
@@ -35,8 +41,12 @@ export class RunningCommand {
     }
   }
 
-  waitForOutput(pattern: RegExp): Promise<void> {
-    return this.waitFor(`the output matches ${pattern.source}`, () => pattern.test(this.output));
+  waitForOutput(pattern: RegExp, timeoutMs = waitMsMax): Promise<void> {
+    return this.waitFor(
+      `the output matches ${pattern.source}`,
+      () => pattern.test(this.output),
+      timeoutMs,
+    );
   }
 
   /** Sends a signal, and returns the exit code, which is null if the signal has killed the command. */
