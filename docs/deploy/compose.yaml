@@ -72,9 +72,12 @@ services:
     ports: ['127.0.0.1:6381:6379', '127.0.0.1:7420:7400', '127.0.0.1:7422:7402']
   # Hourly backups go into a volume, which `docker compose down --volumes` deletes too. To keep them
   # elsewhere, put BACKUP_TO=s3://BUCKET/PATH and the variables of ../operate/s3.md into the file `.env`.
+  # BACKUP_POINT_EVERY=10s adds restore points, which the standby of compose.standby.yaml needs.
   backup:
     <<: *node
-    command: [backup, run, '${BACKUP_TO:-/data}', --every=1h, --keep=24, --keep-daily=14]
+    command: >-
+      backup run "${BACKUP_TO:-/data}" --every=1h --keep=24 --keep-daily=14
+      ${BACKUP_POINT_EVERY:+--point-every=$BACKUP_POINT_EVERY}
     environment:
       QUORATE_ENDPOINTS: q0,q1,q2
       AWS_ACCESS_KEY_ID: ${AWS_ACCESS_KEY_ID:-}
@@ -89,7 +92,8 @@ services:
       QUORATE_S3_SSE_KMS_KEY_ID: ${QUORATE_S3_SSE_KMS_KEY_ID:-}
       HTTPS_PROXY: ${HTTPS_PROXY:-}
       NO_PROXY: ${NO_PROXY:-}
-    volumes: ['backup:/data']
+    # Restore points are merged in /tmp. A tmpfs would count towards the memory limit.
+    volumes: ['backup:/data', /tmp]
     # The image's health check is for nodes. `quorate cluster status` reports failing backups.
     healthcheck:
       test: [CMD, 'true']

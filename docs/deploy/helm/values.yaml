@@ -48,6 +48,8 @@ backup:
   # Either s3://BUCKET/PATH, or the path at which to mount claimName. Empty means no backups.
   to: ''
   every: 1h
+  # The time between two restore points, such as 10s. Empty means none. A standby needs them.
+  pointEvery: ''
   # The last `keep` backups are kept, and the last one of `keepDaily` days.
   keep: 24
   keepDaily: 14
@@ -65,7 +67,8 @@ backup:
   podAnnotations: {}
   # Further environment variables, such as AWS_REGION. ../../operate/s3.md lists them.
   extraEnv: []
-  # Further volumes and their mounts, for example with a private CA.
+  # Further volumes and their mounts, for example with a private CA. A mount at /tmp replaces the
+  # emptyDir in which restore points are merged.
   extraVolumes: []
   extraVolumeMounts: []
   # A Secret with environment variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
@@ -80,6 +83,21 @@ backup:
       memory: 1Gi
     limits:
       memory: 2Gi
+
+# A standby cluster follows the restore points of another cluster, and serves nothing until it is
+# promoted. Its nodes do not bootstrap, and its clusterId must differ from the primary's.
+# The agent's pod replaces the backup pod, and takes its service account, annotations, variables,
+# extra volumes and resources from `backup`.
+standby:
+  # Either the primary's s3://BUCKET/PATH, or the path at which to mount claimName. Empty means that
+  # this cluster is no standby. Clear it after the promotion.
+  from: ''
+  # A PersistentVolumeClaim with the primary's backups, which is mounted read-only.
+  claimName: ''
+  # How far the standby stays behind the primary, such as 1h.
+  delay: ''
+  # A standby cannot split its shards, so allow for growth. Each has bootstrap.replicas replicas.
+  shards: 8
 
 # Host names under which browsers reach the dashboard, such as that of an Ingress. The names of the
 # client Service and `localhost` are always allowed.

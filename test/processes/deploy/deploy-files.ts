@@ -34,8 +34,11 @@ export interface Workload {
   readonly host: string;
   readonly argv: readonly string[];
   readonly env: Variables;
-  /** The only path that is writable, and that survives a restart. */
+  /** The only path that survives a restart. It is writable unless `isVolumeReadOnly` is set. */
   readonly volume: string;
+  readonly isVolumeReadOnly?: boolean;
+  /** True if the platform makes the temporary directory writable. */
+  readonly hasTemporarySpace?: boolean;
   /** The path at which the platform provides the node's certificate. */
   readonly certificate?: string | undefined;
   /** The `quorate` command of another release, which runs in place of today's. */
@@ -86,27 +89,38 @@ export interface ComposeService {
   readonly image: string;
   readonly command?: readonly string[] | null;
   readonly environment: Variables;
-  readonly volumes: readonly { readonly source: string; readonly target: string }[];
+  readonly volumes: readonly { readonly source?: string; readonly target: string }[];
   readonly ports?: readonly { readonly host_ip?: string; readonly published: string }[];
 }
 
+/** The lines of the file `.env` that turn the Compose project into a standby. */
+export const composeStandby: Variables = {
+  COMPOSE_FILE: 'compose.yaml:compose.standby.yaml',
+  STANDBY_FROM: '/data',
+};
+
 /** Validates compose.yaml and returns its services. `config` needs no container engine. */
-export async function readComposeServices(): Promise<Readonly<Record<string, ComposeService>>> {
+export async function readComposeServices(
+  variables: Variables = {},
+): Promise<Readonly<Record<string, ComposeService>>> {
   const { stdout, stderr } = await execute('docker-compose', ['config', '--format', 'json'], {
     cwd: deployDirectory,
-    env: { PATH: process.env['PATH'] },
+    env: { ...variables, PATH: process.env['PATH'] },
   });
   if (stderr !== '') throw new Error(`docker-compose warns: ${stderr}`);
   return (JSON.parse(stdout) as { services: Record<string, ComposeService> }).services;
 }
 
-export async function readComposeWorkloads(): Promise<readonly Workload[]> {
+export async function readComposeWorkloads(
+  variables: Variables = {},
+): Promise<readonly Workload[]> {
   const image = readImage();
-  return Object.entries(await readComposeServices()).map(([host, service]) => ({
+  return Object.entries(await readComposeServices(variables)).map(([host, service]) => ({
     host,
     argv: [...image.entrypoint, ...(service.command ?? image.command)],
     env: { ...image.env, ...service.environment },
     volume: required(service.volumes[0], 'the volume').target,
+    hasTemporarySpace: service.volumes.some(({ target }) => target === '/tmp'),
     readiness: { kind: 'command', argv: image.healthcheck },
   }));
 }
@@ -131,17 +145,25 @@ export function readUnitWorkload(host: string): Workload {
   };
 }
 
-/** Returns what quorate-backup.service starts. */
-export function readBackupUnitWorkload(): Workload {
-  const unit = readDeployFile('quorate-backup.service').replaceAll('%d', '/credentials');
+/** Returns what quorate-backup.service or quorate-standby.service starts. */
+export function readBackupUnitWorkload(host: 'backup' | 'standby' = 'backup'): Workload {
+  const unit = readDeployFile(`quorate-${host}.service`).replaceAll('%d', '/credentials');
   const env = parseAssignments([
     ...(unit.match(/(?<=^Environment=).*/gm) ?? []),
-    ...(readDeployFile('quorate-backup.env').match(/^\w+=.*/gm) ?? []),
+    ...(readDeployFile(`quorate-${host}.env`).match(/^\w+=.*/gm) ?? []),
   ]);
   const argv = required(/^ExecStart=(.*)/m.exec(unit)?.[1], 'ExecStart')
     .replace(/\$\{?(\w+)\}?/g, (_, name: string) => required(env[name], name))
     .split(' ');
-  return { host: 'backup', argv, env, volume: '/backup/prod', certificate: '/credentials' };
+  return {
+    host,
+    argv,
+    env,
+    volume: '/backup/prod',
+    isVolumeReadOnly: /^ProtectSystem=strict/m.test(unit),
+    hasTemporarySpace: /^PrivateTmp=yes/m.test(unit),
+    certificate: '/credentials',
+  };
 }
 
 /** Returns what the server command of docs/operate/deployment.md starts on the machine with this name. */
@@ -168,6 +190,7 @@ interface HttpProbe {
 }
 
 interface Container {
+  readonly name: string;
   readonly command?: readonly string[];
   readonly args: readonly string[];
   readonly env: readonly {
@@ -176,7 +199,11 @@ interface Container {
     readonly valueFrom?: { readonly fieldRef: { readonly fieldPath: string } };
   }[];
   readonly ports: readonly { readonly name: string; readonly containerPort: number }[];
-  readonly volumeMounts: readonly { readonly name: string; readonly mountPath: string }[];
+  readonly volumeMounts: readonly {
+    readonly name: string;
+    readonly mountPath: string;
+    readonly readOnly?: boolean;
+  }[];
   readonly livenessProbe: HttpProbe;
   readonly readinessProbe: HttpProbe;
 }
@@ -227,7 +254,7 @@ export async function readUpgradeCheck(
   };
 }
 
-/** Returns the pod that takes backups into a volume. */
+/** Returns the pod that takes backups into a volume, or the agent's pod if the values describe a standby. */
 export async function readChartBackup(...values: string[]): Promise<Workload> {
   const manifests = await renderChart('backup.to=/backup', 'backup.claimName=backups', ...values);
   const { spec } = required(
@@ -235,16 +262,23 @@ export async function readChartBackup(...values: string[]): Promise<Workload> {
     'the Deployment',
   );
   const { template } = spec as Pick<StatefulSet['spec'], 'template'>;
-  const { command, args, env, volumeMounts } = required(
-    template.spec.containers[0],
-    'the container',
-  );
+  const {
+    name: host,
+    command,
+    args,
+    env,
+    volumeMounts,
+  } = required(template.spec.containers[0], 'the container');
   const mounts = new Map(volumeMounts.map(({ name, mountPath }) => [name, mountPath]));
   return {
-    host: 'backup',
+    host,
     argv: command ?? [...readImage().entrypoint, ...args],
     env: Object.fromEntries(env.map(({ name, value = '' }) => [name, value])),
     volume: required(mounts.get('backups'), 'the volume'),
+    isVolumeReadOnly: volumeMounts.some(
+      ({ name, readOnly }) => name === 'backups' && readOnly === true,
+    ),
+    hasTemporarySpace: [...mounts.values()].includes('/tmp'),
     certificate: mounts.get('tls'),
   };
 }

@@ -7,6 +7,7 @@ import { projectRoot } from '../../../scripts/project-root.js';
 import { packageVersion } from '../../../src/config/package-version.js';
 import {
   chartDirectory,
+  composeStandby,
   execute,
   findStatefulSet,
   isInstalled,
@@ -18,6 +19,7 @@ import {
   renderChart,
   toHelmFlags,
   type Manifest,
+  type Variables,
 } from './deploy-files.js';
 import { KubernetesApi } from './kubernetes-api.js';
 
@@ -39,11 +41,24 @@ describe('compose.yaml', () => {
   it('is valid, gives each node its own volume, and publishes distinct ports on loopback only', async function () {
     if (!isInstalled('docker-compose')) this.skip();
     const services = Object.values(await readComposeServices());
-    const volumes = services.flatMap(({ volumes }) => volumes.map(({ source }) => source));
+    const volumes = services.flatMap(({ volumes }) =>
+      volumes.flatMap(({ source }) => source ?? []),
+    );
     expect(volumes).to.have.members(['q0', 'q1', 'q2', 'backup']);
     const ports = services.flatMap(({ ports = [] }) => ports);
     expect(ports.filter((port) => port.host_ip !== '127.0.0.1')).to.deep.equal([]);
     expect(new Set(ports.map(({ published }) => published)).size).to.equal(9);
+  });
+
+  it('takes restore points on request, and backs up a standby only after its promotion', async function () {
+    if (!isInstalled('docker-compose')) this.skip();
+    const readCommand = async (variables: Variables): Promise<string | undefined> =>
+      (await readComposeServices(variables))['backup']?.command?.join();
+    const plain = 'backup,run,/data,--every=1h,--keep=24,--keep-daily=14';
+    expect(await readCommand({})).to.equal(plain);
+    expect(await readCommand({ BACKUP_POINT_EVERY: '10s' })).to.equal(`${plain},--point-every=10s`);
+    expect(await readCommand(composeStandby)).to.equal(undefined);
+    expect(await readCommand({ ...composeStandby, COMPOSE_PROFILES: 'promoted' })).to.equal(plain);
   });
 });
 
@@ -73,6 +88,7 @@ describe('the systemd units', () => {
     const unit = readDeployFile('quorate.service');
     expect(await verify(unit)).to.equal('');
     expect(await verify(readDeployFile('quorate-backup.service'))).to.equal('');
+    expect(await verify(readDeployFile('quorate-standby.service'))).to.equal('');
     expect(await verify(unit.replace('KillMode', 'KilMode'))).to.contain('KilMode');
   });
 });
@@ -221,6 +237,37 @@ describe('the Helm chart', function () {
     expect(await readFailure(unused)).to.contain('needs backup.serviceAccount.create');
   });
 
+  it("replaces the backup pod of a standby with the agent, which has that pod's credentials", async () => {
+    const standby = 'standby.from=s3://bucket/far,standby.delay=1h';
+    const ignored = 'backup.paused=true,backup.claimName=own,backup.tlsSecretName=user';
+    const manifests = await renderChart(...backupPodValues, standby, ignored);
+    const deployments = manifests.filter(({ kind }) => kind === 'Deployment');
+    expect(deployments.map(({ metadata }) => metadata.name)).to.eql(['db-quorate-standby']);
+    expect(deployments[0]?.spec).to.deep.nested.include({
+      'template.spec.serviceAccountName': 'db-quorate-backup',
+      'template.spec.containers[0].args':
+        'standby follow s3://bucket/far --replicas=3 --delay=1h --shards=8 --idle-after-promotion'.split(
+          ' ',
+        ),
+    });
+    expect(JSON.stringify(deployments)).not.to.match(/secretName|claimName/);
+    expect(await readFailure(renderChart('standby.from=/backup'))).to.contain('standby.claimName');
+  });
+
+  it('restarts no node when the values of a promoted standby are cleared', async () => {
+    const standby = findStatefulSet(await renderChart('standby.from=s3://bucket'));
+    const promoted = await renderChart('standby=null,bootstrap.enabled=false,backup.to=s3://new');
+    expect(findStatefulSet(promoted)).to.eql(standby);
+  });
+
+  it("leaves /tmp to a volume of the operator's", async () => {
+    const manifests = await renderChart(
+      ...backupPodValues,
+      'backup.extraVolumeMounts[0].mountPath=/tmp',
+    );
+    expect(JSON.stringify(manifests).match(/"\/tmp"|emptyDir/g)).to.eql(['"/tmp"']);
+  });
+
   it('runs a paused backup pod under an existing service account', async () => {
     const manifests = await renderChart(
       'backup.to=s3://bucket,backup.serviceAccount.name=own,backup.paused=true',
@@ -293,10 +340,12 @@ describe('the Helm chart', function () {
         await api.dryRun(manifest);
     });
 
-    it('accepts the backup Deployment for a bucket and for a volume', async () => {
+    it('accepts the Deployments of backups and of the agent, for a bucket and for a volume', async () => {
       for (const values of [
         ['backup.to=s3://bucket/prod', 'backup.envSecretName=aws', 'backup.serviceAccount=null'],
         [...backupPodValues, 'backup.paused=true'],
+        [...backupPodValues, 'standby.from=s3://bucket/far'],
+        [...allValues, 'standby.from=/backup', 'standby.claimName=backups'],
         [
           ...allValues,
           'backup.to=/backup',

@@ -20,20 +20,15 @@ import { resolveThrough } from './private-network.js';
 const waitMsMax = 90_000;
 const pollIntervalMs = 200;
 
-/** Makes every file system read-only except for the directory $0, and runs the other arguments. */
-const readOnlyRootScript = `mount --bind "$0" "$0"
+/** Makes every file system read-only except for the directories $0 and $1, and runs the other arguments. */
+const readOnlyRootScript = `mount --bind "$0" "$0"; mount --bind "$1" "$1"; shift
 for path in / /tmp "$0/.."; do mount -o remount,bind,ro "$(findmnt -no TARGET -T "$path")"; done
 exec "$@"`;
 
-const withReadOnlyRoot = (volume: string, argv: readonly string[]): string[] => [
-  'unshare',
-  '--mount',
-  'sh',
-  '-ec',
-  readOnlyRootScript,
-  volume,
-  ...argv,
-];
+const withReadOnlyRoot = (
+  writable: readonly [string, string],
+  argv: readonly string[],
+): string[] => ['unshare', '--mount', 'sh', '-ec', readOnlyRootScript, ...writable, ...argv];
 
 export class Orchestrator {
   readonly directory = mkdtempSync(join(tmpdir(), 'quorate-deploy-'));
@@ -53,7 +48,7 @@ export class Orchestrator {
 
   private constructor(subnet: string) {
     this.subnet = subnet;
-    const [program = '', ...args] = withReadOnlyRoot(this.directory, ['true']);
+    const [program = '', ...args] = withReadOnlyRoot([this.directory, this.directory], ['true']);
     this.canMount = spawnSync(program, args).status === 0;
   }
 
@@ -81,9 +76,12 @@ export class Orchestrator {
     // A new ext4 volume is not quite empty.
     const volume = this.findVolume(workload);
     mkdirSync(join(volume, 'lost+found'), { recursive: true });
+    const temporary = `${volume}.tmp`;
+    mkdirSync(temporary, { recursive: true });
+    const writable = [temporary, workload.isVolumeReadOnly === true ? temporary : volume] as const;
     const argv = this.toArgv(workload, workload.argv);
     this.processes.start(this.findProcess(workload), {
-      argv: this.canMount ? withReadOnlyRoot(volume, argv) : argv,
+      argv: this.canMount ? withReadOnlyRoot(writable, argv) : argv,
       env: this.toEnvironment(workload),
       logFile: `${volume}.log`,
       detached: false,
@@ -182,6 +180,7 @@ export class Orchestrator {
   private toLocalPath(workload: Workload, value: string): string {
     if (value === workload.volume) return this.findVolume(workload);
     if (value === workload.certificate) return this.certificates.node;
+    if (value === '/var/tmp' && workload.hasTemporarySpace === true) return value;
     if (value.startsWith('/')) throw new Error(`${workload.host} has no mount at ${value}`);
     return value;
   }
@@ -202,6 +201,7 @@ export class Orchestrator {
         ]),
       ),
       ...(this.canMount ? {} : { TMPDIR: join(this.directory, 'missing') }),
+      ...(workload.hasTemporarySpace === true && { TMPDIR: `${this.findVolume(workload)}.tmp` }),
       ...isolatedAwsEnvironment,
       PATH: process.env['PATH'] ?? '',
       TEST_HOSTS_FILE: this.hostsFile,

@@ -65,7 +65,7 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- if .Values.tls.secretName -}}
 {{- $_ := set $options "tls" "/etc/quorate/tls" -}}
 {{- end -}}
-{{- if and .Values.bootstrap.enabled (not .isReader) -}}
+{{- if and .Values.bootstrap.enabled (not .isReader) (not (.Values.standby).from) -}}
 {{- $_ := set $options "bootstrap" true -}}
 {{- if eq (toString .Values.bootstrap.shards) "auto" -}}
 {{- /* After a rollback, version 0.4.0 ignores this variable, but would reject auto in the option itself. */ -}}

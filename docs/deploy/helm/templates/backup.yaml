@@ -1,7 +1,23 @@
-{{- if (.Values.backup).to }}
-{{- $backup := .Values.backup }}
+{{- /* One pod has access to the backup location. It takes backups, or runs the agent of a standby. */}}
+{{- $standby := .Values.standby | default dict }}
+{{- $backup := .Values.backup | default dict }}
+{{- $role := "backup" }}
+{{- $locationKey := "to" }}
+{{- if $standby.from }}
+{{- $role = "standby" }}
+{{- $locationKey = "from" }}
+{{- /* The agent uses the nodes' certificate, because a user's would make that user the administrator. */}}
+{{- $backup = omit $backup "tlsSecretName" "paused" }}
+{{- $_ := set $backup "to" $standby.from }}
+{{- $_ := set $backup "claimName" $standby.claimName }}
+{{- end }}
+{{- if $backup.to }}
 {{- if ne (hasPrefix "s3://" $backup.to) (empty $backup.claimName) }}
-{{- fail "backup.to must be s3://BUCKET/PATH without backup.claimName, or the path at which to mount that claim" }}
+{{- fail (printf "%s.%s must be s3://BUCKET/PATH without %s.claimName, or the path at which to mount that claim" $role $locationKey $role) }}
+{{- end }}
+{{- $needsTmp := true }}
+{{- range $backup.extraVolumeMounts }}
+{{- $needsTmp = and $needsTmp (ne .mountPath "/tmp") }}
 {{- end }}
 {{- $tls := $backup.tlsSecretName | default .Values.tls.secretName }}
 {{- /* After `helm upgrade --reuse-values`, values that an older chart lacked are missing. */}}
@@ -29,7 +45,7 @@ automountServiceAccountToken: false
 apiVersion: apps/v1
 kind: Deployment
 metadata:
-  name: {{ include "quorate.name" . }}-backup
+  name: {{ include "quorate.name" . }}-{{ $role }}
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "quorate.labels" . | nindent 4 }}
@@ -40,13 +56,13 @@ spec:
     type: Recreate
   selector:
     matchLabels:
-      app.kubernetes.io/name: quorate-backup
+      app.kubernetes.io/name: quorate-{{ $role }}
       app.kubernetes.io/instance: {{ .Release.Name | quote }}
   template:
     metadata:
       # With the labels of a node, the Services and the disruption budget would select this pod.
       labels:
-        app.kubernetes.io/name: quorate-backup
+        app.kubernetes.io/name: quorate-{{ $role }}
         app.kubernetes.io/instance: {{ .Release.Name | quote }}
       annotations:
         # EKS reads the account's role only when it creates a pod, so a new role must replace the pod.
@@ -64,16 +80,29 @@ spec:
       terminationGracePeriodSeconds: 1
       {{- end }}
       containers:
-        - name: backup
+        - name: {{ $role }}
           {{- include "quorate.containerSettings" . | nindent 10 }}
           {{- if $backup.paused }}
           command: [sleep, infinity]
+          {{- else if $standby.from }}
+          args:
+            - standby
+            - follow
+            - {{ quote $standby.from }}
+            - --replicas={{ .Values.bootstrap.replicas }}
+            {{- range $name, $value := pick $standby "delay" "shards" }}
+            {{- with $value }}
+            - --{{ $name }}={{ . }}
+            {{- end }}
+            {{- end }}
+            # Kubernetes would keep restarting an agent that exits after the promotion.
+            - --idle-after-promotion
           {{- else }}
           args:
             - backup
             - run
             - {{ quote $backup.to }}
-            {{- range $name, $value := pick $backup "every" "keep" "keepDaily" "rate" }}
+            {{- range $name, $value := pick $backup "every" "keep" "keepDaily" "pointEvery" "rate" }}
             {{- with toString $value }}
             - {{ printf "--%s=%s" (kebabcase $name) . | quote }}
             {{- end }}
@@ -104,10 +133,13 @@ spec:
             - { name: tls, mountPath: /etc/quorate/tls, readOnly: true }
             {{- end }}
             {{- if $backup.claimName }}
-            - { name: backups, mountPath: {{ quote $backup.to }} }
+            - { name: backups, mountPath: {{ quote $backup.to }}{{ if $standby.from }}, readOnly: true{{ end }} }
             {{- end }}
             {{- with $backup.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
+            {{- end }}
+            {{- if $needsTmp }}
+            - { name: quorate-tmp, mountPath: /tmp }
             {{- end }}
       volumes:
         {{- with $backup.extraVolumes }}
@@ -118,6 +150,10 @@ spec:
         {{- end }}
         {{- with $backup.claimName }}
         - name: backups
-          persistentVolumeClaim: { claimName: {{ quote . }} }
+          persistentVolumeClaim: { claimName: {{ quote . }}{{ if $standby.from }}, readOnly: true{{ end }} }
+        {{- end }}
+        {{- if $needsTmp }}
+        # Restore points are merged in temporary files, and the root file system is read-only.
+        - { name: quorate-tmp, emptyDir: {} }
         {{- end }}
 {{- end }}

@@ -1,4 +1,4 @@
-{{- if and .Values.bootstrap.enabled .Values.replicaCount (lt (int .Values.replicaCount) (int .Values.bootstrap.replicas)) }}
+{{- if and (or .Values.bootstrap.enabled (.Values.standby).from) .Values.replicaCount (lt (int .Values.replicaCount) (int .Values.bootstrap.replicas)) }}
 {{- fail "replicaCount is below bootstrap.replicas: each replica of a shard needs its own pod" }}
 {{- end }}
 {{ include "quorate.statefulSet" . }}
