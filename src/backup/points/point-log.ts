@@ -97,12 +97,22 @@ export class PointLog {
 
   /**
    * Yields the points that follow `after`, up to number `last`. Each of them must name the hash of
-   * the point before it, so no point is skipped, and none comes from another log (D691).
+   * the point before it, so no point is skipped, and none comes from another log (D691). The walk
+   * calls `prefetch` for several points concurrently, and yields a point once its call has resolved.
    */
-  async *walk(after: PointId, last: number): AsyncGenerator<Point, void> {
+  async *walk(
+    after: PointId,
+    last: number,
+    prefetch?: (point: Point) => Promise<void>,
+  ): AsyncGenerator<Point, void> {
+    const read = async (number: number): Promise<Point> => {
+      const point = await this.read(number);
+      await prefetch?.(point);
+      return point;
+    };
     let previous = after;
     const numbers = countUp(after.number + 1, last);
-    for await (const point of readAhead(numbers, concurrentPointReads, (n) => this.read(n))) {
+    for await (const point of readAhead(numbers, concurrentPointReads, read)) {
       if (point.previousHash !== previous.hash) throw createChainError(point.number);
       previous = point;
       yield point;

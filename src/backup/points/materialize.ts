@@ -1,0 +1,149 @@
+/**
+ * Presents a restore point as an ordinary backup, so that the code which reads backups needs to know
+ * nothing about points. The changes since an earlier backup become one more increment, or a new whole
+ * copy, of each slot.
+ *
+ * Invariant: a point is returned only if every slot has the key count that the point has recorded (D693).
+ */
+import assert from 'node:assert/strict';
+import { featureTable } from '../../config/level.js';
+import { groupBy, sumBy } from '../../runtime/collections.js';
+import { UsageError } from '../../runtime/command-errors.js';
+import { runWorkers } from '../../runtime/parallel.js';
+import { findHashSlot, type Extent, type Manifest, type ManifestSlot } from '../manifest.js';
+import { addTotals, computeTotals, emptyTotals } from '../records.js';
+import { BackupRepository } from '../repository.js';
+import { SlotChainReader } from '../slot-chain-reader.js';
+import { ContentMismatch } from '../verify.js';
+import { mergeChanges, type MergedChanges, type MergeOptions } from './merge-changes.js';
+import type { PointId } from './point-file.js';
+import { PointLog } from './point-log.js';
+import { findLogTimeMs } from './point-state.js';
+import type { Scratch } from './scratch.js';
+
+/** Several readers count the records of neighbouring slots, which hides the latency of the store. */
+const concurrentReaders = 4;
+const slotsPerBatch = 1024;
+
+/** A manifest, with the repository from which its packs can be read. */
+export interface ReadableState {
+  readonly repository: BackupRepository;
+  readonly manifest: Manifest;
+}
+
+/** Returns the id of a point's manifest, which is the same whichever backup the point is built on. */
+export function formatPointName({ number, hash }: PointId): string {
+  return `point-${number}-${hash.slice(0, 12)}`;
+}
+
+/** Returns the number in a result of `formatPointName`, or undefined for the name of a backup. */
+export function parsePointName(name: string): number | undefined {
+  const match = /^point-(\d+)-[0-9a-f]{12}$/.exec(name);
+  return match === null ? undefined : Number(match[1]);
+}
+
+/**
+ * Builds the manifest of point `number` on `base`, which is the backup of that point or of an earlier
+ * one. Rejects with UnreadablePoint, UnreadablePack or ContentMismatch. The result is valid until
+ * `scratch` is disposed of.
+ */
+export async function materializePoint(
+  repository: BackupRepository,
+  base: Manifest,
+  number: number,
+  scratch: Scratch,
+  options: MergeOptions = {},
+): Promise<ReadableState> {
+  assert(base.point !== undefined, 'the backup has no point');
+  const after = { number: base.point.number, hash: base.point.sha256 };
+  const slots = base.slots.filter(
+    (slot) => options.includesHashSlot?.(findHashSlot(slot)) !== false,
+  );
+  if (number === after.number)
+    return { repository, manifest: { ...base, id: formatPointName(after), slots } };
+  const changes = await mergeChanges(
+    new PointLog(repository.store),
+    after,
+    number,
+    scratch,
+    options,
+  );
+  const manifest = buildManifest({ ...base, slots }, changes);
+  await countChangedSlots(manifest, changes, options.signal);
+  const requireKeys = (subject: string, found: number, recorded = found): void => {
+    if (found !== recorded)
+      throw new ContentMismatch(
+        `${subject} has ${found} keys, and should have ${recorded}: use an earlier point, or backup ${base.id}`,
+      );
+  };
+  for (const { slot, keys } of manifest.slots)
+    requireKeys(`slot ${slot} of point ${number}`, keys, changes.slots.get(slot)?.state?.keys);
+  if (options.includesHashSlot === undefined)
+    requireKeys(
+      `point ${number}`,
+      sumBy(manifest.slots, ({ keys }) => keys),
+      changes.point.keys,
+    );
+  const { warn, clock } = repository;
+  return { repository: new BackupRepository(changes.store, warn, clock), manifest };
+}
+
+function buildManifest(base: Manifest, changes: MergedChanges): Manifest {
+  const { point, level, configuration } = changes;
+  if (level > featureTable.restorePoints.level)
+    throw new UsageError(
+      `point ${point.number} has records of cluster level ${level}: use the version that wrote it, or a newer one`,
+    );
+  return {
+    ...base,
+    id: formatPointName(point),
+    point: { number: point.number, sha256: point.hash },
+    base: base.id,
+    takenMs: point.takenMs,
+    cutEndMs: point.cutEndMs,
+    ...(configuration !== undefined && { configuration }),
+    ...(level >= featureTable.streams.level && { hasStreams: true }),
+    ...(level >= featureTable.leasedValues.level && { needsLevel6: true }),
+    packs: [...base.packs, ...changes.packs],
+    slots: extendChains(base, changes),
+  };
+}
+
+/** Returns the slots at the point. Those with new records do not have their final totals yet. */
+function extendChains(base: Manifest, changes: MergedChanges): ManifestSlot[] {
+  const slots = new Map(base.slots.map((slot) => [slot.slot, slot]));
+  for (const [number, { state, isWhole, places }] of changes.slots) {
+    if (state === undefined || isWhole) slots.delete(number);
+    if (state === undefined) continue;
+    const { shard: _shard, keys: _keys, ...fields } = state;
+    const logTimeMs = findLogTimeMs(changes.point, state);
+    const slot = { ...emptyTotals, places: [], ...slots.get(number), ...fields, logTimeMs };
+    const added = places.map(([pack, ...range]): Extent => [base.packs.length + pack, ...range]);
+    if (isWhole) slot.places = added;
+    else if (added.length > 0) slot.increments = [...(slot.increments ?? []), added];
+    slots.set(number, slot);
+  }
+  return [...slots.values()].sort((a, b) => a.slot - b.slot);
+}
+
+/** Reads each slot that has new records, and stores its key count, size and checksum in the manifest. */
+async function countChangedSlots(
+  { packs, slots }: Manifest,
+  changes: MergedChanges,
+  signal: AbortSignal | undefined,
+): Promise<void> {
+  const changed = slots.filter(({ slot }) => (changes.slots.get(slot)?.places.length ?? 0) > 0);
+  const batches = groupBy(changed, ({ slot }) => Math.floor(slot / slotsPerBatch));
+  await runWorkers(concurrentReaders, batches.values(), async (ownBatches) => {
+    for (const batch of ownBatches) {
+      const reader = new SlotChainReader(changes.store, packs, batch);
+      for (const slot of batch) {
+        signal?.throwIfAborted();
+        let totals = emptyTotals;
+        for await (const block of reader.read(slot))
+          totals = addTotals(totals, computeTotals(block));
+        Object.assign(slot, totals);
+      }
+    }
+  });
+}

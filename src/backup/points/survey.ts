@@ -1,0 +1,141 @@
+/**
+ * Determines which restore points can be restored, from listings and headers alone. A point is
+ * restorable if an undamaged backup has its cut, or if it is intact and continues a restorable point.
+ * Damage inside a pack (a data file) shows only once a check has marked it, or when the point is read.
+ */
+import { groupBy, sumBy } from '../../runtime/collections.js';
+import { describeMarkedPoint } from '../point-markers.js';
+import type { BackupRepository } from '../repository.js';
+import { UnreadablePoint, type PointHeader, type PointId } from './point-file.js';
+import { createChainError, PointLog, type LogListing } from './point-log.js';
+
+/** A backup that has the cut of a point. */
+export interface PointBackup extends PointId {
+  readonly name: string;
+  readonly cutEndMs: number;
+  readonly damage: string | undefined;
+}
+
+/** The backups and the files from which a survey starts. */
+export interface PointCatalog extends LogListing {
+  /** The backups that name a point, in the order of those points. */
+  readonly backups: readonly PointBackup[];
+}
+
+/** A point with neither `base` nor `damage` is intact, but has no backup to build on, or none yet. */
+export interface SurveyedPoint {
+  readonly number: number;
+  /** The header is undefined if it cannot be read. */
+  readonly header: PointHeader | undefined;
+  /** The newest backup on which the point can be restored. */
+  readonly base: PointBackup | undefined;
+  /** The damage that prevents a restore. It may be in an earlier point, or in a backup. */
+  readonly damage: string | undefined;
+  /** True if a replica that was later found damaged may have supplied the point's records. */
+  readonly isSuspect: boolean;
+}
+
+type Verdict = Pick<SurveyedPoint, 'base' | 'damage'>;
+
+export async function readCatalog(repository: BackupRepository): Promise<PointCatalog> {
+  const backups: PointBackup[] = [];
+  for await (const backup of repository.readBackups()) {
+    if (backup.kind === 'unreadable') continue;
+    const { name, damage } = backup;
+    const { point, takenMs, cutEndMs = takenMs } = backup.manifest;
+    if (point !== undefined)
+      backups.push({ name, damage, cutEndMs, number: point.number, hash: point.sha256 });
+  }
+  // The log is listed last, so that it has the points of all these backups.
+  const listing = await new PointLog(repository.store).list();
+  return { ...listing, backups: backups.sort((a, b) => a.number - b.number) };
+}
+
+/**
+ * Returns the points in ascending order. `from` skips the earlier ones, and should be the point of a
+ * backup. Of several missing points in a row, only the first is returned.
+ */
+export async function surveyPoints(
+  repository: BackupRepository,
+  options: { readonly from?: number | undefined; readonly catalog?: PointCatalog } = {},
+): Promise<readonly SurveyedPoint[]> {
+  const catalog = options.catalog ?? (await readCatalog(repository));
+  const { markedPoints } = await repository.list();
+  const backups = groupBy(catalog.backups, ({ number }) => number);
+  const packs = groupBy(catalog.packs, ({ number }) => number);
+  const findDamage = ({ number, packBytes }: PointHeader): string | undefined =>
+    sumBy(packs.get(number) ?? [], ({ bytes }) => bytes) < packBytes
+      ? `a data file of point ${number} is missing or incomplete`
+      : describeMarkedPoint(markedPoints, number);
+  const points: SurveyedPoint[] = [];
+  const numbers = listExpectedNumbers(catalog, options.from);
+  for await (const found of new PointLog(repository.store).readHeaders(numbers)) {
+    const [header, byChain] =
+      found instanceof UnreadablePoint
+        ? [undefined, { base: undefined, damage: found.problem }]
+        : [found, judgeByChain(points.at(-1), found, findDamage(found))];
+    const verdict = judgeByBackups(backups.get(found.number) ?? [], header, byChain);
+    points.push({ number: found.number, header, ...verdict, isSuspect: false });
+  }
+  return markSuspects(points);
+}
+
+/** Lists the points that have a file or a backup, and the first point of each gap between them. */
+function listExpectedNumbers({ numbers, backups }: PointCatalog, from?: number): readonly number[] {
+  const [oldest] = numbers;
+  if (oldest === undefined) return [];
+  // Pruning never removes the points after the newest backup while it keeps later ones.
+  const first = from ?? Math.min(oldest, backups.at(-1)?.number ?? oldest);
+  const known = [...numbers, ...backups.map(({ number }) => number)].filter((n) => n >= first);
+  return [...new Set(known.flatMap((n) => [n, n + 1]))].sort((a, b) => a - b).slice(0, -1);
+}
+
+function judgeByChain(
+  previous: SurveyedPoint | undefined,
+  { number, previousHash }: PointHeader,
+  damage: string | undefined,
+): Verdict {
+  if (damage !== undefined || previous === undefined || previousHash === undefined)
+    return { base: undefined, damage };
+  if (previous.damage !== undefined || previousHash === (previous.header ?? previous.base)?.hash)
+    return { base: previous.base, damage: previous.damage };
+  return { base: undefined, damage: createChainError(number).problem };
+}
+
+/** Corrects the verdict on a point by the backups that name its number. */
+function judgeByBackups(
+  backups: readonly PointBackup[],
+  header: PointHeader | undefined,
+  byChain: Verdict,
+): Verdict {
+  const own = backups.filter(({ hash }) => header === undefined || hash === header.hash);
+  const base = own.find(({ damage }) => damage === undefined);
+  if (base !== undefined) return { base, damage: undefined };
+  const [backup] = backups;
+  if (backup === undefined || byChain.base !== undefined) return byChain;
+  const problem = backup.damage ?? `it belongs to another point with the number ${backup.number}`;
+  return { base: undefined, damage: `backup ${backup.name} is unusable (${problem})` };
+}
+
+function markSuspects(points: readonly SurveyedPoint[]): readonly SurveyedPoint[] {
+  let sinceMs = Infinity;
+  const marked = points.toReversed().map((point) => {
+    const isSuspect = ((point.header ?? point.base)?.cutEndMs ?? 0) >= sinceMs;
+    sinceMs = Math.min(sinceMs, point.header?.suspectSinceMs ?? Infinity);
+    return { ...point, isSuspect };
+  });
+  return marked.reverse();
+}
+
+/** Returns the first and the last point of each unbroken sequence of restorable points. */
+export function listRestorableRanges(
+  points: readonly SurveyedPoint[],
+): readonly { readonly first: SurveyedPoint; readonly last: SurveyedPoint }[] {
+  const ranges: { first: SurveyedPoint; last: SurveyedPoint }[] = [];
+  for (const point of points.filter(({ base }) => base !== undefined)) {
+    const range = ranges.at(-1);
+    if (range?.last.number === point.number - 1) range.last = point;
+    else ranges.push({ first: point, last: point });
+  }
+  return ranges;
+}
