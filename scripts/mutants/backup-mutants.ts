@@ -123,7 +123,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'unconfirmed-manifest-displaces',
     breaks: 'Prune deletes a backup in favour of one that is then withdrawn (D565)',
-    file: 'src/backup/prune.ts',
+    file: 'src/backup/retention/policy.ts',
     find: 'own.filter(({ isConfirmed }) => isConfirmed)',
     replace: 'own',
     checks: [tests('backup/attempts', 'D565')],

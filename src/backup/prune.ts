@@ -14,6 +14,8 @@
  *
  * Step 4: Read the manifests that have appeared since, and delete the packs of step 1 that no
  * manifest references.
+ *
+ * Step 5: Delete the old restore points (retention/prune-points.ts).
  */
 import { Unhealthy } from '../runtime/command-errors.js';
 import { readLeaseState } from './attempt.js';
@@ -26,18 +28,21 @@ import {
   type BackupRepository,
   type BackupListing,
 } from './repository.js';
-import type { Manifest, Pack } from './manifest.js';
+import type { Manifest } from './manifest.js';
 import { isSameCluster } from './origin.js';
 import { hasPackHeader, isPackName, isPackOf, packDirectory, requirePacks } from './packs.js';
+import { dayMs, listPoints, planRetention, type ListedBackup } from './retention/policy.js';
+import { PointPruner, type RemovedPoints } from './retention/prune-points.js';
 import { stripTemporarySuffix } from './stores/store.js';
 
-const dayMs = 86_400_000;
 /** A backup of version 0.4.0 or earlier has no heartbeat, and counts as killed after this time. */
 const backupDurationMsMax = dayMs;
 
 export interface PruneResult {
   /** The names of the deleted backups. */
   readonly backups: readonly string[];
+  /** The number of deleted restore points. It is absent if the repository has none. */
+  readonly points?: number;
   /** The number of deleted pack files. */
   readonly packs: number;
   /**
@@ -47,26 +52,10 @@ export interface PruneResult {
   readonly running: string | undefined;
 }
 
-interface ListedBackup {
-  readonly name: string;
-  /** The id in the manifest, which a copy shares with its original. */
-  readonly id: string;
-  readonly takenMs: number;
-  /** True for a manifest that an operator has copied to another name. It is never pruned. */
-  readonly isCopy: boolean;
-  readonly isConfirmed: boolean;
-  readonly hasIdentity: boolean;
-  /** True if the latest backup is from another cluster than this one. */
-  readonly isForeign: boolean;
-  /** True if the backup is a consistent cut, and has no known damage. */
-  readonly isSound: boolean;
-  readonly packs: readonly Pack[];
-}
-
 /**
  * Deletes old backups of the cluster that wrote the latest one, and the packs that no remaining
  * backup references. It keeps the last `keep` backups, and the last backup of each of the last
- * `keepDaily` days that have one.
+ * `keepDaily` days that have one. Restore points are kept back to the oldest of the `keep` backups.
  */
 export async function pruneBackups(
   repository: BackupRepository,
@@ -74,10 +63,16 @@ export async function pruneBackups(
   keepDaily = 0,
 ): Promise<PruneResult> {
   const { store } = repository;
+  const pointPruner = await PointPruner.open(repository);
   const first = await repository.list();
   const all = await readBackups(repository, first.manifests);
   const originals = all.filter(({ isCopy }) => !isCopy);
-  const old = chooseOldBackups(repository, originals, keep, keepDaily);
+  const { old, bases, havePointsExpired } = planRetention(
+    repository,
+    originals,
+    { keep, keepDaily },
+    pointPruner,
+  );
   const kept = all.filter((backup) => !old.includes(backup));
   const files = await store.list(packDirectory);
   // Older backups must not be deleted if the latest one cannot be restored.
@@ -89,7 +84,14 @@ export async function pruneBackups(
     await store.remove(manifestPath(name));
     if (first.begun.includes(name)) await store.remove(inProgressMarkerPath(name));
   }
-  return { backups, ...(await removeUnusedFiles(repository, first, kept, unused)) };
+  const result = { backups, ...(await removeUnusedFiles(repository, first, kept, unused)) };
+
+  // The previous prune has swept the leftovers up to the second newest backup.
+  const removal =
+    havePointsExpired && result.running === undefined
+      ? pointPruner?.removeAll()
+      : pointPruner?.removeBefore(bases[0] ?? 0, bases.at(-2) ?? 0);
+  return addRemovedPoints(result, await removal);
 }
 
 /**
@@ -97,6 +99,7 @@ export async function pruneBackups(
  * backup only if there are packs that stay because of it.
  */
 export async function sweepLeftovers(repository: BackupRepository): Promise<PruneResult> {
+  const pointPruner = await PointPruner.open(repository);
   const first = await repository.list();
   const kept = await readBackups(repository, first.manifests);
   const files = await repository.store.list(packDirectory);
@@ -105,7 +108,25 @@ export async function sweepLeftovers(repository: BackupRepository): Promise<Prun
     kept,
   });
   const { packs, running } = await removeUnusedFiles(repository, first, kept, unused);
-  return { backups: [], packs, running: unused.length > 0 ? running : undefined };
+  // If every backup since the first point has failed, no point can be restored. However, packs without
+  // any manifest suggest an unfinished copy, whose manifests may still arrive.
+  const bases = listPoints(kept);
+  const isUnfinishedCopy = kept.length === 0 && files.size > packs;
+  const arePointsUseless =
+    pointPruner !== undefined &&
+    bases.length === 0 &&
+    running === undefined &&
+    !isUnfinishedCopy &&
+    (await repository.list()).manifests.every((name) => first.manifests.includes(name));
+  return addRemovedPoints(
+    { backups: [], packs, running: unused.length > 0 ? running : undefined },
+    await pointPruner?.removeBefore(arePointsUseless ? Infinity : 0, bases.at(-1) ?? 0),
+  );
+}
+
+function addRemovedPoints(result: PruneResult, removed: RemovedPoints | undefined): PruneResult {
+  if (removed === undefined) return result;
+  return { ...result, points: removed.points, packs: result.packs + removed.packs };
 }
 
 /** Runs steps 3 and 4 from the top of this file. `first` is the listing of step 1. */
@@ -157,41 +178,6 @@ async function revokeKilledAttempts(
   return running;
 }
 
-/** Chooses the backups to delete. None is deleted in favour of another cluster's backup (D220). */
-function chooseOldBackups(
-  repository: BackupRepository,
-  originals: readonly ListedBackup[],
-  keep: number,
-  keepDaily: number,
-): readonly ListedBackup[] {
-  const own = originals.filter(({ isForeign }) => !isForeign);
-  const listRetained = (backups: readonly ListedBackup[]): readonly ListedBackup[] => {
-    // Days (in UTC) without a backup are not counted, so an outage expires no backup (D361).
-    const lastByDay = new Map(
-      backups.map((backup) => [Math.floor(backup.takenMs / dayMs), backup]),
-    );
-    return [...backups.slice(-keep), ...[...lastByDay.values()].reverse().slice(0, keepDaily)];
-  };
-  // An attempt may still delete its unconfirmed manifest, so that must not displace any backup (D565).
-  const confirmed = own.filter(({ isConfirmed }) => isConfirmed);
-  // A damaged or inconsistent backup must not displace a sound one.
-  const sound = confirmed.filter(({ isSound }) => isSound);
-  const retained = new Set([own, confirmed, sound].flatMap(listRetained));
-  const old = own.filter((backup) => !retained.has(backup));
-  // Change numbers cannot prove that two clusters are the same, so one such backup always stays.
-  const unproven = own.findLast(({ hasIdentity }) => !hasIdentity);
-  const warn = ({ name }: ListedBackup, reason: string): void => {
-    repository.warn(
-      `warning: backup ${name} is kept, because ${reason}: remove ${manifestPath(name)} if you no longer need it`,
-    );
-  };
-  for (const backup of originals)
-    if (backup.isForeign) warn(backup, 'the latest backup is from another cluster');
-  if (unproven !== undefined && old.includes(unproven))
-    warn(unproven, 'it is the last one without a cluster identity');
-  return old.filter((backup) => backup !== unproven);
-}
-
 /** Returns the named backups, oldest first. Rejects with Unhealthy if a manifest is unreadable. */
 async function readBackups(
   repository: BackupRepository,
@@ -212,6 +198,7 @@ async function readBackups(
       name,
       id,
       takenMs,
+      point: manifest.point?.number,
       isConfirmed,
       isCopy,
       isSound,

@@ -4,6 +4,7 @@
  * manifest. The manifest is written last and commits the backup. Until then, the marker file
  * `backups/NAME.begun` shows that the backup is in progress (attempt.ts). Whoever finds a pack
  * damaged writes the marker `backups/SHA256.damaged`, so that all other commands know of it.
+ * `log/` contains the restore points (points/point-log.ts).
  *
  * The markers `.damaged` and `.pending` are in effect only while they are empty files. A process
  * that may not delete files can thus clear a marker by overwriting it.
@@ -19,6 +20,7 @@ import { systemClock, type Clock } from '../runtime/clock.js';
 import { decodeManifest, encodeManifest, type Manifest } from './manifest.js';
 import { isPackName, packDirectory } from './packs.js';
 import { formatPointMarker, parsePointMarker, type PointMarker } from './point-markers.js';
+import { logDirectory, parseLogFileName } from './points/point-file.js';
 import { stripTemporarySuffix, type BackupStore } from './stores/store.js';
 
 const manifestDirectory = 'backups';
@@ -235,6 +237,10 @@ export class BackupRepository {
     await this.store.write(damageMarkerPath(name), new Uint8Array());
   }
 
+  async markPoints(marker: PointMarker): Promise<void> {
+    await this.store.write(pointMarkerPath(marker), new Uint8Array());
+  }
+
   /** Deletes a `.damaged` or `.pending` marker, or overwrites it if that fails. Warns if both fail. */
   async clearMarker(path: string): Promise<void> {
     try {
@@ -283,9 +289,12 @@ export class BackupRepository {
   async rejectUnrelatedFiles(): Promise<void> {
     const isOwn: Readonly<Record<string, (name: string) => boolean>> = {
       '': (name) =>
-        [`${manifestDirectory}/`, `${packDirectory}/`, 'log/', 'lost+found/'].includes(name),
+        [`${manifestDirectory}/`, `${packDirectory}/`, `${logDirectory}/`, 'lost+found/'].includes(
+          name,
+        ),
       [manifestDirectory]: (name) => isOwnFile(name) || parsePointMarker(name) !== undefined,
       [packDirectory]: isPackName,
+      [logDirectory]: (name) => parseLogFileName(name) !== undefined,
     };
     for (const [directory, accepts] of Object.entries(isOwn)) {
       const names = [...(await this.store.list(directory)).keys()];

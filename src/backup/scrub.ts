@@ -9,7 +9,8 @@ import { messageOf } from '../runtime/errors.js';
 import type { Manifest } from './manifest.js';
 import { packDirectory, readAndVerifyPack, UnreadablePack } from './packs.js';
 import { damageMarkerPath, type BackupRepository } from './repository.js';
-import { isPackDue } from './rotation.js';
+import { PointChecker } from './retention/check-points.js';
+import { isPackDue, type RunInterval } from './rotation.js';
 import { ContentMismatch, verifyBackup } from './verify.js';
 
 export const scrubPeriodMs = 7 * 86_400_000;
@@ -62,7 +63,31 @@ export async function scrubRepository(
       await repository.markDamaged(sha256);
     }
   }
-  return { untilMs: nowMs, packsRead: due.length, hasNewFailure };
+  const pointFilesRead = await scrubPoints(repository, { sinceMs, untilMs: nowMs }, signal);
+  return { untilMs: nowMs, packsRead: due.length + pointFilesRead, hasNewFailure };
+}
+
+/**
+ * Checks the chain of all restore points, and reads the files of those that are due. Returns the
+ * number of files read. A failure only prints a warning, because backups do not depend on points.
+ */
+async function scrubPoints(
+  repository: BackupRepository,
+  interval: RunInterval,
+  signal: AbortSignal,
+): Promise<number> {
+  const checker = new PointChecker(repository, {
+    isDue: ({ hash }) => isPackDue(hash, scrubPeriodMs, interval),
+    signal,
+  });
+  try {
+    for await (const { damage } of checker.checkSegments())
+      if (damage !== undefined) repository.warn(`warning: ${damage}`);
+  } catch (error) {
+    signal.throwIfAborted();
+    repository.warn(`warning: the restore points could not be checked: ${messageOf(error)}`);
+  }
+  return checker.filesRead;
 }
 
 /** Verifies a whole backup, and sets or clears the damage markers of it and its packs accordingly. */

@@ -28,10 +28,11 @@ export async function runPrune(path: string, flags: RetentionFlags): Promise<voi
 }
 
 export function printPruneResult(
-  { backups, packs, running }: PruneResult,
+  { backups, points, packs, running }: PruneResult,
   log: (line: string) => void,
 ): void {
-  log(`${backups.length} backups and ${packs} files removed`);
+  const pointCount = points === undefined ? '' : `, ${points} restore points`;
+  log(`${backups.length} backups${pointCount} and ${packs} files removed`);
   if (running === undefined) return;
   console.error(
     `no data files were removed, because backup ${running} is being written, or was killed only recently: repeat ` +
