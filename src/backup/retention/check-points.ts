@@ -83,9 +83,6 @@ export class PointChecker {
 
   /** Yields the number of each point that passes, and throws UnreadablePoint at the first other one. */
   private async *findIntactPoints({ base, last }: Segment): AsyncGenerator<number, void> {
-    if (last === base.number) return;
-    // A restore needs the file of the backup's own point, but not its packs.
-    await this.log.read(base.number);
     const headers: PointHeader[] = [];
     let failure: UnreadablePoint | undefined;
     for await (const header of this.log.readHeaders(countUp(base.number + 1, last))) {

@@ -1,0 +1,84 @@
+/** Checks restore points for `quorate backup verify`, and sets or clears their markers accordingly. */
+import { Unhealthy } from '../../runtime/command-errors.js';
+import type { Manifest } from '../manifest.js';
+import { describeMarkedPoint } from '../point-markers.js';
+import { pointMarkerPath, type BackupRepository } from '../repository.js';
+import { ContentMismatch } from '../verify.js';
+import { PointChecker, tryMarkPoints, type CheckedSegment } from './check-points.js';
+import { compareSegment, createMismatchMarker, leadsTo, mergeSegment } from './cross-check.js';
+import { isPruned } from './segments.js';
+
+export interface VerifiedPoints {
+  /** The number of points whose files and hash chain are intact. */
+  readonly intact: number;
+  /** The number of points that were compared with the backup in all slots, and match it. */
+  readonly matched: number;
+  /** The failures, oldest first. */
+  readonly problems: readonly string[];
+}
+
+/**
+ * Verifies the points that lead to a backup, and compares them with it. With the scope 'all', it also
+ * reads the files of all other points, and merges the newest ones.
+ */
+export async function verifyPoints(
+  repository: BackupRepository,
+  manifest: Manifest,
+  scope: 'backup' | 'all',
+): Promise<VerifiedPoints> {
+  const result = { intact: 0, matched: 0, problems: new Array<string>() };
+  const checker = new PointChecker(repository, { isDue: () => true });
+  let isNewest = true;
+  for await (const segment of checker.checkSegments(
+    (each) => scope === 'all' || leadsTo(each, manifest),
+  )) {
+    const { base, last, lastIntact } = segment;
+    result.intact += lastIntact - base.number;
+    try {
+      if (leadsTo(segment, manifest) && lastIntact === last) {
+        await compareAndMark(repository, segment, manifest);
+        result.matched += last - base.number;
+      } else {
+        await requireNoKnownDamage(repository, segment);
+        if (isNewest) await mergeSegment(repository, { ...segment, last: lastIntact });
+      }
+    } catch (error) {
+      if (!(error instanceof Unhealthy)) throw error;
+      if (!(await isPruned(repository, segment))) result.problems.unshift(error.message);
+    }
+    isNewest = false;
+  }
+  return result;
+}
+
+async function compareAndMark(
+  repository: BackupRepository,
+  segment: CheckedSegment,
+  next: Manifest,
+): Promise<void> {
+  try {
+    await compareSegment(repository, segment, next);
+  } catch (error) {
+    if (error instanceof ContentMismatch)
+      await tryMarkPoints(repository, createMismatchMarker(segment));
+    throw error;
+  }
+  // Only the same comparison refutes a marker, because later writes can hide a wrong value.
+  const path = pointMarkerPath(createMismatchMarker(segment));
+  if ((await repository.list()).markedPoints.map(pointMarkerPath).includes(path))
+    await repository.clearMarker(path);
+}
+
+async function requireNoKnownDamage(
+  repository: BackupRepository,
+  { base, last, lastIntact, damage }: CheckedSegment,
+): Promise<void> {
+  const mismatch = (await repository.list()).markedPoints.find(
+    (marker) => marker.kind === 'mismatched' && marker.last > base.number && marker.first <= last,
+  );
+  if (mismatch !== undefined) throw new Unhealthy(describeMarkedPoint([mismatch], mismatch.first));
+  if (damage !== undefined)
+    throw new Unhealthy(
+      `${damage}: replace that file from a copy and repeat this command; the last intact point before it is ${lastIntact}`,
+    );
+}
