@@ -5,15 +5,18 @@ import type {
   ChangeClusterReply,
   GetConfigurationReply,
   InitClusterRequest,
+  InitStandbyRequest,
   PlanRebalanceReply,
   PlanRebalanceRequest,
   PollCollectionCheckReply,
   PollCollectionCheckRequest,
+  PromoteStandbyRequest,
   RecordBackupRequest,
   ReplicaHashReply,
   ReplicaHashRequest,
   ShardFiguresReply,
   ShardFiguresRequest,
+  StandbyReply,
   StartCollectionCheckRequest,
   StatusReply,
   StepMigrationReply,
@@ -23,6 +26,7 @@ import type {
   TopologyReply,
   TransferLeaderReply,
   TransferLeaderRequest,
+  UpdateStandbyRequest,
 } from '../../proto/messages.js';
 import type { RpcMethod } from '../../proto/rpc-method.js';
 import type { Permissions } from '../auth/permissions.js';
@@ -205,6 +209,30 @@ export abstract class AdminClient {
   /** Reports the state of scheduled backups, so that the cluster notices a missed one. */
   async recordBackup(request: RecordBackupRequest, options: OperationOptions = {}): Promise<void> {
     await this.calls.call(rpc.recordBackup, request, this.createContext(options));
+  }
+
+  /** Creates the cluster as a standby. `quorate standby follow` uses this. */
+  async initStandby(
+    request: InitStandbyRequest,
+    options: OperationOptions = {},
+  ): Promise<TopologyReply> {
+    return this.calls.call(rpc.initStandby, request, this.createContext(options));
+  }
+
+  /** Records the progress of a standby's agent, and returns the current standby record. */
+  async updateStandby(
+    request: UpdateStandbyRequest,
+    options: OperationOptions = {},
+  ): Promise<StandbyReply> {
+    return this.calls.call(rpc.updateStandby, request, this.createContext(options));
+  }
+
+  /** Records the beginning or the end of a promotion. To promote, run `quorate standby promote`. */
+  async promoteStandby(
+    request: PromoteStandbyRequest,
+    options: OperationOptions = {},
+  ): Promise<StandbyReply> {
+    return this.calls.call(rpc.promoteStandby, request, this.createContext(options));
   }
 
   /** Returns the state hash of the replica on the node at `endpoint`. */

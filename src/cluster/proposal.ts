@@ -212,7 +212,8 @@ function withInitialLevel(
     });
   });
   const level = Math.min(supportedClusterLevel, ...levels);
-  const error = checkClusterLevel(plain.admin === undefined ? 'a restore' : '--bootstrap-admin', {
+  const purpose = plain.standbyOf === undefined ? 'a restore' : 'a standby';
+  const error = checkClusterLevel(plain.admin === undefined ? purpose : '--bootstrap-admin', {
     has: level,
     needs: requiredCommandVersion(plain),
   });

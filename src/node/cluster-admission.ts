@@ -2,7 +2,12 @@
  * Handles the InitCluster, Discover and Join RPCs, which create a cluster and add a node to it. Any
  * node can serve them.
  */
-import type { InitClusterRequest, JoinRequest, StatusReply } from '../../proto/messages.js';
+import type {
+  InitClusterRequest,
+  InitStandbyRequest,
+  JoinRequest,
+  StatusReply,
+} from '../../proto/messages.js';
 import { admitNode, type JoiningNode } from '../cluster/node-replacement.js';
 import { formatAddress } from '../config/address.js';
 import { invalid, messageOf, unavailableError, type KvError } from '../runtime/errors.js';
@@ -179,6 +184,11 @@ export function toInitOptions(request: InitClusterRequest): InitOptions {
   const { shards, autoShardsMin = 0, replicas, restoring, settings } = request;
   const isAuto = shards === 0 && autoShardsMin > 0;
   return { shards: isAuto ? 'auto' : shards, autoShardsMin, replicas, restoring, settings };
+}
+
+export function toStandbyOptions({ cluster, source }: InitStandbyRequest): InitOptions {
+  if (!cluster) throw invalid('a standby needs the field cluster, with its shards and replicas');
+  return { ...toInitOptions(cluster), restoring: '', standbyOf: source };
 }
 
 function binaryTooOldError(supportedLevel: number, clusterLevel: number): KvError {

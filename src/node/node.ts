@@ -12,9 +12,10 @@ import {
   type TopologySource,
 } from '../api/services/admin-service.js';
 import { createBackupMetadataMethods } from '../api/services/backup-metadata.js';
+import { createStandbyHandlers } from '../api/services/standby-service.js';
 import { BackupService } from '../api/services/backup-service.js';
 import type { Shard } from '../shard/shard.js';
-import { ClusterAdmission, toInitOptions } from './cluster-admission.js';
+import { ClusterAdmission, toInitOptions, toStandbyOptions } from './cluster-admission.js';
 import { LeaderCalls } from '../router/admin/leader-calls.js';
 import { createStepSender } from '../router/admin/migration-steps.js';
 import type { AdminMethods } from '../api/grpc/method-table.js';
@@ -480,6 +481,9 @@ export class QuorateNode {
         metadataCalls.submitJsonCommand(command, forwarded, ifVersion),
       initCluster: async (request, forwarded) =>
         buildTopologyReply(await admission.init(toInitOptions(request), forwarded)),
+      initStandby: async (request, forwarded) =>
+        buildTopologyReply(await admission.init(toStandbyOptions(request), forwarded)),
+      ...createStandbyHandlers(view, metadataCalls),
       discover: () => admission.report,
       join: async (request, forwarded) => {
         const { nodeId, topology } = await admission.join(request, forwarded);

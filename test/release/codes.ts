@@ -308,6 +308,8 @@ const steps: Readonly<Record<SlotStepKind, object>> = {
   seal: {},
   activate: {},
   endImport: {},
+  reimport: {},
+  promote: {},
 };
 const parts: readonly ChunkPart[] = [
   {
@@ -321,6 +323,7 @@ const parts: readonly ChunkPart[] = [
     records: [{ kind: KeyKind.session, key, change: 6, stored: undefined }],
   },
 ];
+const replayParts = parts.map(({ slot, records }) => ({ slot, offset: 3, change: 6, records }));
 const pinSteps: ByKind<PinStep> = {
   pin: { kind: 'pin', pin, id: 2, isPrefix: true, key },
   pinned: { kind: 'pinned', pin, id: 2 },
@@ -421,6 +424,9 @@ export function codesNow(): Codes {
         timeMs,
       ),
     ),
+    'shard command step: replay': hex(
+      codec.encodeMigrationStep({ kind: 'replay', id: 2, peer: 0, parts: replayParts }, timeMs),
+    ),
     ...named('shard command pin:', pinSteps, (each) => codec.encodePinCommand(each, timeMs)),
     ...named('result', results, encodeResult),
     'part with a whole result': hex(encodePrepare({ round, parts: [partWithWholeResult] })),
@@ -439,6 +445,10 @@ export function codesNow(): Codes {
       'slot state',
       {
         'with a migration': { ...bootstrapSlotState, migration },
+        'with a replay cursor': {
+          ...bootstrapSlotState,
+          migration: { ...migration, replay: { id: 7, offset: 8 } },
+        },
         'with a pin': { ...bootstrapSlotState, pins: [slotPin], lastPin: pin },
       },
       encodeSlotState,

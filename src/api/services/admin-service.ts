@@ -163,9 +163,10 @@ export function buildTopologyReply(topology: Topology): TopologyReply {
 
 /** Converts a topology to a reply that has all fields except the JSON document. */
 export function buildOperatorReply(topology: Topology): TopologyReply {
-  const { operations, settings } = topology;
+  const { operations, settings, standby } = topology;
   return {
     ...buildRoutingReply(topology),
+    ...(standby && { standby }),
     operations: operations.map(
       ({ id, kind, what, state, progress, sinceMs, node, reason = '' }) => ({
         operationId: id,

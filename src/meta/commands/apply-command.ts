@@ -57,6 +57,11 @@ import {
   applySetMetadata,
 } from './shard-commands.js';
 import { applyMergeShard, applyRemoveShard, applySplitShard } from './merge-split-commands.js';
+import {
+  applyStandbyCommand,
+  checkAllowedOnStandby,
+  markStandbyRecovered,
+} from './standby-commands.js';
 import type { Topology } from '../topology/topology.js';
 
 type TopologyCommand = Exclude<MetaCommand, PermissionCommand>;
@@ -100,6 +105,7 @@ export function applyCommand(
 ): CommandApplication {
   const effect =
     checkMapVersion(topology, ifVersion) ??
+    checkAllowedOnStandby(topology, command) ??
     (isPermissionCommand(command)
       ? applyPermissionCommand(topology, rights, command)
       : applyWithOrigin(topology, command, encodedVersion));
@@ -213,7 +219,10 @@ function applyTopologyCommand(
     case 'setMetadata':
       return applySetMetadata(topology, command);
     case 'recoverGroup':
-      return applyRecoverGroup(topology, command, encodedVersion);
+      return markStandbyRecovered(
+        applyRecoverGroup(topology, command, encodedVersion),
+        command.group,
+      );
     case 'startMigrations':
     case 'setMigration':
     case 'throttleMigration':
@@ -240,6 +249,9 @@ function applyTopologyCommand(
       return validateCheckCommand(topology, command);
     case 'recordBackup':
       return applyRecordBackup(topology, command);
+    case 'updateStandby':
+    case 'promoteStandby':
+      return applyStandbyCommand(topology, command);
     case 'setLevel':
       return applySetLevel(topology, command.level);
   }

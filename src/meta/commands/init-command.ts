@@ -21,6 +21,7 @@ import { checkAddressesFree, nodesMax, validateNode, sortedLabels } from './node
 import { changePermissions } from './permission-commands.js';
 import { Placement } from '../topology/placement.js';
 import { initialSettings, validateSetting } from '../topology/settings.js';
+import { createStandbyRecord } from '../topology/standby.js';
 import type { ReplicaRecord, ShardRecord, Topology } from '../topology/topology.js';
 
 export const shardCountMax = 1024;
@@ -196,14 +197,14 @@ export const restoreMigrationId = 1;
 /**
  * Creates the initial shards and divides the slots evenly among them. If a backup is to be
  * restored, the shards start without slots: the slot map names their future owners, and the restore
- * migration imports the data.
+ * migration imports the data. The shards of a standby start in the same way.
  */
 function withInitialShards(
   topology: Topology,
   command: InitCommand,
   placement: Placement,
 ): Topology {
-  const { shards: count, replication, restoring } = command;
+  const { shards: count, replication, restoring, standbyOf, nowMs } = command;
   let { replica } = topology.next;
   const slots: SlotRange[] = [];
   const allocateReplica = (node: NodeId): ReplicaRecord => ({
@@ -217,13 +218,14 @@ function withInitialShards(
     const replicas = nodes.map(allocateReplica);
     const first = Math.floor((at * slotCount) / count);
     const last = Math.floor(((at + 1) * slotCount) / count) - 1;
-    const birthSlots = restoring === undefined ? [{ first, last }] : [];
+    const birthSlots = (restoring ?? standbyOf) === undefined ? [{ first, last }] : [];
     slots.push({ first, last, shard: groupId(at + 1), epoch: 1 });
     return { id: groupId(at + 1), replicas, replication, founders: replicas, birthSlots };
   });
   const migration = topology.next.migration + (restoring === undefined ? 0 : restoreMigrationId);
   const next = { ...topology.next, replica, migration, shard: count + 1 };
-  return { ...topology, shards, slots, next };
+  const standby = standbyOf === undefined ? {} : { standby: createStandbyRecord(standbyOf, nowMs) };
+  return { ...topology, ...standby, shards, slots, next };
 }
 
 function isValidInitialId(id: number): boolean {
@@ -242,6 +244,7 @@ export function digestInitCommand({
   shards,
   replication,
   restoring,
+  standbyOf,
 }: Omit<InitCommand, 'nowMs'>): string {
   const operatorChoices = [
     clusterId,
@@ -259,6 +262,7 @@ export function digestInitCommand({
     shards,
     replication,
     ...(restoring === undefined ? [] : [restoring]),
+    ...(standbyOf === undefined ? [] : [{ standbyOf }]),
   ];
   return createHash('sha256').update(JSON.stringify(operatorChoices)).digest('hex').slice(0, 32);
 }

@@ -10,8 +10,10 @@
 import { z } from 'zod';
 import { checkCommandSchemas, isCheckCommand } from './check-schema.js';
 import { isPermissionCommand, permissionCommandSchemas } from './permission-schema.js';
+import { standbyCommandSchemas } from './standby-schema.js';
 import { backupReportFields } from '../topology/backup-schedule.js';
 import { getSettingVersion } from '../topology/settings.js';
+import { standbySourceSchema } from '../topology/standby.js';
 import type { IssuedIds } from '../../../proto/issued-ids.js';
 import { messageOf } from '../../runtime/errors.js';
 
@@ -25,7 +27,7 @@ import { messageOf } from '../../runtime/errors.js';
  * requires the cluster level with the same number. Version 5 added `replaceNode`, and `admin` in `init`.
  * Version 6 added `recordBackup`, `manualChange`, `automaticChange`, more settings, and the fields
  * with which the proposer chooses the nodes and slots of new shards. Version 7 added the verification
- * of replicas, leader priorities and read replicas.
+ * of replicas, leader priorities, read replicas and standby clusters.
  */
 export const commandVersion = 7;
 
@@ -69,6 +71,8 @@ const initCommandSchema = z.strictObject({
    * imported them.
    */
   restoring: stringSchema.exactOptional(),
+  /** If set, the cluster is a standby of this source, and its shards own no slots either. */
+  standbyOf: standbySourceSchema.exactOptional(),
   /** If set, permissions are enabled, and this user has all of them. */
   admin: stringSchema.exactOptional(),
   /** The settings that differ from their defaults. */
@@ -434,6 +438,7 @@ const commandSchema = z
     automaticChangeCommandSchema,
     ...permissionCommandSchemas,
     ...checkCommandSchemas,
+    ...standbyCommandSchemas,
   ])
   .readonly();
 
@@ -537,6 +542,8 @@ export type RejectionReason =
   | 'unknownRight'
   | 'rightInUse'
   | 'tooManyRights'
+  | 'isStandby'
+  | 'notStandby'
   | 'versionMoved'
   | 'futureVersion';
 
@@ -602,12 +609,18 @@ export function requiredCommandVersion(command: MetaCommand): number {
 function requiresVersion7(command: MetaCommand): boolean {
   if (command.kind === 'setPriority') return true;
   if (concernsReaders(command)) return true;
+  if (concernsStandby(command)) return true;
   if (isCheckCommand(command)) return true;
   if (command.kind === 'recordBackup') {
     const { pointIntervalMs, pointNumber, pointTakenMs, pointFailure } = command;
     return (pointIntervalMs ?? pointNumber ?? pointTakenMs ?? pointFailure) !== undefined;
   }
   return command.kind === 'setSetting' && getSettingVersion(command.name) >= 7;
+}
+
+function concernsStandby(command: MetaCommand): boolean {
+  if (command.kind === 'init') return command.standbyOf !== undefined;
+  return command.kind === 'updateStandby' || command.kind === 'promoteStandby';
 }
 
 function concernsReaders(command: MetaCommand): boolean {

@@ -20,6 +20,7 @@ import { baseClusterLevel } from '../../config/level.js';
 import { toSlotOrPin, slotCount } from '../../slots/slot.js';
 import type { SlotRange } from '../../slots/slot-map.js';
 import { backupScheduleSchema } from './backup-schedule.js';
+import { standbySchema } from './standby.js';
 import {
   emptyTopology,
   operationKinds,
@@ -73,6 +74,7 @@ const headerSchema = z.strictObject({
   removedShards: z.array(groupIdSchema).default([]),
   rightsVersion: uintSchema.default(0),
   backups: backupScheduleSchema.exactOptional(),
+  standby: standbySchema.exactOptional(),
 });
 const nodeSchema = z.strictObject({
   id: nodeIdSchema,
@@ -297,6 +299,7 @@ function encodeHeader(topology: Topology): string {
     ...(rightsVersion === 0 ? {} : { rightsVersion }),
     // Parsing puts the fields into the order of the schema.
     ...(topology.backups && { backups: backupScheduleSchema.parse(topology.backups) }),
+    ...(topology.standby && { standby: standbySchema.parse(topology.standby) }),
   });
 }
 

@@ -15,6 +15,7 @@ import type { SlotMap, SlotRange } from '../../slots/slot-map.js';
 import { slotCount, type Slot } from '../../slots/slot.js';
 import type { SlotSpan } from '../../slots/slot-spans.js';
 import type { BackupSchedule } from './backup-schedule.js';
+import type { StandbyRecord } from './standby.js';
 
 /**
  * A node is `suspect` after a short time without a connection to the metadata leader, and `down`
@@ -305,6 +306,8 @@ export interface Topology {
   readonly rightsVersion: number;
   /** The state of scheduled backups. It is absent if the cluster expects none. */
   readonly backups?: BackupSchedule;
+  /** The standby record is present if the cluster was created as a standby, even once promoted. */
+  readonly standby?: StandbyRecord;
   /** The next id to allocate for each kind of object. Ids are never reused. */
   readonly next: {
     readonly node: number;

@@ -109,6 +109,8 @@ export interface InitOptions {
   readonly autoShardsMin?: number | undefined;
   readonly replicas: number;
   readonly restoring?: string | undefined;
+  /** The source cluster, if the new cluster is a standby. */
+  readonly standbyOf?: string;
   readonly admin?: string | undefined;
   readonly settings?: readonly { readonly name: string; readonly value: number }[] | undefined;
 }
@@ -132,7 +134,7 @@ export function buildInitCommand(
   nodes: readonly InitialNode[],
   options: InitOptions,
 ): Omit<CommandOf<'init'>, 'nowMs'> {
-  const { replicas, restoring = '', admin, settings = [] } = options;
+  const { replicas, restoring = '', standbyOf, admin, settings = [] } = options;
   return {
     kind: 'init',
     clusterId,
@@ -148,6 +150,7 @@ export function buildInitCommand(
     shards: chooseShardCount(nodes, options),
     replication: replicas,
     ...(restoring === '' ? {} : { restoring }),
+    ...(standbyOf === undefined ? {} : { standbyOf }),
     ...(admin === undefined ? {} : { admin }),
     ...(settings.length === 0
       ? {}

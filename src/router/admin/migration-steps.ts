@@ -8,10 +8,12 @@ import { ByteReader, ByteWriter } from '../../runtime/bytes.js';
 import type { StepAtTarget } from '../../cluster/migration/spec.js';
 import { pinSlotMax, type Slot } from '../../slots/slot.js';
 import {
+  carriesRecords,
   decodeStep,
   encodeStep,
   listStepSlots,
   sourceSteps,
+  standbySteps,
   type MigrationStep,
 } from '../../shard/migration/migration-step.js';
 import { checkPackedChunk } from '../../shard/apply/commands/packed-import.js';
@@ -67,7 +69,9 @@ export async function applyStepsAtTarget(
   if (invalidSlot !== undefined) throw invalid(`slot ${invalidSlot}: slots are 0 to ${pinSlotMax}`);
   const isPacked = decoded.some(({ kind }) => kind === 'packedChunk');
   if (isPacked) shard.features.require('packedChunks', 'a packed chunk');
-  if (nodeWithFullDisk !== undefined && (isPacked || decoded.some(({ kind }) => kind === 'chunk')))
+  if (decoded.some(({ kind }) => standbySteps.has(kind)))
+    shard.features.require('standby', 'a standby');
+  if (nodeWithFullDisk !== undefined && decoded.some(carriesRecords))
     throw notAppliedError(
       'KV_DISK_FULL',
       `the disk of node ${nodeWithFullDisk} is nearly full, so shard ${request.shardId} accepts no migration or restore: ` +
@@ -132,7 +136,8 @@ function parseStep(bytes: Uint8Array): MigrationStep {
     reader.expectEnd('migration step');
     // Validate before proposing: an undecodable record in the log would permanently stop every
     // replica (D16).
-    if (step.kind === 'chunk') for (const part of step.parts) part.records.forEach(checkRecord);
+    if (step.kind === 'chunk' || step.kind === 'replay')
+      for (const part of step.parts) part.records.forEach(checkRecord);
     if (step.kind === 'packedChunk') checkPackedChunk(step);
   } catch (error) {
     throw invalid(

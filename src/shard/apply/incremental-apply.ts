@@ -96,7 +96,8 @@ async function applyPart(
     overlay.evictClean();
     await overlay.load(prefetch.listRecords([command]));
   };
-  if (!stepwiseKinds.has(part.kind)) await load(part);
+  const isReplay = part.kind === 'step' && part.step.kind === 'replay';
+  if (!stepwiseKinds.has(part.kind) && !isReplay) await load(part);
   const steps = applier.apply(part, reserveResult);
   let step = steps.next();
   while (step.done !== true) {

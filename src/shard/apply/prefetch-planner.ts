@@ -7,6 +7,7 @@ import { KeyKind } from '../../../storage/index.js';
 import { isPin } from '../../slots/pins.js';
 import { noKey, slotOf, type Slot } from '../../slots/slot.js';
 import type { RecordKind } from '../migration/change-index.js';
+import type { MigrationStep } from '../migration/migration-step.js';
 import { findSlotOfKey, type SlotStates } from '../migration/slot-lookup.js';
 import { collectionIdBytes } from '../values/element-codec.js';
 import { findReceiptKey, isOnePhase, listWriteKeys } from './commands/write-slot.js';
@@ -115,8 +116,15 @@ export class PrefetchPlanner {
         if (kind === 'element')
           this.addRecordId(slot as Slot, KeyKind.garbage, key.subarray(0, collectionIdBytes));
       }
-    } else if (command.kind === 'step' && command.step.kind === 'chunk') {
-      const { id: instance, parts } = command.step;
+    } else if (command.kind === 'step') this.addStep(command.step);
+  }
+
+  private addStep(step: MigrationStep): void {
+    if (step.kind === 'replay') {
+      for (const { slot, records } of step.parts)
+        for (const { kind, key } of records) this.addRecordId(slot, kind, key);
+    } else if (step.kind === 'chunk') {
+      const { id: instance, parts } = step;
       for (const { slot, records } of parts)
         for (const { kind, key } of records)
           this.recordIds.push(
@@ -196,7 +204,8 @@ interface NewPin {
 function listNewInstances(command: Command): readonly (readonly [Slot, number])[] {
   if (command.kind === 'pin')
     return command.step.kind === 'pin' ? [[command.step.pin, command.step.id]] : [];
-  if (command.kind !== 'step' || command.step.kind !== 'importBegin') return [];
+  if (command.kind !== 'step') return [];
+  if (command.step.kind !== 'importBegin' && command.step.kind !== 'reimport') return [];
   const { id, slots } = command.step;
   return slots.map(({ slot }) => [slot, id]);
 }

@@ -23,6 +23,10 @@
  * From cluster level 7, the checkpoints of leases travel between the handover and the activation.
  *
  *   checkpoints = count u32, then each as in lease-checkpoint.ts
+ *
+ * Also from level 7, a standby cluster uses reimport, replay and promote (apply-standby.ts).
+ *
+ *   replay = count u32, then each part: slot u16, offset u64, change u64, records
  */
 import type { ByteReader, ByteWriter } from '../../runtime/bytes.js';
 import type { Slot } from '../../slots/slot.js';
@@ -91,6 +95,23 @@ export interface PackedChunk {
   readonly records: Uint8Array;
 }
 
+/** Consecutive changes that a restore point makes to one slot of a standby. */
+export interface ReplayPart {
+  readonly slot: Slot;
+  /** The number of the point's records for this slot that precede `records`. */
+  readonly offset: number;
+  /** The slot's change number at the point. */
+  readonly change: number;
+  readonly records: readonly MigrationRecord[];
+}
+
+export interface ReplayStep {
+  readonly kind: 'replay';
+  readonly id: number;
+  readonly peer: number;
+  readonly parts: readonly ReplayPart[];
+}
+
 const stepCodes = {
   /** The source starts recording changes in the change index. */
   exportBegin: 1,
@@ -118,12 +139,17 @@ const stepCodes = {
   activate: 9,
   /** The target discards its copy. Sent only after the source has ended the export. */
   endImport: 10,
+  /** A standby discards any older copy, and creates an empty instance. The arg is the change. */
+  reimport: 16,
+  /** A standby starts serving its copy. The args are epoch, change, key count and log time. */
+  promote: 17,
 } as const;
 const chunkCode = 11;
 /** The code of an `importBegin` step whose slots have pins. */
 const importPinsCode = 12;
 const packedChunkCode = 13;
 const checkpointsCode = 14;
+const replayCode = 15;
 
 export type SlotStepKind = keyof typeof stepCodes;
 
@@ -147,6 +173,7 @@ export type MigrationStep =
       readonly peer: number;
       readonly checkpoints: readonly LeaseCheckpoint[];
     }
+  | ReplayStep
   | PackedChunkStep;
 
 export interface PackedChunkStep extends PackedChunk {
@@ -158,9 +185,21 @@ export interface PackedChunkStep extends PackedChunk {
 /** Lists the slots that a step names. */
 export function listStepSlots(step: MigrationStep): readonly Slot[] {
   if (step.kind === 'checkpoints') return [];
-  const named = step.kind === 'chunk' || step.kind === 'packedChunk' ? step.parts : step.slots;
-  return named.map(({ slot }) => slot);
+  return (carriesRecords(step) ? step.parts : step.slots).map(({ slot }) => slot);
 }
+
+export function carriesRecords(
+  step: MigrationStep,
+): step is Extract<MigrationStep, { parts: unknown }> {
+  return step.kind === 'chunk' || step.kind === 'packedChunk' || step.kind === 'replay';
+}
+
+/** The steps that only the shards of a standby cluster apply. */
+export const standbySteps: ReadonlySet<MigrationStep['kind']> = new Set<MigrationStep['kind']>([
+  'reimport',
+  'replay',
+  'promote',
+]);
 
 /** The steps that the source shard applies. The target applies all others. */
 export const sourceSteps: ReadonlySet<MigrationStep['kind']> = new Set<MigrationStep['kind']>([
@@ -213,6 +252,11 @@ export function encodeStep(writer: ByteWriter, step: MigrationStep): void {
     for (const part of step.parts) encodePart(writer, part);
     return;
   }
+  if (step.kind === 'replay') {
+    writer.u32(step.parts.length);
+    for (const part of step.parts) encodeReplayPart(writer, part);
+    return;
+  }
   if (step.kind === 'checkpoints') {
     writer.u32(step.checkpoints.length);
     for (const checkpoint of step.checkpoints) encodeCheckpoint(writer, checkpoint);
@@ -236,6 +280,7 @@ function getStepCode(step: MigrationStep): number {
   if (step.kind === 'chunk') return chunkCode;
   if (step.kind === 'packedChunk') return packedChunkCode;
   if (step.kind === 'checkpoints') return checkpointsCode;
+  if (step.kind === 'replay') return replayCode;
   const withPins = step.kind === 'importBegin' && step.slots.some(hasPins);
   return withPins ? importPinsCode : stepCodes[step.kind];
 }
@@ -252,6 +297,8 @@ export function decodeStep(reader: ByteReader): MigrationStep {
     return { kind: 'chunk', id, peer, parts: reader.list(() => decodePart(reader)) };
   if (code === packedChunkCode)
     return { kind: 'packedChunk', id, peer, ...decodePackedChunk(reader) };
+  if (code === replayCode)
+    return { kind: 'replay', id, peer, parts: reader.list(() => decodeReplayPart(reader)) };
   if (code === checkpointsCode)
     return {
       kind: 'checkpoints',
@@ -289,6 +336,23 @@ function encodePart(writer: ByteWriter, { slot, progress, records }: ChunkPart):
   }
   writer.u32(records.length);
   for (const record of records) encodeRecord(writer, record);
+}
+
+function encodeReplayPart(writer: ByteWriter, { slot, offset, change, records }: ReplayPart): void {
+  writer.u16(slot);
+  writer.u64(offset);
+  writer.u64(change);
+  writer.u32(records.length);
+  for (const record of records) encodeRecord(writer, record);
+}
+
+function decodeReplayPart(reader: ByteReader): ReplayPart {
+  return {
+    slot: reader.u16() as Slot,
+    offset: reader.u64(),
+    change: reader.u64(),
+    records: reader.list(() => decodeRecord(reader)),
+  };
 }
 
 function encodeScanProgress(writer: ByteWriter, { after, next, end }: ScanProgress): void {

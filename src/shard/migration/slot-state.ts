@@ -9,13 +9,16 @@
  *   pins      = count u16, then each: slot u16, flag u8 (1 prefix), epoch u64, change u64,
  *               key (length u32, bytes)
  *   migration = id u64, peer u32, from u64, log time u64, copied u8, through u64,
- *               has tombstones u8, cursor (length u32, bytes)
+ *               has tombstones u8, cursor (length u32, bytes);
+ *               in version 5 also: replay id u64, replay offset u64
  */
 import { ByteReader, ByteWriter } from '../../runtime/bytes.js';
 import type { PinRule } from '../../slots/pins.js';
 import type { Slot } from '../../slots/slot.js';
 
-const formatVersion = 4;
+/** Only the slots of a standby are written in this version, which adds the replay cursor. */
+const versionWithReplay = 5;
+const versionWithPins = 4;
 /** States without pins are written in this version, so that binaries without pins can read them. */
 const versionWithoutPins = 3;
 
@@ -57,6 +60,15 @@ export interface SlotMigration {
   readonly hasTombstones: boolean;
   /** On the target, the position where the scan continues. Empty at the start. */
   readonly cursor: Uint8Array;
+  /** On a standby, the position of the last `replay` step. It is absent before the first. */
+  readonly replay?: ReplayCursor;
+}
+
+export interface ReplayCursor {
+  /** The id of the standby's target, which is the restore point that the step belongs to. */
+  readonly id: number;
+  /** The number of that target's records that the slot has applied. */
+  readonly offset: number;
 }
 
 /**
@@ -230,9 +242,14 @@ export function encodeSlotState(state: SlotState): Uint8Array {
   return writer.finish();
 }
 
+function chooseFormatVersion({ migration, lastPin, pins }: SlotState): number {
+  if (migration?.replay !== undefined) return versionWithReplay;
+  return lastPin === 0 && pins.length === 0 ? versionWithoutPins : versionWithPins;
+}
+
 export function writeSlotState(writer: ByteWriter, state: SlotState): void {
-  const isPinless = state.lastPin === 0 && state.pins.length === 0;
-  writer.u8(isPinless ? versionWithoutPins : formatVersion);
+  const version = chooseFormatVersion(state);
+  writer.u8(version);
   writer.u8(state.ownership);
   writer.u64(state.epoch);
   writer.u64(state.instance);
@@ -245,7 +262,7 @@ export function writeSlotState(writer: ByteWriter, state: SlotState): void {
   const { migration } = state;
   writer.bool(migration !== undefined);
   if (migration !== undefined) encodeMigration(writer, migration);
-  if (isPinless) return;
+  if (version === versionWithoutPins) return;
   writer.u16(state.lastPin);
   encodePins(writer, state.pins);
 }
@@ -259,6 +276,9 @@ function encodeMigration(writer: ByteWriter, migration: SlotMigration): void {
   writer.u64(migration.through);
   writer.bool(migration.hasTombstones);
   writer.lengthPrefixed(migration.cursor);
+  if (migration.replay === undefined) return;
+  writer.u64(migration.replay.id);
+  writer.u64(migration.replay.offset);
 }
 
 export function encodePins(writer: ByteWriter, pins: readonly SlotPin[]): void {
@@ -293,8 +313,8 @@ export function decodeSlotState(stored: Uint8Array): SlotState {
 
 export function readSlotState(reader: ByteReader): SlotState {
   const found = reader.u8();
-  if (found !== formatVersion && found !== versionWithoutPins)
-    throw new RangeError(`slot state of version ${found}, this program knows ${formatVersion}`);
+  if (found < versionWithoutPins || found > versionWithReplay)
+    throw new RangeError(`slot state of version ${found}, this program knows ${versionWithReplay}`);
   const ownership = reader.u8();
   if (!validOwnershipCodes.has(ownership)) throw new RangeError(`slot ownership ${ownership}`);
   return {
@@ -308,13 +328,13 @@ export function readSlotState(reader: ByteReader): SlotState {
     bytes: reader.u64(),
     checksum: reader.u64(),
     lastEndedMigration: reader.u64(),
-    migration: reader.bool() ? decodeMigration(reader) : undefined,
-    lastPin: found === formatVersion ? reader.u16() : 0,
-    pins: found === formatVersion ? decodePins(reader) : absentSlotState.pins,
+    migration: reader.bool() ? decodeMigration(reader, found) : undefined,
+    lastPin: found >= versionWithPins ? reader.u16() : 0,
+    pins: found >= versionWithPins ? decodePins(reader) : absentSlotState.pins,
   };
 }
 
-function decodeMigration(reader: ByteReader): SlotMigration {
+function decodeMigration(reader: ByteReader, version: number): SlotMigration {
   return {
     id: reader.u64(),
     peer: reader.u32(),
@@ -324,6 +344,7 @@ function decodeMigration(reader: ByteReader): SlotMigration {
     through: reader.u64(),
     hasTombstones: reader.bool(),
     cursor: reader.lengthPrefixed(),
+    ...(version === versionWithReplay && { replay: { id: reader.u64(), offset: reader.u64() } }),
   };
 }
 

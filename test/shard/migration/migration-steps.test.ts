@@ -159,7 +159,7 @@ function everyStep(two: TwoShards, id: number): readonly MigrationStep[] {
   const changes = { kind: 'changes', after: from, through: through + 90 } as const;
   return [
     ...kinds.map((kind) => {
-      if (kind === 'chunk' || kind === 'packedChunk' || kind === 'checkpoints')
+      if (kind === 'chunk' || kind === 'packedChunk' || kind === 'checkpoints' || kind === 'replay')
         throw new Error('not of the source');
       return { kind, id, peer: 7, slots: [terms] };
     }),

@@ -17,7 +17,11 @@ import {
   encodeCommit,
   type OptimisticCommit,
 } from '../../../src/shard/apply/commands/optimistic-commit.js';
-import { listStepSlots, type MigrationStep } from '../../../src/shard/migration/migration-step.js';
+import {
+  carriesRecords,
+  listStepSlots,
+  type MigrationStep,
+} from '../../../src/shard/migration/migration-step.js';
 import { findHashSlot } from '../../../src/shard/apply/commands/write-slot.js';
 import {
   isMoving,
@@ -351,8 +355,7 @@ function describeSent(sent: Sent): string {
     case 'step': {
       const { step } = sent;
       if (step.kind === 'checkpoints') return `checkpoints(${step.id}) ${shown(step.checkpoints)}`;
-      const isChunk = step.kind === 'chunk' || step.kind === 'packedChunk';
-      return `${step.kind}(${step.id}) ${shown(isChunk ? step.parts : step.slots)}`;
+      return `${step.kind}(${step.id}) ${shown(carriesRecords(step) ? step.parts : step.slots)}`;
     }
   }
 }

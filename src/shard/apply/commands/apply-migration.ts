@@ -29,7 +29,7 @@ import { readChangeNumber, readExpiryEntries, needsLevel4 } from '../codecs/reco
 import type { WorkingState } from '../state/working-state.js';
 
 /** The slot that a step applies to, with the step's migration id and peer shard. */
-interface StepContext {
+export interface StepContext {
   readonly state: WorkingState;
   readonly slot: Slot;
   readonly id: number;
@@ -47,6 +47,8 @@ export function applyMigrationStep(state: WorkingState, step: MigrationStep): re
   if (step.kind === 'checkpoints') return [];
   // `ShardMachine` applies a packed chunk itself, because it must wait for a worker thread.
   if (step.kind === 'packedChunk') return [];
+  // `CommandApplier` passes the steps of a standby to apply-standby.ts.
+  if (step.kind === 'replay' || step.kind === 'reimport' || step.kind === 'promote') return [];
   const apply = stepHandlers[step.kind];
   return step.slots
     .filter((args) => apply({ state, slot: args.slot, id, peer }, args) === 'differs')
@@ -55,7 +57,7 @@ export function applyMigrationStep(state: WorkingState, step: MigrationStep): re
 
 type StepHandler = (target: StepContext, args: SlotStepArgs) => 'differs' | undefined;
 
-const stepHandlers: Readonly<Record<SlotStepKind, StepHandler>> = {
+const stepHandlers: Readonly<Record<Exclude<SlotStepKind, 'reimport' | 'promote'>, StepHandler>> = {
   exportBegin: applyExportBegin,
   freeze: applyFreeze,
   thaw: applyThaw,
@@ -175,7 +177,7 @@ function resumeOwnership(target: StepContext, slot: MutableSlotState): void {
 
 // ---- steps on the target shard
 
-function applyImportBegin(
+export function applyImportBegin(
   target: StepContext,
   { change, pins = [], lastPin = 0 }: SlotStepArgs,
 ): undefined {
@@ -225,6 +227,8 @@ function advanceScan(
   migration: SlotMigration,
   { after, next, end }: ScanProgress,
 ): boolean {
+  // A later target of a standby has seen this copy as incomplete, so it must stay incomplete.
+  if (migration.replay !== undefined) return false;
   if (migration.copied || Buffer.compare(migration.cursor, after) !== 0) return false;
   // Copy the cursor, so that the state does not retain the whole log entry.
   slot.migration = { ...migration, cursor: Buffer.from(next), copied: end };
@@ -232,22 +236,33 @@ function advanceScan(
 }
 
 /** Imports a record. The higher change number wins, whatever the order of arrival (R70, R78). */
-function importRecord(
-  { state, slot }: StepContext,
-  { kind, key, change, stored }: MigrationRecord,
-): void {
+function importRecord({ state, slot }: StepContext, record: MigrationRecord): void {
+  const { kind, key, change, stored } = record;
   const old = state.get(slot, kind, key);
   const known = old === undefined ? 0 : readChangeNumber(kind, old);
   if (stored === undefined) {
     if (change > state.readTombstone(slot, kind, key))
       state.writeTombstone(slot, kind, key, change);
     if (old === undefined || known > change) return;
-    unscheduleExpiry({ state, slot }, kind, key, old);
-    state.remove(slot, kind, key);
+    replaceRecord(state, slot, record);
     return;
   }
   if (change <= known || change <= state.readTombstone(slot, kind, key)) return;
+  replaceRecord(state, slot, record);
+}
+
+/** Writes or removes a record of an importing slot, and updates the expiry index. */
+export function replaceRecord(
+  state: WorkingState,
+  slot: Slot,
+  { kind, key, stored }: MigrationRecord,
+): void {
+  const old = state.get(slot, kind, key);
   if (old !== undefined) unscheduleExpiry({ state, slot }, kind, key, old);
+  if (stored === undefined) {
+    state.remove(slot, kind, key);
+    return;
+  }
   state.put(slot, kind, key, stored);
   if (needsLevel4(kind, stored)) state.hasLevel4Records = true;
   for (const due of readExpiryEntries(kind, key, stored)) state.scheduleExpiry(slot, due);
@@ -276,7 +291,10 @@ function markImportComplete(target: StepContext, { change, logTimeMs }: SlotStep
   slot.migration = { ...migration, logTimeMs };
 }
 
-function activateImportedSlot(target: StepContext, { epoch, change }: SlotStepArgs): undefined {
+export function activateImportedSlot(
+  target: StepContext,
+  { epoch, change }: SlotStepArgs,
+): undefined {
   const found = editIfInMigration(target, SlotOwnership.ready);
   if (found?.slot.change !== change) return;
   const { slot, migration } = found;

@@ -8,6 +8,7 @@ import type { ResultBudget } from '../../../group/state-machine.js';
 import { noKey, type Slot } from '../../../slots/slot.js';
 import { applyAdvance } from './apply-advance.js';
 import { applyPinStep } from './apply-pin.js';
+import { applyStandbyStep } from './apply-standby.js';
 import type { ApplySteps } from '../apply-steps.js';
 import { applyMigrationStep } from './apply-migration.js';
 import type { Command, DecodedWrite, DueRecord } from '../codecs/command-codec.js';
@@ -23,7 +24,7 @@ import type {
 import { collectionIdBytes } from '../../values/element-codec.js';
 import { completeReceipt, isSettled, storeReceipt } from '../sessions/receipts.js';
 import { expireSession, SessionWrite } from '../sessions/stored-sessions.js';
-import type { MigrationStep } from '../../migration/migration-step.js';
+import { standbySteps, type MigrationStep } from '../../migration/migration-step.js';
 import { isServing } from '../../migration/slot-state.js';
 import { getCollectionId } from '../codecs/value-codec.js';
 import {
@@ -141,6 +142,7 @@ export class CommandApplier {
   private *applyStep(step: MigrationStep): ApplySteps<readonly Slot[]> {
     if (step.kind === 'checkpoints')
       yield* this.state.leaseCheckpoints.applyImport(this.state, step);
+    if (standbySteps.has(step.kind)) yield* applyStandbyStep(this.state, step);
     return applyMigrationStep(this.state, step);
   }
 

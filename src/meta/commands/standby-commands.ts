@@ -1,0 +1,109 @@
+/**
+ * Applies the commands that move a standby from one target to the next, and that promote it. Each
+ * is a compare-and-swap on the id of the current target, so several agents may run at once. A
+ * command whose condition fails has no effect, and its sender continues from the current record.
+ *
+ * For example, an agent and `standby promote` both complete target 7. Either the agent sets target
+ * 8, which the promotion must then complete too, or the promotion begins and no target follows.
+ */
+import { isDeepStrictEqual } from 'node:util';
+import { isStandby, type StandbyRecord } from '../topology/standby.js';
+import type { Topology } from '../topology/topology.js';
+import { changed, rejected, unchanged, type CommandEffect } from './effect.js';
+import type { CommandOf, MetaCommand, Rejection } from './schema.js';
+
+type Update = CommandOf<'updateStandby'>;
+
+export function applyStandbyCommand(
+  topology: Topology,
+  command: CommandOf<'updateStandby' | 'promoteStandby'>,
+): CommandEffect {
+  const { standby: before, next, clusterId } = topology;
+  if (before === undefined)
+    return rejected(
+      'notStandby',
+      `cluster '${clusterId}' is not a standby: run quorate standby follow on nodes with empty data directories`,
+    );
+  if (before.state === 'promoted') return unchanged();
+  const standby =
+    command.kind === 'updateStandby'
+      ? updateRecord(before, command, next.migration)
+      : advancePromotion(before, command);
+  if (isDeepStrictEqual(standby, before)) return unchanged();
+  const migration = next.migration + (standby.target === before.target ? 0 : 1);
+  return changed({ ...topology, standby, next: { ...next, migration } });
+}
+
+function updateRecord(before: StandbyRecord, update: Update, freshId: number): StandbyRecord {
+  const { targetId, completed = false, divergence = '', next, report, nowMs } = update;
+  let standby = report === undefined ? before : { ...before, ...report, reportedMs: nowMs };
+  // Slots may serve once the promotion has begun, so the target must never change again (D720).
+  if (standby.state !== 'following') return standby;
+  if (targetId !== (standby.target?.id ?? 0)) return standby;
+  if (completed) standby = completeTarget(standby, nowMs);
+  if (divergence !== '') standby = withDivergence(standby, divergence);
+  // A backup can replace any data, but a point only holds the changes since an earlier point.
+  if (next === undefined || (next.backup === '' && !equalsTarget(standby))) return standby;
+  return { ...standby, target: { ...next, id: freshId } };
+}
+
+function completeTarget(standby: StandbyRecord, nowMs: number): StandbyRecord {
+  const { target, applied, divergedId } = standby;
+  if (target === undefined || applied?.id === target.id) return standby;
+  const divergence = target.id > divergedId ? '' : standby.divergence;
+  return { ...standby, applied: target, divergence, sinceMs: nowMs };
+}
+
+function withDivergence(standby: StandbyRecord, divergence: string): StandbyRecord {
+  return { ...standby, divergence, divergedId: standby.target?.id ?? 0 };
+}
+
+/** Returns true if every slot holds the data of the current target. */
+function equalsTarget({ target, applied, divergence }: StandbyRecord): boolean {
+  return target !== undefined && applied?.id === target.id && divergence === '';
+}
+
+/** Begins or finishes the promotion. It begins only while all slots are at the target (D721). */
+function advancePromotion(
+  standby: StandbyRecord,
+  { targetId, finished, nowMs }: CommandOf<'promoteStandby'>,
+): StandbyRecord {
+  if (targetId !== standby.target?.id || !equalsTarget(standby)) return standby;
+  if (standby.state !== (finished ? 'promoting' : 'following')) return standby;
+  return { ...standby, state: finished ? 'promoted' : 'promoting', failure: '', sinceMs: nowMs };
+}
+
+/**
+ * Marks a standby as diverged after the forced recovery of a group. The group may have lost log
+ * entries, so the slots may not be at the point that the record names (D722).
+ */
+export function markStandbyRecovered(effect: CommandEffect, group: number): CommandEffect {
+  if (effect.kind !== 'changed' || effect.topology.standby?.state !== 'following') return effect;
+  const name = group === 0 ? 'the metadata group' : `shard ${group}`;
+  const standby = withDivergence(effect.topology.standby, `${name} was recovered by force`);
+  return changed({ ...effect.topology, standby });
+}
+
+/** These commands need slots that serve requests, or prepare for moving such slots. */
+const commandsNeedingPromotion = new Set<MetaCommand['kind']>([
+  'createShard',
+  'splitShard',
+  'mergeShard',
+  'startMigrations',
+  'pinKeys',
+]);
+
+/** Rejects a command that would change which shard holds a key of a standby. */
+export function checkAllowedOnStandby(
+  topology: Topology,
+  command: MetaCommand,
+): Rejection | undefined {
+  const isWrapped = command.kind === 'manualChange' || command.kind === 'automaticChange';
+  const { kind } = isWrapped ? command.change : command;
+  if (!isStandby(topology) || !commandsNeedingPromotion.has(kind)) return undefined;
+  return rejected(
+    'isStandby',
+    `cluster '${topology.clusterId}' is a standby, whose shards and slots are fixed: ` +
+      'repeat the command after quorate standby promote',
+  );
+}

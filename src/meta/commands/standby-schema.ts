@@ -1,0 +1,23 @@
+/** The metadata commands of a standby cluster. Their requests in admin.proto describe the fields. */
+import { z } from 'zod';
+import { standbyReportSchema, standbySchema, standbyTargetSchema } from '../topology/standby.js';
+
+const uintSchema = z.number().int().nonnegative();
+
+export const standbyCommandSchemas = [
+  z.strictObject({
+    kind: z.literal('updateStandby'),
+    targetId: uintSchema,
+    completed: z.boolean().exactOptional(),
+    divergence: standbySchema.shape.divergence.exactOptional(),
+    next: standbyTargetSchema.omit({ id: true }).exactOptional(),
+    report: standbyReportSchema.exactOptional(),
+    nowMs: uintSchema,
+  }),
+  z.strictObject({
+    kind: z.literal('promoteStandby'),
+    targetId: uintSchema,
+    finished: z.boolean(),
+    nowMs: uintSchema,
+  }),
+] as const;
