@@ -41,6 +41,17 @@ describe('the progress of transactions', () => {
     };
   }
 
+  it("keeps a job's priority independent of a step of the coordinator's clock", async () => {
+    const reserves = world.link.hold('reserve', 2);
+    const arrivedAtMs = world.clock.wallMs();
+    world.clock.wallOffsetMs += 25_000;
+    const job = world.submit(TextJob.appendAll([a, b], 'x'));
+    await world.until('the round reserves its slots', () => reserves.calls.length > 0);
+    expect((reserves.first.request as ReserveRequest).claim?.arrivedAtMs).to.equal(arrivedAtMs);
+    reserves.release();
+    await world.outcome(job);
+  });
+
   it('lets the older of two crossing rounds win, and repeats the other with its priority', async () => {
     const before = { ...transactionCounts };
     const reserves = world.link.hold('reserve');

@@ -8,6 +8,7 @@
  */
 import { KvError } from '../../../runtime/errors.js';
 import type { Clock } from '../../../runtime/clock.js';
+import type { ShardTime } from '../../base/time-scale.js';
 import { TransientSet } from '../../../runtime/transient-map.js';
 import { findGiveUpMs } from '../../../wire/give-up-time.js';
 import type { RoundLane } from '../../apply/transactions/part.js';
@@ -19,7 +20,10 @@ import { endedBeforeCommitError } from './round-errors.js';
 export interface QueuedJob {
   readonly job: RoundJob;
   readonly executor: RoundExecutor<RoundJob>;
-  /** The wall-clock time of the job's arrival, which is its priority. */
+  /**
+   * The time of the job's arrival, which is its priority. It comes from the shard's estimate of
+   * wall-clock time, because a node whose own clock is ahead would lose every conflict.
+   */
   readonly arrivedAtMs: number;
   /** The monotonic time at which the job reached this coordinator. */
   readonly queuedAtMs: number;
@@ -44,6 +48,7 @@ export interface QueuedJob {
 
 export interface JobQueueOptions extends ObstaclesOptions {
   readonly lane: RoundLane;
+  readonly now: () => ShardTime;
   /** A round takes no further job beyond this many declared keys. */
   readonly roundKeysMax: number;
   /** Returns the error for a job whose first key this shard does not serve. */
@@ -79,7 +84,7 @@ export class JobQueue {
     this.entries.add({
       job,
       executor,
-      arrivedAtMs: Math.floor(this.clock.wallMs() - (job.waitedMs ?? 0)),
+      arrivedAtMs: Math.floor(this.options.now().wallMs - (job.waitedMs ?? 0)),
       queuedAtMs: this.clock.monotonicMs(),
       cohort: 0,
       isPatient: false,
