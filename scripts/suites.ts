@@ -169,7 +169,7 @@ function defineReleaseSuite(seed: number): Suite {
   // These parts need the cores to themselves. The soak test needs a constant load, a check that times
   // out would count as having caught its mutant, and the emulator is slow.
   const last: readonly Part[] = [
-    defineScript('soak', 'scripts/soak'),
+    defineScript('soak', 'scripts/soak', '--minutes 60'),
     defineScript('mutants', 'scripts/mutants'),
     defineScript('arm64', 'scripts/arm64/run'),
   ];
