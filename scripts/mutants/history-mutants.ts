@@ -15,7 +15,7 @@ export const historyMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'history-continues-after-snapshot',
     breaks: 'The stored history continues across the entries that a snapshot skipped (H2)',
-    file: 'src/shard/history/stored/stored-history.ts',
+    file: 'src/shard/history/stored/chain-store.ts',
     find: 'after: state.appliedIndex,',
     replace: 'after: appliedIndex,',
     checks: [tests(testFile, 'H2')],
@@ -23,7 +23,7 @@ export const historyMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'history-deleted-by-snapshot',
     breaks: 'A snapshot install deletes the stored history (D572)',
-    file: 'src/shard/history/stored/stored-history.ts',
+    file: 'src/shard/history/stored/chain-store.ts',
     find: 'state.appliedIndex <= appliedIndex',
     replace: 'state.appliedIndex === appliedIndex',
     checks: [tests('watch/history-backfill', 'D572')],
@@ -79,7 +79,7 @@ export const historyMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'history-survives-forced-recovery',
     breaks: 'The stored history hides a forced recovery (D416)',
-    file: 'src/shard/history/stored/stored-history.ts',
+    file: 'src/shard/history/stored/chain-store.ts',
     find: 'state.generation === generation',
     replace: 'state.generation <= generation',
     checks: [tests(testFile, 'D416')],
@@ -87,7 +87,7 @@ export const historyMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'history-drops-all-rules',
     breaks: 'One low sample of free space deletes the history of all rules (D417)',
-    file: 'src/shard/history/stored/history-retention.ts',
+    file: 'src/shard/history/stored/chain-retention.ts',
     find: 'suspendLargestRules(1)',
     replace: 'suspendLargestRules(16)',
     checks: [tests(testFile, 'D417')],

@@ -1,6 +1,6 @@
 /**
  * Encodes the keys and values of a replica's stored history. The keys lie among the replica's markers,
- * which snapshots, backups and state hashes exclude.
+ * which snapshots, backups and state hashes exclude. The key journal has the same layout, with "j" in place of "w".
  *
  *   "ws"                          = generation u64, applied index u64, count u32, then each: prefix, the numbers of `Chain` as u64;
  *                                   then for each chain: base u64, count u32, the numbers of each `Hole` as u64
@@ -15,19 +15,23 @@
 import { crc32 } from 'node:zlib';
 import type { LogIndex } from '../../../../raft/index.js';
 import type { KeyRange } from '../../../../storage/engine.js';
-import { prefixUpperBound, replicaMarkerKey } from '../../../../storage/keys.js';
+import { prefixUpperBound } from '../../../../storage/keys.js';
 import { asBuffer, ByteReader, ByteWriter, copyBytes, readU64 } from '../../../runtime/bytes.js';
 
 const formatVersion = 2;
 const checksumBytes = 4;
+/** This byte, an ASCII "s", follows the store's key in the key of its state. */
+const stateTag = 0x73;
+/** This byte, an ASCII "r", follows the store's key in the key of a chain. */
+const ruleTag = 0x72;
 /** This byte, an ASCII "e", follows the chain's key in the key of a record of events. */
 const eventsTag = 0x65;
 /** This byte, an ASCII "a", follows the chain's key in the key of an activation. */
 const activationTag = 0x61;
 
 /**
- * A chain is the sequence of records that one replica keeps for one rule of `--watch-retain`. Each
- * record stores the last log index of the record before it, so that a reader notices a missing one.
+ * A chain is the sequence of records that one replica keeps for one rule of `--watch-retain`, or as its
+ * key journal. Each record stores the last log index of the record before it, so that a reader notices a missing one.
  */
 export interface Chain {
   /** The chain holds the events of the user keys with this prefix. */
@@ -109,19 +113,18 @@ export interface NewRecord extends Pick<HistoryRecord, 'previousIndex' | 'timeMs
 
 // ---- Keys
 
-export function encodeStateKey(replica: Uint8Array): Uint8Array {
-  return replicaMarkerKey(replica, 'ws');
+export function encodeStateKey(storeKey: Uint8Array): Uint8Array {
+  return Buffer.concat([storeKey, Buffer.of(stateTag)]);
 }
 
 /** Returns the bytes with which all engine keys of a chain begin. */
-export function encodeChainKey(replica: Uint8Array, { prefix }: Chain): Uint8Array {
-  const rule = String.fromCharCode(prefix.length, ...prefix);
-  return replicaMarkerKey(replica, `wr${rule}`);
+export function encodeChainKey(storeKey: Uint8Array, { prefix }: Chain): Uint8Array {
+  return Buffer.concat([storeKey, Buffer.of(ruleTag, prefix.length), prefix]);
 }
 
-/** Returns the engine keys of one chain, or without `chain` those of the replica's whole history. */
-export function getHistoryRange(replica: Uint8Array, chain?: Chain): KeyRange {
-  const start = chain ? encodeChainKey(replica, chain) : replicaMarkerKey(replica, 'w');
+/** Returns the engine keys of one chain, or without `chain` those of the whole store. */
+export function getStoreRange(storeKey: Uint8Array, chain?: Chain): KeyRange {
+  const start = chain ? encodeChainKey(storeKey, chain) : storeKey;
   return { start, end: prefixUpperBound(start) };
 }
 
@@ -232,19 +235,19 @@ function writeActivation(writer: ByteWriter, { slot, epoch }: Activation): void 
   writer.u64(epoch);
 }
 
-function beginValue(expectedBodyBytes: number): ByteWriter {
+export function beginValue(expectedBodyBytes: number): ByteWriter {
   const writer = new ByteWriter(1 + expectedBodyBytes + checksumBytes);
   writer.u8(formatVersion);
   return writer;
 }
 
-function finishValue(writer: ByteWriter): Uint8Array {
+export function finishValue(writer: ByteWriter): Uint8Array {
   writer.u32(crc32(writer.view()));
   return writer.finish();
 }
 
 /** Returns a reader of the value's body, or undefined if its version or checksum is wrong. */
-function openValue(value: Uint8Array): ByteReader | undefined {
+export function openValue(value: Uint8Array): ByteReader | undefined {
   const content = value.subarray(0, -checksumBytes);
   if (content[0] !== formatVersion) return undefined;
   const isIntact = asBuffer(value).readUInt32BE(content.length) === crc32(content);

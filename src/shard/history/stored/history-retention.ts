@@ -1,96 +1,35 @@
-/**
- * Keeps the watch histories on a node's disk within the rules of `--watch-retain`, and deletes them
- * when disk space runs low. All replicas share a rule's size limit, and the oldest records are
- * deleted first, whichever replica has them. A busy shard thus retains about as much time as a
- * quiet one.
- */
-import { EngineClosed, type Engine } from '../../../../storage/index.js';
-import { MiB, startsWith } from '../../../runtime/bytes.js';
-import type { RetentionRule } from '../../../config/watch-retain.js';
-import type { Clock } from '../../../runtime/clock.js';
-import type { DiskSpace } from '../../../observe/disk-space.js';
-import type { StoredHistorySample } from '../../../observe/history-metrics.js';
-import type { Log } from '../../../observe/log.js';
-import { asError } from '../../../runtime/errors.js';
-import { PeriodicTask } from '../../../runtime/tasks.js';
-import { timeSlice, type Pause } from '../../../runtime/time-slice.js';
-import type { Chain } from './history-codec.js';
+/** Opens the watch histories on a node's disk, and keeps them within the rules of `--watch-retain`. */
+import { startsWith } from '../../../runtime/bytes.js';
+import {
+  ChainRetention,
+  resumeAboveReserves,
+  type RetentionMessages,
+  type RetentionOptions,
+} from './chain-retention.js';
 import { ReadTurns } from './read-turns.js';
-import { StoredHistory, type HistoryHost } from './stored-history.js';
+import { StoredHistory } from './stored-history.js';
 
-const trimIntervalMs = 1000;
-/**
- * Trimming by age starts once a record exceeds its rule's age limit by this fraction. The delay
- * batches the deletes, so that a node with few writes rarely needs a worker thread.
- */
-const overdueFractionMax = 1 / 16;
-/** Trimming by age is delayed by at most this long, however high the age limit is. */
-const overdueMsMax = 60_000;
-/**
- * When a rule exceeds its size limit, one step deletes at most this fraction of the retained time
- * span, so that the replicas are trimmed evenly.
- */
-const trimmedTimeFraction = 1 / 16;
-/**
- * When free space falls below this multiple of the disk reserve, the rule with the most data is
- * suspended: its history is deleted and no longer recorded (D417).
- */
-const suspendBelowReserves = 2;
-/** The next rule is suspended if space stays low for this long, which gives compactions time to free some. */
-const suspendIntervalMs = 30_000;
-/** Below this multiple of the disk reserve, all rules are suspended at once. */
-const suspendAllBelowReserves = 1.25;
-/** Suspended rules record again when the free space reaches this multiple of the disk reserve. */
-const resumeAboveReserves = 3;
-/**
- * The thresholds above assume a disk reserve of at least this size. With a configured reserve of 0,
- * they would otherwise all be 0, and the history could fill the disk.
- */
-const assumedDiskReserveBytesMin = 16 * MiB;
+const messages: RetentionMessages = {
+  damage:
+    'a record of the watch history is damaged or missing: watches that need it use another replica, or are reset; check the disk',
+  suspension:
+    'the disk is running low, so this node deletes the watch history of a prefix and keeps none of it for now: free space, or lower the sizes in --watch-retain',
+  resumption: 'this node keeps a watch history on disk again',
+};
 
-const damageWarning =
-  'a record of the watch history is damaged or missing: watches that need it use another replica, or are reset; check the disk';
-const lowDiskWarning =
-  'the disk is running low, so this node deletes the watch history of a prefix and keeps none of it for now: free space, or lower the sizes in --watch-retain';
-
-export interface RetentionOptions {
-  readonly rules: readonly RetentionRule[];
-  readonly engine: Engine;
-  readonly clock: Clock;
-  readonly log: Log;
-  readonly disk: Pick<DiskSpace, 'freeBytes' | 'reserveBytes'>;
+interface HistoryRetentionOptions extends RetentionOptions {
   /** One read may use this much memory for a record and a copy of its events. */
   readonly readBytesMax: number;
-  /** Returns whether the cluster level allows a stored history. */
-  readonly isSupported: () => boolean;
-  readonly onFatal: (error: Error) => void;
 }
 
-interface ReplicaChain {
-  readonly history: StoredHistory;
-  readonly chain: Chain;
-}
-
-export class HistoryRetention {
-  private readonly options: RetentionOptions;
-  private readonly histories = new Set<StoredHistory>();
+export class HistoryRetention extends ChainRetention<StoredHistory> {
   private readonly readTurns: ReadTurns;
-  private readonly counts = { writtenBytes: 0, copiedBytes: 0, reads: 0, damagedRecords: 0 };
-  private readonly checks: PeriodicTask;
-  /** Holds the prefixes of the rules that are suspended for lack of disk space. */
-  private readonly suspended = new Set<Uint8Array>();
-  private nextSuspensionAtMs = 0;
-  private isTrimming = false;
+  private readonly entryBytesMax: number;
 
-  constructor(options: RetentionOptions) {
-    this.options = options;
-    this.checks = new PeriodicTask(options.clock, trimIntervalMs, this.onTimer);
+  constructor(options: HistoryRetentionOptions) {
+    super(options, messages);
     this.readTurns = new ReadTurns(options.clock);
-  }
-
-  /** Returns the size of the records of all rules and replicas. */
-  get bytes(): number {
-    return [...this.histories].reduce((sum, { bytes }) => sum + bytes, 0);
+    this.entryBytesMax = options.readBytesMax / 2;
   }
 
   get hasRules(): boolean {
@@ -99,7 +38,7 @@ export class HistoryRetention {
 
   /** True while any replica expects events from other replicas (D574). */
   get isBackfilling(): boolean {
-    return [...this.histories].some(({ isBackfilling }) => isBackfilling);
+    return [...this.stores].some(({ isBackfilling }) => isBackfilling);
   }
 
   /**
@@ -113,159 +52,14 @@ export class HistoryRetention {
 
   /** Creates the stored history of the replica whose engine keys begin with `replica`. */
   openHistory(group: number, replica: Uint8Array, generation: number): StoredHistory {
-    const { rules, engine, log, readBytesMax, isSupported } = this.options;
-    const host: HistoryHost = {
-      engine,
+    const { entryBytesMax, readTurns } = this;
+    // Copies stop well before a suspension, which would delete them only to have them copied again.
+    const hasRoomForCopies = (): boolean => this.countFreeReserves() >= resumeAboveReserves;
+    if (this.hasRules) this.checks.start();
+    return this.openStore(
+      group,
       generation,
-      prefixes: rules.map(({ prefix }) => prefix),
-      entryBytesMax: readBytesMax / 2,
-      readTurns: this.readTurns,
-      counts: this.counts,
-      mayBeginChain: (prefix) => !this.suspended.has(prefix) && isSupported(),
-      // Copies stop well before a suspension, which would delete them only to have them copied again.
-      hasRoomForCopies: () => this.countFreeReserves() >= resumeAboveReserves,
-      wallMs: () => this.readWallMs(),
-      onDamage: () => {
-        this.counts.damagedRecords++;
-        log('warn', { group }, damageWarning);
-      },
-      onClosed: () => {
-        this.histories.delete(history);
-        if (this.histories.size === 0) this.checks.stop();
-      },
-    };
-    const history = new StoredHistory(host, replica);
-    this.histories.add(history);
-    if (rules.length > 0) this.checks.start();
-    return history;
+      (host) => new StoredHistory({ ...host, entryBytesMax, readTurns, hasRoomForCopies }, replica),
+    );
   }
-
-  takeSample(): StoredHistorySample {
-    const nowMs = this.readWallMs();
-    const rules = this.options.rules.map((rule) => {
-      const chains = this.listChains(rule);
-      const ageMs = chains.reduce((age, { chain }) => Math.max(age, nowMs - chain.oldestMs), 0);
-      return { name: rule.name, bytes: sumBytes(chains), bytesMax: rule.bytesMax, ageMs };
-    });
-    return { ...this.counts, isDiskLow: this.suspended.size > 0, rules };
-  }
-
-  private readonly onTimer = (): void => {
-    this.checkDiskSpace();
-    if (this.isTrimming) return;
-    this.enforceLimits().catch((error: unknown) => {
-      if (!(error instanceof EngineClosed)) this.options.onFatal(asError(error));
-    });
-  };
-
-  private checkDiskSpace(): void {
-    const { disk, clock, log, isSupported } = this.options;
-    if (!isSupported()) return;
-    const { freeBytes } = disk;
-    const reserves = this.countFreeReserves();
-    const nowMs = clock.monotonicMs();
-    if (reserves < suspendAllBelowReserves) this.suspendLargestRules(Infinity);
-    else if (reserves < suspendBelowReserves) {
-      if (this.suspended.size > 0 && nowMs < this.nextSuspensionAtMs) return;
-      this.suspendLargestRules(1);
-    } else if (reserves >= resumeAboveReserves && this.suspended.size > 0) {
-      this.suspended.clear();
-      log('info', { freeBytes }, 'this node keeps a watch history on disk again');
-    }
-    this.nextSuspensionAtMs = nowMs + suspendIntervalMs;
-  }
-
-  /** Returns the free disk space as a multiple of the disk reserve. */
-  private countFreeReserves(): number {
-    const { freeBytes, reserveBytes } = this.options.disk;
-    return freeBytes / Math.max(reserveBytes, assumedDiskReserveBytesMin);
-  }
-
-  private suspendLargestRules(count: number): void {
-    const { rules, disk, log } = this.options;
-    const largestFirst = rules
-      .filter(({ prefix }) => !this.suspended.has(prefix))
-      .map((rule) => ({ rule, bytes: sumBytes(this.listChains(rule)) }))
-      .sort((a, b) => b.bytes - a.bytes);
-    for (const { rule } of largestFirst.slice(0, count)) {
-      this.suspended.add(rule.prefix);
-      log('warn', { freeBytes: disk.freeBytes, prefix: rule.name }, lowDiskWarning);
-    }
-  }
-
-  /** Trims until every rule is within its limits. The rules take turns, so that a busy one starves no other. */
-  private async enforceLimits(): Promise<void> {
-    const { rules, clock } = this.options;
-    const pause = timeSlice(clock);
-    const cutoffs = new Map<RetentionRule, number>();
-    this.isTrimming = true;
-    for (let hasTrimmed = true; hasTrimmed;) {
-      hasTrimmed = false;
-      for (const rule of rules) {
-        if (this.suspended.has(rule.prefix)) await this.dropChains(rule, pause);
-        else if (await this.trimChains(rule, cutoffs, pause)) hasTrimmed = true;
-        await pause();
-      }
-    }
-    this.isTrimming = false;
-  }
-
-  private async dropChains({ prefix }: RetentionRule, pause: Pause): Promise<void> {
-    for (const history of this.histories) {
-      const chain = history.findChain(prefix);
-      if (chain === undefined) continue;
-      await history.drop(chain);
-      await pause();
-    }
-  }
-
-  /**
-   * Runs one step of trimming on each chain of a rule that needs it, and returns false if none did. Once a
-   * record is overdue, `cutoffs` remembers the time up to which the rule's records are deleted on all replicas.
-   */
-  private async trimChains(
-    rule: RetentionRule,
-    cutoffs: Map<RetentionRule, number>,
-    pause: Pause,
-  ): Promise<boolean> {
-    const chains = this.listChains(rule);
-    const nowMs = this.readWallMs();
-    // A timestamp in the future comes from a wrong clock. It is reset to now, so that the record
-    // still expires.
-    for (const { chain } of chains) chain.oldestMs = Math.min(chain.oldestMs, nowMs);
-    const oldestMs = chains.reduce((ms, { chain }) => Math.min(ms, chain.oldestMs), nowMs);
-    const ageMs = nowMs - oldestMs;
-    if (ageMs - rule.ageMs >= Math.min(rule.ageMs * overdueFractionMax, overdueMsMax))
-      cutoffs.set(rule, nowMs - rule.ageMs);
-    const cutoffMs = cutoffs.get(rule) ?? -Infinity;
-    const isOverdue = oldestMs <= cutoffMs;
-    const untilMs = isOverdue ? cutoffMs : oldestMs + Math.floor(ageMs * trimmedTimeFraction);
-    let bytesMax = isOverdue ? Infinity : sumBytes(chains) - rule.bytesMax;
-    if (bytesMax <= 0) return false;
-    const due = chains.filter(({ chain }) => chain.oldestMs <= untilMs);
-    for (const { history, chain } of due.sort((a, b) => a.chain.oldestMs - b.chain.oldestMs)) {
-      bytesMax -= await history.trim(chain, { untilMs, bytesMax });
-      if (bytesMax <= 0 || this.suspended.has(rule.prefix)) break;
-      await pause();
-    }
-    return due.length > 0;
-  }
-
-  /** Lists a rule's chains that have records. */
-  private listChains({ prefix }: RetentionRule): readonly ReplicaChain[] {
-    const chains: ReplicaChain[] = [];
-    for (const history of this.histories) {
-      const chain = history.findChain(prefix);
-      if (chain !== undefined && chain.bytes > 0) chains.push({ history, chain });
-    }
-    return chains;
-  }
-
-  private readWallMs(): number {
-    return Math.max(0, Math.floor(this.options.clock.wallMs()));
-  }
-}
-
-function sumBytes(chains: readonly ReplicaChain[]): number {
-  return chains.reduce((sum, { chain }) => sum + chain.bytes, 0);
 }

@@ -3,9 +3,6 @@
  * them. Each retention rule has its own sequence of records, called a chain. It holds the key changes
  * under the prefix of the rule, and all other kinds of events, such as flushes and slot transfers.
  *
- * Invariant (H1): a chain has every event after the log index `floor`. Records join the engine batch
- * that holds the applied index, so a crash loses both or neither, and the replay writes them again.
- *
  * Invariant (H2): a watch never reads across entries that a chain has not seen. For example, if the
  * history has recorded up to entry 90 and the replica loads a snapshot of entry 120, the floor is 120
  * until that hole is filled from another replica (chain-holes.ts). A forced recovery deletes the chains,
@@ -13,63 +10,41 @@
  */
 import type { ReadHistoryReply, ReadHistoryRequest } from '../../../../proto/messages.js';
 import type { LogIndex } from '../../../../raft/index.js';
-import type { Engine, EngineBatch, EngineTask, KeyRange } from '../../../../storage/index.js';
+import type { EngineBatch } from '../../../../storage/index.js';
+import { replicaMarkerKey } from '../../../../storage/keys.js';
 import { KiB, startsWith } from '../../../runtime/bytes.js';
 import type { EventBatch } from '../event-batch.js';
 import type { WatchedKeys } from '../prefix-tree.js';
 import { decodeEvents, selectEventsByPrefix, type EntryEvents } from '../shard-event.js';
-import { addHole, findRun, raiseBase, shrinkHole } from './chain-holes.js';
+import { findRun, raiseBase, shrinkHole } from './chain-holes.js';
+import { ChainStore, type ChainHost } from './chain-store.js';
 import {
   decodeActivationIndex,
-  decodeState,
-  encodeActivationIndex,
   encodeActivationKey,
   encodeChainKey,
-  encodeRecord,
-  encodeRecordKey,
-  encodeState,
-  encodeStateKey,
-  getHistoryRange,
   type Activation,
   type Chain,
   type EncodedEntry,
   type Hole,
-  type NewRecord,
   type RecordedEntry,
 } from './history-codec.js';
 import type { HistoryCopy } from './history-copy.js';
-import {
-  listOldRecords,
-  readCopiedRecords,
-  readHistoryPage,
-  type TrimLimits,
-} from './history-tasks.js';
+import { readCopiedRecords, readHistoryPage } from './history-tasks.js';
 import type { ReadTurns } from './read-turns.js';
 
 /** A record ends once it reaches this size. It can be larger, because a log entry is never split. */
 const recordBytesTarget = 256 * KiB;
 
 /** The node provides these settings and services to the stored history of each replica. */
-export interface HistoryHost {
-  readonly engine: Engine;
-  /** The replica's log has this generation, which a forced recovery changes. */
-  readonly generation: number;
-  /** Lists the prefix of each retention rule. */
-  readonly prefixes: readonly Uint8Array[];
+export interface HistoryHost extends ChainHost {
   /**
    * A log entry whose events exceed this size is not stored, because a read would have to hold them
    * all in memory.
    */
   readonly entryBytesMax: number;
   readonly readTurns: ReadTurns;
-  readonly counts: { writtenBytes: number; copiedBytes: number; reads: number };
-  /** Returns whether the cluster level and the free disk space allow a new chain for one of `prefixes`. */
-  mayBeginChain(prefix: Uint8Array): boolean;
   /** Returns whether the disk has room for the events of other replicas. */
   hasRoomForCopies(): boolean;
-  wallMs(): number;
-  onDamage(): void;
-  onClosed(): void;
 }
 
 export interface StoredPage {
@@ -80,36 +55,13 @@ export interface StoredPage {
   readonly retainedPrefix: Uint8Array;
 }
 
-export class StoredHistory {
-  private chains: readonly Chain[] = [];
-  private appliedIndex: LogIndex = 0;
-  /**
-   * Counts the range deletes in progress. No chain may begin during one, because its records could
-   * be deleted too.
-   */
-  private runningRangeDeletes = 0;
-  /** Settles when the running step of trimming has listed its records. */
-  private trimListing: Promise<unknown> | undefined;
+export class StoredHistory extends ChainStore<HistoryHost> {
   /** True while the end of a backfill is being synced to disk. */
   private isSyncing = false;
-  private isLoaded = false;
-  private isClosed = false;
-  private readonly host: HistoryHost;
-  /** All engine keys of the replica start with this prefix. */
-  private readonly replica: Uint8Array;
-  private readonly stateKey: Uint8Array;
 
+  /** All engine keys of the replica begin with `replica`. */
   constructor(host: HistoryHost, replica: Uint8Array) {
-    this.host = host;
-    this.replica = replica;
-    this.stateKey = encodeStateKey(replica);
-  }
-
-  /** True if the replica records its events, or will from its next batch on. */
-  get isEnabled(): boolean {
-    return (
-      this.chains.length > 0 || this.host.prefixes.some((prefix) => this.host.mayBeginChain(prefix))
-    );
+    super(host, replicaMarkerKey(replica, 'w'));
   }
 
   /**
@@ -120,107 +72,13 @@ export class StoredHistory {
     return this.host.prefixes.length > 0 ? this.host.entryBytesMax : Infinity;
   }
 
-  get generation(): number {
-    return this.host.generation;
-  }
-
-  get bytes(): number {
-    return this.chains.reduce((sum, { bytes }) => sum + bytes, 0);
-  }
-
-  /**
-   * Returns the chain of a rule. `prefix` must be one of the host's `prefixes`, because it is
-   * compared by identity.
-   */
-  findChain(prefix: Uint8Array): Chain | undefined {
-    return this.chains.find((chain) => chain.prefix === prefix);
-  }
-
-  /** Called after a restart or a snapshot install. */
-  async load(appliedIndex: LogIndex): Promise<void> {
-    this.isLoaded = false;
-    await this.loadChains(appliedIndex);
-    this.isLoaded = true;
-  }
-
-  /** Gives the chains a hole for the entries that they have missed, and deletes those that cannot continue (H2). */
-  private async loadChains(appliedIndex: LogIndex): Promise<void> {
-    const { engine, prefixes, generation } = this.host;
-    const isBeingDropped = this.runningRangeDeletes > 0;
-    this.chains = [];
-    this.appliedIndex = appliedIndex;
-    const [value] = await engine.getMany([this.stateKey]);
-    if (value === undefined) return;
-    const state = decodeState(value);
-    if (state === undefined) this.host.onDamage();
-    const canContinue =
-      state !== undefined && state.appliedIndex <= appliedIndex && state.generation === generation;
-    if (!canContinue || isBeingDropped) return engine.clear(getHistoryRange(this.replica));
-    const missed = { after: state.appliedIndex, through: appliedIndex, timeMs: this.host.wallMs() };
-    const kept: Chain[] = [];
-    for (const chain of state.chains) {
-      addHole(chain, missed);
-      const prefix = prefixes.find((each) => Buffer.compare(each, chain.prefix) === 0);
-      if (prefix === undefined) await engine.clear(getHistoryRange(this.replica, chain));
-      else kept.push({ ...chain, prefix });
-    }
-    if (kept.length === 0) return engine.clear(getHistoryRange(this.replica));
-    this.chains = kept;
-    if (kept.length < state.chains.length) await this.writeWithState(engine.batch());
-  }
-
-  /** Deletes a chain. A new one begins with the first batch for which the host allows it. */
-  async drop(chain: Chain): Promise<void> {
-    const { engine } = this.host;
-    if (!this.isCurrent(chain)) return;
-    this.chains = this.chains.filter((each) => each !== chain);
-    this.runningRangeDeletes++;
-    await engine.clear(getHistoryRange(this.replica, this.chains.length > 0 ? chain : undefined));
-    this.runningRangeDeletes--;
-    if (!this.isClosed && this.chains.length > 0) await this.writeWithState(engine.batch());
-  }
-
-  /**
-   * Forgets all chains, because their events came from a damaged state. The caller must delete the
-   * returned range before the next `load`, after which other replicas supply the events again.
-   */
-  discard(): KeyRange {
-    this.isLoaded = false;
-    this.chains = [];
-    return getHistoryRange(this.replica);
-  }
-
-  /** Ends trimming and reading. A stopping replica may still apply a batch, so recording goes on. */
-  close(): void {
-    this.isClosed = true;
-    this.host.onClosed();
-  }
-
   // ---- Recording
 
   /** Adds the events of an apply batch to its engine batch, which the caller must write at once. */
   record(events: EventBatch, batch: EngineBatch, appliedIndex: LogIndex): void {
-    this.beginChains();
-    this.appliedIndex = appliedIndex;
-    if (this.chains.length === 0) return;
-    for (const chain of this.chains) this.extendChain(chain, events, batch);
-    this.putState(batch);
-  }
-
-  private beginChains(): void {
-    if (this.chains.length === this.host.prefixes.length || this.runningRangeDeletes > 0) return;
-    this.chains = this.host.prefixes.flatMap(
-      (prefix) =>
-        this.findChain(prefix) ?? (this.host.mayBeginChain(prefix) ? this.createChain(prefix) : []),
-    );
-  }
-
-  /** Returns a chain without records, for which all entries so far are a hole. */
-  private createChain(prefix: Uint8Array): Chain {
-    const indexes = { floor: 0, base: 0, trimmedIndex: 0, headIndex: 0 };
-    const chain = { prefix, ...indexes, holes: [], bytes: 0, oldestMs: 0 };
-    addHole(chain, { after: 0, through: this.appliedIndex, timeMs: this.host.wallMs() });
-    return chain;
+    this.recordBatch(batch, appliedIndex, (chain) => {
+      this.extendChain(chain, events, batch);
+    });
   }
 
   private extendChain(chain: Chain, source: EventBatch, batch: EngineBatch): void {
@@ -237,53 +95,6 @@ export class StoredHistory {
       [entries, recordBytes] = [[], 0];
     }
     this.appendRecord(chain, entries, batch);
-  }
-
-  private appendRecord(chain: Chain, entries: readonly RecordedEntry[], batch: EngineBatch): void {
-    this.putRecord(
-      chain,
-      { previousIndex: chain.headIndex, timeMs: this.host.wallMs(), entries },
-      batch,
-    );
-  }
-
-  private putRecord(
-    chain: Chain,
-    { previousIndex, timeMs, entries }: NewRecord,
-    batch: EngineBatch,
-  ): void {
-    const last = entries.at(-1);
-    if (last === undefined) return;
-    const chainKey = encodeChainKey(this.replica, chain);
-    const activations: Activation[] = [];
-    for (const entry of entries)
-      for (const activation of entry.activations) {
-        activations.push(activation);
-        batch.put(encodeActivationKey(chainKey, activation), encodeActivationIndex(entry.index));
-      }
-    const key = encodeRecordKey(chainKey, last.index);
-    const value = encodeRecord({ previousIndex, timeMs, activations, entries });
-    batch.put(key, value);
-    if (chain.bytes === 0) chain.oldestMs = timeMs;
-    chain.headIndex = Math.max(chain.headIndex, last.index);
-    chain.bytes += key.length + value.length;
-    this.host.counts.writtenBytes += key.length + value.length;
-  }
-
-  private putState(batch: EngineBatch): void {
-    batch.put(
-      this.stateKey,
-      encodeState({
-        generation: this.host.generation,
-        appliedIndex: this.appliedIndex,
-        chains: this.chains,
-      }),
-    );
-  }
-
-  private writeWithState(batch: EngineBatch, options = { sync: false }): Promise<void> {
-    this.putState(batch);
-    return this.host.engine.write(batch, options);
   }
 
   // ---- Backfill
@@ -361,7 +172,7 @@ export class StoredHistory {
       const range = this.getRecordRange(chain, after);
       const input = {
         range,
-        chainKey: encodeChainKey(this.replica, chain),
+        chainKey: encodeChainKey(this.storeKey, chain),
         after,
         through,
         prefix,
@@ -374,42 +185,6 @@ export class StoredHistory {
       this.handleMissingRecord(chain, through);
     }
     return { hasEvents: false };
-  }
-
-  // ---- Trimming
-
-  /**
-   * Deletes some of a chain's oldest records, and raises its floor in the same batch (H1). It uses
-   * point deletes, because a range delete would empty the record cache. Returns the bytes freed.
-   */
-  async trim(chain: Chain, limits: TrimLimits): Promise<number> {
-    if (!this.isCurrent(chain)) return 0;
-    const { headIndex, oldestMs, bytes: bytesBefore } = chain;
-    const range = this.getRecordRange(chain, chain.trimmedIndex);
-    const request = { ...limits, range, oldestMs, nowMs: this.host.wallMs() };
-    const listing = this.runTask(listOldRecords, request, chain);
-    this.trimListing = listing;
-    const old = await listing;
-    this.trimListing = undefined;
-    if (!this.isCurrent(chain)) return 0;
-    const chainKey = encodeChainKey(this.replica, chain);
-    const batch = this.host.engine.batch();
-    for (const index of old.indexes) batch.delete(encodeRecordKey(chainKey, index));
-    for (const each of old.activations) batch.delete(encodeActivationKey(chainKey, each));
-    // If no record remains in the range, its whole recorded size is subtracted. That corrects the
-    // size of a chain that has lost records to damage.
-    const isEmptied = old.nextMs === undefined;
-    // A hole after the last record remains, because its events may be recent.
-    chain.trimmedIndex =
-      isEmptied && chain.holes.length === 0
-        ? headIndex
-        : (old.indexes.at(-1) ?? chain.trimmedIndex);
-    const freedBytes = isEmptied ? bytesBefore : Math.min(old.bytes, bytesBefore);
-    chain.bytes -= freedBytes;
-    raiseBase(chain, chain.trimmedIndex);
-    chain.oldestMs = old.nextMs ?? this.host.wallMs();
-    await this.writeWithState(batch);
-    return freedBytes;
   }
 
   // ---- Reading
@@ -460,17 +235,10 @@ export class StoredHistory {
     return undefined;
   }
 
-  private handleMissingRecord(chain: Chain, index: LogIndex): void {
-    // A record that is missing below the base was trimmed during the read, which is no damage.
-    if (index <= chain.base) return;
-    raiseBase(chain, index);
-    this.host.onDamage();
-  }
-
   /** Returns the log index at which this shard began to serve a slot in an epoch, if a chain has it. */
   async findActivation(activation: Activation): Promise<LogIndex | undefined> {
     for (const chain of this.chains) {
-      const key = encodeActivationKey(encodeChainKey(this.replica, chain), activation);
+      const key = encodeActivationKey(encodeChainKey(this.storeKey, chain), activation);
       const [value] = await this.host.engine.getManyWithinBytes([key], KiB);
       if (!value) continue;
       const index = decodeActivationIndex(value);
@@ -485,30 +253,6 @@ export class StoredHistory {
     return this.chains
       .filter(({ prefix }) => startsWith(key, prefix))
       .sort((a, b) => b.prefix.length - a.prefix.length);
-  }
-
-  private isCurrent(chain: Chain): boolean {
-    return !this.isClosed && this.chains.includes(chain);
-  }
-
-  /**
-   * Returns the key range of the records after a log index. Its bounds are tight, so that a task
-   * need not skip the tombstones of trimmed records.
-   */
-  private getRecordRange(chain: Chain, after: LogIndex): KeyRange {
-    const chainKey = encodeChainKey(this.replica, chain);
-    return {
-      start: encodeRecordKey(chainKey, after + 1),
-      end: encodeRecordKey(chainKey, chain.headIndex + 1),
-    };
-  }
-
-  private runTask<I extends { readonly range: KeyRange }, O>(
-    task: EngineTask<I, O>,
-    input: I,
-    { bytes }: Chain,
-  ): Promise<O> {
-    return this.host.engine.runTask(task, input, { range: input.range, writtenRanges: [], bytes });
   }
 }
 
