@@ -135,6 +135,11 @@ export interface ExportAddress {
 export interface RangeReader {
   /** Yields the pairs of `range` in key order. The caller may stop early. */
   read(range: KeyRange): Iterable<Pair>;
+  /**
+   * Looks up values that may be newer than the reader's point in time. Unlike `read`, a lookup stops at
+   * the first level that has the key. `null` marks a key that was not read, because the values are large.
+   */
+  lookUpLatest?(keys: readonly Uint8Array[]): readonly (Uint8Array | undefined | null)[];
 }
 
 /**
@@ -180,6 +185,8 @@ export interface EngineScan {
 export interface ScanOptions {
   /** If true, a bad block fails only the scan, with `ScanCorrupt`, and does not break the engine (D634). */
   readonly toleratesCorruption?: boolean;
+  /** If true, the engine saves the milliseconds in which it would test whether the range is small. */
+  readonly isLarge?: boolean;
 }
 
 export interface Engine {

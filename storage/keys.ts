@@ -87,7 +87,7 @@ export function stateMachineKey(prefix: Uint8Array, name: string): Uint8Array {
 /**
  * Returns the key of a replica marker: a replica-local record, such as the applied index, that is
  * not part of Raft snapshots. `name` is encoded as Latin-1, one byte per character. Names that start
- * with `k` are reserved for the key index, and those with `w` for the watch history.
+ * with `j`, `k` and `w` are reserved for the key journal, the key index and the watch history.
  */
 export function replicaMarkerKey(prefix: Uint8Array, name: string): Uint8Array {
   return reservedSlotKey(prefix, replicaMarkerSlot, name);

@@ -70,6 +70,11 @@ export class RocksRangeReader implements RangeReader {
     }
   }
 
+  lookUpLatest(keys: readonly Uint8Array[]): readonly (Uint8Array | undefined | null)[] {
+    const options = { highWaterMarkBytes: pageBytesMax, fillCache: false };
+    return callBinding(() => this.db._getManySync(keys, options));
+  }
+
   close(): void {
     this.iterator._closeSync();
     this.db.detachResource(this.iterator);

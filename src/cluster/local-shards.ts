@@ -45,6 +45,7 @@ import type { TransactionLink } from '../shard/transactions/calls.js';
 import type { RoundLimits } from '../shard/transactions/round-limits.js';
 import { getSetting } from '../meta/topology/settings.js';
 import type { HistoryRing } from '../shard/history/history-ring.js';
+import type { JournalRetention } from '../shard/history/journal/journal-retention.js';
 import type { HistoryRetention } from '../shard/history/stored/history-retention.js';
 import type { SlotOwner } from './cluster-view.js';
 import { listShardsMovingWithinHost } from './instance-balancing.js';
@@ -70,6 +71,8 @@ export interface LocalShardsOptions {
   readonly historyRing: HistoryRing;
   /** Keeps the watch history of the local shards on disk. */
   readonly retention?: HistoryRetention;
+  /** Keeps the key journals of the local shards, for restore points. */
+  readonly journals?: JournalRetention;
   /** Limits the rank caches of all local shards together. */
   readonly rankMemory?: RankMemory;
   /** Carries the transaction calls of all local shards. */
@@ -440,6 +443,7 @@ export class LocalShards {
           stored,
           this.options.rankMemory,
         );
+        machine.keyJournal = this.options.journals?.openJournal(id, prefix, logGeneration);
         machine.onOwnership = (slot, state) => {
           const owner = ownerFromSlotState(id, state);
           if (owner !== undefined) onOwner(slot, owner);

@@ -36,6 +36,8 @@ import { DiskSpace } from '../observe/disk-space.js';
 import type { Log } from '../observe/log.js';
 import { NodeTransactionLink } from '../router/transactions/link.js';
 import { HistoryRing } from '../shard/history/history-ring.js';
+import { JournalRetention } from '../shard/history/journal/journal-retention.js';
+import { getJournalPolicy } from './journal-policy.js';
 import { HistoryRetention } from '../shard/history/stored/history-retention.js';
 import { rpc } from '../wire/rpc.js';
 import { RankMemory } from '../shard/values/ranks/rank-cache.js';
@@ -66,6 +68,7 @@ export interface NodeComponents {
   readonly accessControl: AccessControl;
   readonly disk: DiskSpace;
   readonly retention: HistoryRetention;
+  readonly journals: JournalRetention;
   /** Adopts a topology from any source, unless it is older than the current one. */
   readonly onTopology: (topology: Topology) => void;
   /** This node's directory id and the addresses that it announces to the cluster. */
@@ -110,6 +113,7 @@ export async function openComponents(options: SecuredOptions): Promise<NodeCompo
     if (view.topology.version > 0) permissions.refresh(local);
     if (!isNewer) return;
     transport.updatePeers(collectPeerAddresses(initialNodes, topology), topology.level);
+    journals.setPolicy(getJournalPolicy(topology, own));
     shards.applyTopology(topology);
     topologyCache.save(topology);
   };
@@ -125,14 +129,15 @@ export async function openComponents(options: SecuredOptions): Promise<NodeCompo
     findReplica: (shard) => shards.findServingShard(shard)?.shard,
   });
   const retention = createRetention(options, infrastructure, { disk, view });
-  const shardServices = { disk, metadata, view, transactionLink, retention };
+  const journals = new JournalRetention({ ...options, engine: infrastructure.engine, disk });
+  const shardServices = { disk, metadata, view, transactionLink, retention, journals };
   const shards = createLocalShards(options, infrastructure, shardServices);
   // Reopen the replicas without waiting for a topology, so that they can vote and serve at once.
   await shards.recover(raftLog.recovered);
   disk.watchStoredBytes(
     () => shards.all().reduce((sum, { machine }) => sum + machine.bytes, 0),
     infrastructure.engine.measureValuesOnDisk?.() ?? 0,
-    () => retention.bytes,
+    () => retention.bytes + journals.bytes,
   );
   // The initial nodes are the first voters of the metadata group. A joining node gets a metadata
   // replica only if the topology assigns one.
@@ -154,6 +159,7 @@ export async function openComponents(options: SecuredOptions): Promise<NodeCompo
     accessControl: createAccessControl(options, permissions, infrastructure),
     disk,
     retention,
+    journals,
     onTopology,
     announced,
     listClientAddresses: addressesOf,
@@ -200,7 +206,11 @@ function createLocalShards(
     view,
     transactionLink,
     retention,
-  }: Pick<NodeComponents, 'disk' | 'metadata' | 'view' | 'transactionLink' | 'retention'>,
+    journals,
+  }: Pick<
+    NodeComponents,
+    'disk' | 'metadata' | 'view' | 'transactionLink' | 'retention' | 'journals'
+  >,
 ): LocalShards {
   const shards = new LocalShards({
     node: own,
@@ -219,6 +229,7 @@ function createLocalShards(
     rankMemory: new RankMemory(divideMemory(config).rankCacheBytes),
     historyRing: new HistoryRing(config.watchHistoryMib * MiB),
     retention,
+    journals,
     onOwner: (slot, owner) => {
       view.learnOwner(slot, owner);
     },

@@ -314,6 +314,7 @@ export class Shard {
     this.collectionChecks.close();
     this.replicaChecks.close();
     this.history.close();
+    this.machine.keyJournal?.close();
     this.leaseTimers.setLeading(false);
     this.leases.setLeading(false);
     this.turns.onLeadershipLost();
@@ -520,9 +521,9 @@ export class Shard {
   }
 
   /** Opens a snapshot for a backup; see `BackupSnapshot.open`. */
-  openBackupSnapshot(): Promise<BackupSnapshot> {
+  openBackupSnapshot(barrierMs?: number): Promise<BackupSnapshot> {
     const { group, machine, clock, reservations } = this;
-    return BackupSnapshot.open({ group, machine, clock, reservations }).finally(() => {
+    return BackupSnapshot.open({ group, machine, clock, reservations }, barrierMs).finally(() => {
       this.fences.end(backupFence);
     });
   }

@@ -1,6 +1,6 @@
 /**
  * Implements the Backup gRPC service. It opens point-in-time views of the shards that this node
- * leads, which `quorate backup create` then reads.
+ * leads, from which backups and restore points are read.
  */
 import type {
   DrainShardReply,
@@ -8,6 +8,8 @@ import type {
   OpenViewReply,
   OpenViewRequest,
   ReadChangesRequest,
+  ReadJournalReply,
+  ReadJournalRequest,
   ReadViewReply,
   ReadViewRequest,
   ReleaseViewReply,
@@ -17,22 +19,23 @@ import type {
 import { invalid, messageOf, notAppliedError, type KvError } from '../../runtime/errors.js';
 import type { BulkRateLimit } from '../../group/bulk-rate-limit.js';
 import type { Cancel, Clock } from '../../runtime/clock.js';
-import type { BackupSnapshot } from '../../shard/export/backup-snapshot.js';
+import { barrierMsMax, type BackupSnapshot } from '../../shard/export/backup-snapshot.js';
 import { isServing, SlotOwnership, type SlotState } from '../../shard/migration/slot-state.js';
 import type { Shard } from '../../shard/shard.js';
 import { toSlotOrPin, type Slot } from '../../slots/slot.js';
 import type { AdminMethods } from '../grpc/method-table.js';
 
-/**
- * A view is closed after being idle for this long, because its engine snapshot keeps obsolete files
- * on disk.
- */
-const viewIdleMsMax = 3_600_000;
+interface ViewLimits {
+  /** A view is closed after being idle for this long, because it keeps obsolete files on disk. */
+  readonly idleMsMax: number;
+  /** A shard has at most this many views of one kind. Another closes the least recently used one. */
+  readonly perShardMax: number;
+}
+
+const backupViewLimits: ViewLimits = { idleMsMax: 3_600_000, perShardMax: 3 };
+/** The views of restore points are counted apart, so that they never displace a backup's view (D683). */
+const pointViewLimits: ViewLimits = { idleMsMax: 30_000, perShardMax: 3 };
 const idleCheckIntervalMs = 10_000;
-/**
- * The maximum number of open views per shard. Opening another closes the least recently used one.
- */
-const viewsPerShardMax = 3;
 
 export interface BackupServiceOptions {
   readonly clock: Clock;
@@ -59,6 +62,7 @@ interface OpenView {
   readonly shard: number;
   /** The snapshot of the shard from which this view reads. */
   readonly moment: BackupSnapshot;
+  limits: ViewLimits;
   lastUsedMs: number;
 }
 
@@ -93,6 +97,7 @@ export class BackupService {
       Release: (request) => this.releaseWriteBarrier(request as ViewRequest),
       Read: (request) => this.readView(request as ReadViewRequest),
       ReadChanges: (request) => this.readChanges(request as ReadChangesRequest),
+      ReadJournal: (request) => this.readJournal(request as ReadJournalRequest),
       Close: async (request) => {
         const view = this.views.get((request as ViewRequest).viewId);
         if (view !== undefined) this.closeView(view);
@@ -118,30 +123,49 @@ export class BackupService {
     return { drained: await this.requireShard(shardId).drainForBackup() };
   }
 
-  private async openView({ shardId }: OpenViewRequest): Promise<OpenViewReply> {
+  private async openView(request: OpenViewRequest): Promise<OpenViewReply> {
+    const { shardId, forPoint } = request;
+    const barrierMs = request.barrierMs ?? barrierMsMax;
+    if (barrierMs < 1 || barrierMs > barrierMsMax)
+      throw invalid(`barrier_ms must be from 1 to ${barrierMsMax}, got ${barrierMs}`);
     const { clock } = this.options;
-    const moment = await this.requireShard(shardId).openBackupSnapshot();
+    const moment = await this.requireShard(shardId).openBackupSnapshot(barrierMs);
     const id = `${this.startedMs}-${++this.viewsOpened}`;
-    this.views.set(id, { id, shard: shardId, moment, lastUsedMs: clock.monotonicMs() });
-    const shardViews = [...this.views.values()].filter((view) => view.shard === shardId);
-    for (const view of shardViews.slice(0, -viewsPerShardMax)) this.closeView(view);
+    const limits = forPoint === true ? pointViewLimits : backupViewLimits;
+    const view = { id, shard: shardId, moment, limits, lastUsedMs: clock.monotonicMs() };
+    this.views.set(id, view);
+    this.closeDisplacedViews(view);
     return { viewId: id };
+  }
+
+  private closeDisplacedViews({ shard, limits }: OpenView): void {
+    const similar = [...this.views.values()].filter(
+      (view) => view.shard === shard && view.limits === limits,
+    );
+    for (const view of similar.slice(0, -limits.perShardMax)) this.closeView(view);
   }
 
   private async releaseWriteBarrier({ viewId }: ViewRequest): Promise<ReleaseViewReply> {
     const { moment } = this.touchView(viewId);
     const kept = await moment.release();
-    const { logTimeMs, states, untouched } = moment;
+    const { logTimeMs, states, untouched, journal } = moment;
     const heldMs = Math.ceil(moment.heldMs);
-    return { kept, logTimeMs, slots: Array.from(states, toSlotInView), untouched, heldMs };
+    const slots = Array.from(states, ([slot, state]) =>
+      toSlotInView(slot, state, journal?.replacedIndexes.get(slot)),
+    );
+    return { kept, logTimeMs, slots, untouched, heldMs, journal: journal?.position };
   }
 
   private async readView(
-    { viewId, slots, after }: ReadViewRequest,
+    { viewId, slots, after, forBackup }: ReadViewRequest,
     since?: readonly number[],
   ): Promise<ReadViewReply> {
-    const { moment } = this.touchView(viewId);
-    const { parts, readBytes } = await moment.read(slots.map(parseSlot), after, since);
+    const view = this.touchView(viewId);
+    if (forBackup === true) {
+      view.limits = backupViewLimits;
+      this.closeDisplacedViews(view);
+    }
+    const { parts, readBytes } = await view.moment.read(slots.map(parseSlot), after, since);
     await this.options.bulkRate.wait(readBytes);
     return { parts };
   }
@@ -150,6 +174,12 @@ export class BackupService {
     const { slots, since } = request;
     if (since.length !== slots.length) throw invalid('since must have one entry for each slot');
     return this.readView(request, since);
+  }
+
+  /** The rate limit of bulk work does not apply here, because restore points must keep up with the writes. */
+  private async readJournal(request: ReadJournalRequest): Promise<ReadJournalReply> {
+    const { viewId, slots, afterIndex, cursor } = request;
+    return this.touchView(viewId).moment.readJournal(slots.map(parseSlot), afterIndex, cursor);
   }
 
   private touchView(id: string): OpenView {
@@ -165,7 +195,7 @@ export class BackupService {
     const nowMs = this.options.clock.monotonicMs();
     const isDiskFull = this.views.size > 0 && this.options.isDiskFull();
     for (const view of this.views.values())
-      if (isDiskFull || nowMs - view.lastUsedMs > viewIdleMsMax) this.closeView(view);
+      if (isDiskFull || nowMs - view.lastUsedMs > view.limits.idleMsMax) this.closeView(view);
   }
 
   private closeView({ id, moment }: OpenView): void {
@@ -183,14 +213,17 @@ function parseSlot(number: number): Slot {
 }
 
 /** Converts a slot's state to the message that describes the slot in a backup view. */
-function toSlotInView([slot, state]: readonly [Slot, SlotState]): SlotInView {
-  const { ownership, epoch, change, checksum, migration, pins } = state;
+function toSlotInView(slot: Slot, state: SlotState, replacedIndex: number | undefined): SlotInView {
+  const { ownership, epoch, change, checksum, migration, pins, keys, bytes } = state;
   const isHandedOver = ownership === SlotOwnership.handedOver;
   return {
     slot,
     epoch,
     change,
     sum: checksum,
+    keys,
+    bytes,
+    replacedIndex,
     owned: isServing(state) || dataOwningStates.has(ownership),
     handedTo: isHandedOver ? (migration?.peer ?? 0) : 0,
     pins: pins.map((pin) => ({ slot: pin.slot, key: pin.key, prefix: pin.isPrefix })),
@@ -207,7 +240,7 @@ function diskFullError(): KvError {
 
 function viewClosedError(): KvError {
   return invalid(
-    'this view has ended: the node was restarted, its disk became nearly full, the backup paused for an hour, or ' +
-      'newer backups took its place: begin the backup again',
+    'this view has ended: the node was restarted, its disk became nearly full, the backup paused for an hour ' +
+      '(a restore point for 30 s), or newer backups took its place: begin the backup again',
   );
 }

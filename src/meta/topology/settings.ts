@@ -214,6 +214,17 @@ const settingDefinitions: ReadonlyMap<string, Setting> = new Map([
       meaning: 'time between two comparisons of the replicas of each shard; 0 turns them off',
     },
   ],
+  [
+    'backupJournalMib',
+    {
+      min: 1,
+      max: 1024 * 1024,
+      first: 1024,
+      since: 7,
+      meaning:
+        'disk space per node for the journal of changed keys that restore points need, in MiB',
+    },
+  ],
 ]);
 
 /** Lists all settings with their current values. */

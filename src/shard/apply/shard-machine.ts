@@ -84,6 +84,7 @@ import { SlotJournal } from './state/slot-journal.js';
 import { SlotTable } from '../../slots/slot-table.js';
 import { EventHistory } from '../history/event-history.js';
 import { HistoryRing } from '../history/history-ring.js';
+import type { KeyJournal } from '../history/journal/key-journal.js';
 import type { StoredHistory } from '../history/stored/stored-history.js';
 import type { SlotFinder } from './commands/write-slot.js';
 import { RankCache, type RankMemory } from '../values/ranks/rank-cache.js';
@@ -125,6 +126,8 @@ export class ShardMachine implements StateMachine<CommandResult> {
   readonly runQueue: RunQueue;
   /** The recent changes of keys, for watchers. */
   readonly history: EventHistory;
+  /** Lists the changed records for restore points. The node sets it before it calls `load`. */
+  keyJournal: KeyJournal | undefined;
   readonly dueTimes = new NextExpiryTimes();
   /** The counts of the keys with a TTL. Loading the state replaces this object. */
   expiringKeys = new ExpiringKeys();
@@ -348,6 +351,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     const pause = timeSlice(this.clock);
     await this.keyIndex.load(this.engine);
     await this.history.stored?.load(index);
+    await this.keyJournal?.load(index);
     await this.rounds.load(this.engine, pause);
     await this.sessionBuffer.load(this.engine, pause);
     await this.leaseCheckpoints.load(this.engine, pause);
@@ -380,8 +384,10 @@ export class ShardMachine implements StateMachine<CommandResult> {
   dropDerivedData(batch: EngineBatch, isDamaged = false): readonly KeyRange[] {
     this.keyIndex.restart(batch, 'absent');
     const { stored } = this.history;
-    if (isDamaged && stored !== undefined) return [this.keyIndex.range, stored.discard()];
-    return [this.keyIndex.range];
+    const ranges = [this.keyIndex.range];
+    if (isDamaged && stored !== undefined) ranges.push(stored.discard());
+    if (isDamaged && this.keyJournal !== undefined) ranges.push(this.keyJournal.discard());
+    return ranges;
   }
 
   async apply(
@@ -409,6 +415,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
       removals: this.removals,
       ranks: this.ranks,
       events: this.history.beginBatch(),
+      journalBatch: this.keyJournal?.beginBatch(),
       rounds: this.rounds,
       keyIndex: this.keyIndex,
       sessionBuffer: this.sessionBuffer,
@@ -497,6 +504,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   finishBatch(batch: EngineBatch, appliedIndex: LogIndex): void {
     const events = this.unwrittenState?.events;
     if (events !== undefined) this.history.stored?.record(events, batch, appliedIndex);
+    this.keyJournal?.record(this.unwrittenState?.journalBatch, batch, appliedIndex);
   }
 
   /** Called once the batch is in the engine. Publishes its state together with its data (D23). */

@@ -7,8 +7,10 @@
  * barrier that ended too early. Each shard drains its transactions before its barrier, so a cut has
  * all of a transaction or none (T9).
  */
-import type { Term } from '../../../raft/index.js';
+import type { ReadJournalReply } from '../../../proto/messages.js';
+import type { LogIndex, Term } from '../../../raft/index.js';
 import type { EngineScan } from '../../../storage/index.js';
+import { MiB } from '../../runtime/bytes.js';
 import { invalid, unavailableError, type KvError } from '../../runtime/errors.js';
 import type { Group } from '../../group/group.js';
 import type { WriteBarrier } from '../../group/write-barrier.js';
@@ -16,6 +18,8 @@ import type { Clock } from '../../runtime/clock.js';
 import type { Slot } from '../../slots/slot.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { readBackupParts, splitBackupParts, type BackupPart } from './backup-scan.js';
+import type { JournalView } from '../history/journal/key-journal.js';
+import { readJournalPage } from './journal-reader.js';
 import { absentSlotState, type SlotState } from '../migration/slot-state.js';
 import { slotLockedError } from '../base/shard-errors.js';
 import type { Exclusion, Reservations } from '../transactions/participant/reservations.js';
@@ -24,7 +28,7 @@ import type { Exclusion, Reservations } from '../transactions/participant/reserv
  * The maximum duration of draining and the write barrier together. After that, writes resume and
  * the backup must start again.
  */
-const barrierMsMax = 1000;
+export const barrierMsMax = 1000;
 
 /** One read covers at most this many slots, which bounds its time if the slots are nearly empty. */
 const slotsPerReadMax = 256;
@@ -42,16 +46,18 @@ export interface BackupSource {
  */
 class Hold {
   readonly sinceMs: number;
+  readonly durationMsMax: number;
   private readonly source: BackupSource;
   private readonly exclusion: Exclusion;
   private barrier: WriteBarrier | undefined;
   private hasEnded = false;
 
-  constructor(source: BackupSource) {
+  constructor(source: BackupSource, durationMsMax: number) {
+    this.durationMsMax = durationMsMax;
     this.source = source;
     this.sinceMs = source.clock.monotonicMs();
     this.exclusion = source.reservations.exclude(() => true);
-    source.clock.after(barrierMsMax, () => {
+    source.clock.after(durationMsMax, () => {
       this.end();
     });
   }
@@ -81,6 +87,7 @@ export class BackupSnapshot {
   readonly states: ReadonlyMap<Slot, SlotState>;
   /** The number of the shard's hash slots that are not in `states`. */
   readonly untouched: number;
+  readonly journal: JournalView | undefined;
   private readonly scan: EngineScan;
   /** The prefix of all engine keys of this replica. */
   private readonly prefix: Uint8Array;
@@ -90,7 +97,7 @@ export class BackupSnapshot {
   /**
    * How long writes were blocked. Equals the maximum unless `release` ended the barrier earlier.
    */
-  heldMs = barrierMsMax;
+  heldMs: number;
   private readonly term: Term;
   private readonly quarantineCount: number;
 
@@ -105,19 +112,21 @@ export class BackupSnapshot {
     this.logTimeMs = machine.logTimeMs;
     this.states = machine.knownSlots();
     this.untouched = machine.untouchedSlots;
+    this.journal = machine.keyJournal?.openView();
+    this.heldMs = hold.durationMsMax;
     this.scan = scan;
   }
 
   /**
-   * Opens a snapshot, and defers the shard's writes until `release` or for one second at most.
+   * Opens a snapshot, and defers the shard's writes until `release` or for `barrierMs` at most.
    * Rejects with KvError.
    */
-  static async open(source: BackupSource): Promise<BackupSnapshot> {
+  static async open(source: BackupSource, barrierMs = barrierMsMax): Promise<BackupSnapshot> {
     const { group, machine } = source;
     // A large scan needs a worker thread. Start it now, so that writes do not wait for that.
-    await (await machine.engine.openScan(machine.range)).close();
+    await (await openScan(machine)).close();
     const { term } = group;
-    const hold = new Hold(source);
+    const hold = new Hold(source, barrierMs);
     try {
       const isUpToDate = (await hold.takeEffect()) && (await confirmLeadership(group));
       // Draining has timed out, or the log held the prepare of an earlier leader.
@@ -125,7 +134,7 @@ export class BackupSnapshot {
       if (locked !== undefined) throw slotLockedError(locked.round.shard);
       const isUnchanged = (): boolean => hold.isActive && group.isLeader && group.term === term;
       if (isUpToDate && isUnchanged()) {
-        const scan = await machine.engine.openScan(machine.range);
+        const scan = await openScan(machine);
         // If the barrier has ended meanwhile, the scan may include writes that the states lack (D82).
         if (isUnchanged()) return new BackupSnapshot(source, hold, scan);
         await scan.close();
@@ -172,17 +181,42 @@ export class BackupSnapshot {
       since: since?.slice(0, slotsPerReadMax),
     };
     const packed = await this.scan.run(readBackupParts, request);
+    this.requireUndamaged();
+    return { parts: splitBackupParts(packed), readBytes: packed.readBytes };
+  }
+
+  /** Reads a page of the changes that `slots` have had after a log index; see journal-reader.ts. */
+  async readJournal(
+    slots: readonly Slot[],
+    afterIndex: LogIndex,
+    cursor: Uint8Array,
+  ): Promise<ReadJournalReply> {
+    const { scan, prefix, states, journal } = this;
+    const page = await readJournalPage(
+      { scan, prefix, states, journal },
+      { slots, afterIndex, cursor },
+    );
+    this.requireUndamaged();
+    return page;
+  }
+
+  private requireUndamaged(): void {
     if (this.group.quarantineCount !== this.quarantineCount)
       throw invalid(
         `this replica of shard ${this.group.id} was found to be damaged: start the backup again`,
       );
-    return { parts: splitBackupParts(packed), readBytes: packed.readBytes };
   }
 
   close(): Promise<void> {
     this.hold.end();
     return this.scan.close();
   }
+}
+
+/** Opens one scan of a shard's state and its key journal, so that trimming cannot affect a reader. */
+export function openScan({ engine, range, keyJournal, bytes }: ShardMachine): Promise<EngineScan> {
+  const { end } = keyJournal?.range ?? range;
+  return engine.openScan({ start: range.start, end }, { isLarge: bytes > MiB });
 }
 
 /** Runs a new ReadIndex round, without the read lease, and resolves with whether a quorum answered. */

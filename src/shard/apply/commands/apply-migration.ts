@@ -303,6 +303,7 @@ export function activateImportedSlot(
   if (migration.hasTombstones) target.state.dropTombstones(target.slot);
   slot.ownership = SlotOwnership.owned;
   slot.epoch = epoch;
+  target.state.journalBatch?.markReplaced(target.slot);
   markTransfer(target, 'activate', migration);
   slot.lastEndedMigration = target.id;
   slot.migration = undefined;

@@ -48,6 +48,7 @@ import {
   type StoredValue,
 } from '../codecs/value-codec.js';
 import type { EventBatch } from '../../history/event-batch.js';
+import type { JournalBatch } from '../../history/journal/journal-codec.js';
 import { findSlotOfKey } from '../../migration/slot-lookup.js';
 import { encodeChangeKey, getChangeRange, type RecordKind } from '../../migration/change-index.js';
 import {
@@ -95,6 +96,7 @@ export interface WorkingStateOptions {
   readonly removals: Pick<RecentRemovals, 'add'>;
   readonly ranks: RankCache;
   readonly events: EventBatch | undefined;
+  readonly journalBatch: JournalBatch | undefined;
   readonly rounds: StoredRounds;
   readonly keyIndex: KeyIndex;
   readonly sessionBuffer: SessionBuffer;
@@ -152,6 +154,8 @@ export class WorkingState {
   readonly repairedSlots: Slot[] = [];
   /** Collects the batch's events for watchers. Undefined if this node has no use for them. */
   readonly events: EventBatch | undefined;
+  /** Collects the batch's entries for the key journal. Undefined while restore points are off. */
+  readonly journalBatch: JournalBatch | undefined;
   /** The keys that this batch added to a slot. */
   readonly insertedKeys: InsertedKey[] = [];
   readonly leaseChanges: LeaseChange[] = [];
@@ -196,6 +200,7 @@ export class WorkingState {
     this.removals = options.removals;
     this.ranks = options.ranks;
     this.events = options.events;
+    this.journalBatch = options.journalBatch;
   }
 
   // ---- slot states
@@ -274,6 +279,7 @@ export class WorkingState {
     if (bytes > 0 || expiring || indexed)
       this.droppedInstances.push({ slot, instance: state.instance });
     if (state.keys > 0) this.keyIndex.requestSweep(this.batch);
+    this.journalBatch?.markReplaced(slot);
     this.keys -= state.keys;
     this.tallyChanges.push({ kind: 'empty', slot });
     Object.assign(state, { instance: 0, expiring: false, keys: 0, bytes: 0, checksum: 0 });
@@ -369,14 +375,16 @@ export class WorkingState {
     const record = this.find(slot, kind, key);
     if (kind === KeyKind.value && record.value === undefined) this.recordInsert(slot, key);
     this.subtractFromTotals(slot, kind, key, record);
-    this.overlay.set(record, stored, this.addToTotals(slot, kind, key, stored));
+    const checksum = this.addToTotals(slot, kind, key, stored);
+    this.overlay.set(record, stored, checksum);
+    this.recordInJournal(slot, kind, key, checksum);
     this.recordInChangeIndex(slot, kind, key);
   }
 
   /** Inserts a record that is known not to exist, so it need not be loaded first. */
   add(slot: Slot, kind: RecordKind, key: Uint8Array, stored: Uint8Array): void {
     if (kind === KeyKind.value) this.recordInsert(slot, key);
-    this.addToTotals(slot, kind, key, stored);
+    this.recordInJournal(slot, kind, key, this.addToTotals(slot, kind, key, stored));
     this.overlay.put({ slot, instance: this.slot(slot).instance, kind, key }, stored);
     this.recordInChangeIndex(slot, kind, key);
   }
@@ -388,7 +396,10 @@ export class WorkingState {
   addNewElements(slot: Slot, records: readonly Pair[]): void {
     // `addToTotals` also writes the score index. A loop of its own keeps those writes together,
     // because RocksDB inserts ascending keys faster.
-    for (const { key, value } of records) this.addToTotals(slot, KeyKind.element, key, value);
+    for (const { key, value } of records) {
+      const checksum = this.addToTotals(slot, KeyKind.element, key, value);
+      this.recordInJournal(slot, KeyKind.element, key, checksum);
+    }
     const instance = this.getSlotInstance(slot);
     for (const { key, value } of records) {
       this.batch.put(slotKey(this.prefix, instance, KeyKind.element, key), value);
@@ -442,6 +453,7 @@ export class WorkingState {
     }
     this.subtractFromTotals(slot, kind, key, record);
     this.overlay.set(record, undefined);
+    this.recordInJournal(slot, kind, key, undefined);
     this.recordInChangeIndex(slot, kind, key);
   }
 
@@ -473,6 +485,21 @@ export class WorkingState {
     if (ownership !== SlotOwnership.exporting || migration === undefined) return;
     const entry = { migration: migration.id, change, kind, key };
     this.batch.put(encodeChangeKey(this.prefix, this.getSlotInstance(slot), entry), noBytes);
+  }
+
+  /**
+   * Adds a write, or without a checksum a deletion, to the key journal. Backups contain no sessions,
+   * and an imported slot is marked as replaced when it is activated, so both are left out.
+   */
+  private recordInJournal(
+    slot: Slot,
+    kind: RecordKind,
+    key: Uint8Array,
+    checksum: number | undefined,
+  ): void {
+    if (this.journalBatch === undefined || kind === KeyKind.session) return;
+    if (this.slot(slot).ownership !== SlotOwnership.importing)
+      this.journalBatch.add(slot, kind, key, checksum);
   }
 
   // ---- session records

@@ -1,0 +1,17 @@
+/** Derives from the topology whether this node keeps key journals, and how much of them. */
+import { isReaderNode } from '../meta/topology/readers.js';
+import { getSetting } from '../meta/topology/settings.js';
+import type { Topology } from '../meta/topology/topology.js';
+import { MiB } from '../runtime/bytes.js';
+import type { JournalPolicy } from '../shard/history/journal/journal-retention.js';
+
+export function getJournalPolicy(topology: Topology, node: number): JournalPolicy {
+  const { pointIntervalMs, pointTakenMs = 0, pointSinceMs = 0 } = topology.backups ?? {};
+  return {
+    // A read replica never leads a shard, so nobody would read its journal.
+    isWanted: pointIntervalMs !== undefined && !isReaderNode(topology, node),
+    bytesMax: getSetting(topology.settings, 'backupJournalMib') * MiB,
+    // The command's clock may be ahead, but a point is never newer than its report to the cluster.
+    newestPointMs: Math.min(pointTakenMs, pointSinceMs),
+  };
+}

@@ -1,0 +1,87 @@
+/**
+ * Encodes the contents of the key journal. The entries of an apply batch take the place of the events
+ * in one record of a chain (history-codec.ts).
+ *
+ *   entry          = digest u32, length of the name u32, name
+ *   name           = slot u16, kind u8, key
+ *   replaced slots = count u32, then each: slot u16, log index u64
+ */
+import type { LogIndex } from '../../../../raft/index.js';
+import { asBuffer, ByteWriter } from '../../../runtime/bytes.js';
+import type { Slot } from '../../../slots/slot.js';
+import type { RecordKind } from '../../migration/change-index.js';
+import { beginValue, finishValue, openValue } from '../stored/history-codec.js';
+
+/** The entry of a deleted record has this digest, which `toDigest` never returns. */
+export const deletionDigest = 0;
+const entryHeaderBytes = 8;
+const nameHeaderBytes = 3;
+
+/** Shortens a record's checksum to a positive number that V8 stores without an allocation. */
+export function toDigest(checksum: number): number {
+  return (checksum >>> 2) | 1;
+}
+
+/** Collects what one apply batch adds to the key journal. */
+export class JournalBatch {
+  readonly entries = new ByteWriter();
+  readonly replacedSlots: Slot[] = [];
+
+  /** Notes that a record was written with this checksum, or deleted if that is undefined. */
+  add(slot: Slot, kind: RecordKind, key: Uint8Array, checksum: number | undefined): void {
+    const { entries } = this;
+    entries.u32(checksum === undefined ? deletionDigest : toDigest(checksum));
+    entries.u32(nameHeaderBytes + key.length);
+    entries.u16(slot);
+    entries.u8(kind);
+    entries.raw(key);
+  }
+
+  /** Notes that the entries do not describe how a slot has changed, so that it must be copied whole. */
+  markReplaced(slot: Slot): void {
+    this.replacedSlots.push(slot);
+  }
+}
+
+/** Calls `visit` for each entry. The names are Latin-1 strings, which sort like the engine's keys. */
+export function visitEntries(
+  entries: Uint8Array,
+  visit: (name: string, digest: number) => void,
+): void {
+  const bytes = asBuffer(entries);
+  for (let start = 0; start < bytes.length;) {
+    const end = start + entryHeaderBytes + bytes.readUInt32BE(start + 4);
+    visit(bytes.toString('latin1', start + entryHeaderBytes, end), bytes.readUInt32BE(start));
+    start = end;
+  }
+}
+
+export interface RecordName {
+  readonly slot: number;
+  readonly kind: RecordKind;
+  readonly key: Uint8Array;
+}
+
+export function decodeName(name: string): RecordName {
+  return {
+    slot: (name.charCodeAt(0) << 8) | name.charCodeAt(1),
+    kind: name.charCodeAt(2) as RecordKind,
+    key: Buffer.from(name.slice(nameHeaderBytes), 'latin1'),
+  };
+}
+
+export function encodeReplacedSlots(indexes: ReadonlyMap<number, LogIndex>): Uint8Array {
+  const writer = beginValue(4 + 10 * indexes.size);
+  writer.u32(indexes.size);
+  for (const [slot, index] of indexes) {
+    writer.u16(slot);
+    writer.u64(index);
+  }
+  return finishValue(writer);
+}
+
+/** Returns undefined if the value is damaged. */
+export function decodeReplacedSlots(value: Uint8Array): Map<number, LogIndex> | undefined {
+  const reader = openValue(value);
+  return reader && new Map(reader.list(() => [reader.u16(), reader.u64()] as const));
+}

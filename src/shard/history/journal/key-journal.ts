@@ -1,0 +1,107 @@
+/**
+ * The key journal lists the records that a replica has changed, so that a restore point need not scan
+ * the shard for them. It is a single chain (chain-store.ts), and holds no values.
+ *
+ * Invariant (D680): if a log entry after the floor changes a record that backups contain, the journal
+ * either names that record or marks its slot as replaced. For example, a put adds an entry, a flush
+ * marks its slots, and an installed snapshot raises the floor to its index.
+ */
+import type { JournalInView } from '../../../../proto/messages.js';
+import type { LogIndex } from '../../../../raft/index.js';
+import type { EngineBatch, KeyRange } from '../../../../storage/index.js';
+import { replicaMarkerKey } from '../../../../storage/keys.js';
+import { noBytes } from '../../../runtime/bytes.js';
+import { ChainStore, type ChainHost } from '../stored/chain-store.js';
+import { encodeChainKey, getStoreRange, type Chain } from '../stored/history-codec.js';
+import { decodeReplacedSlots, encodeReplacedSlots, JournalBatch } from './journal-codec.js';
+
+interface JournalHost extends ChainHost {
+  /** The journal calls this when it has begun or loaded a chain, which needs trimming from then on. */
+  onRecording(): void;
+}
+
+/** Describes a journal at one log index. Later batches do not change this object. */
+export interface JournalView {
+  readonly position: JournalInView;
+  /** Maps each replaced slot to the log index after which the journal describes it again. */
+  readonly replacedIndexes: ReadonlyMap<number, LogIndex>;
+  readonly chainKey: Uint8Array;
+  /** The journal has no entries after this log index. */
+  readonly headIndex: LogIndex;
+  /** A reader calls this when it finds the record that ends at `index` missing or damaged. */
+  onDamage(index: LogIndex): void;
+}
+
+export class KeyJournal extends ChainStore<JournalHost> {
+  /** This range holds all engine keys of the journal. It lies between the shard's state and its key index. */
+  readonly range: KeyRange;
+  private readonly replacedSlotsKey: Uint8Array;
+  private replacedIndexes = new Map<number, LogIndex>();
+
+  /** All engine keys of the replica begin with `replica`. */
+  constructor(host: JournalHost, replica: Uint8Array) {
+    super(host, replicaMarkerKey(replica, 'j'));
+    this.range = getStoreRange(this.storeKey);
+    this.replacedSlotsKey = replicaMarkerKey(replica, 'jx');
+  }
+
+  override async load(appliedIndex: LogIndex): Promise<void> {
+    await super.load(appliedIndex);
+    const [chain] = this.chains;
+    if (chain === undefined) return;
+    const [value] = await this.host.engine.getMany([this.replacedSlotsKey]);
+    const indexes = value && decodeReplacedSlots(value);
+    if (indexes === undefined) {
+      this.host.onDamage();
+      return this.drop(chain);
+    }
+    this.replacedIndexes = indexes;
+    this.host.onRecording();
+  }
+
+  /** Returns the collector for the next apply batch, or undefined if the journal is off. */
+  beginBatch(): JournalBatch | undefined {
+    return this.isEnabled ? new JournalBatch() : undefined;
+  }
+
+  /** Adds the changes of an apply batch to its engine batch, which the caller must write at once. */
+  record(changes: JournalBatch | undefined, batch: EngineBatch, index: LogIndex): void {
+    // The journal may have been switched on during this batch, but it can begin only with the next one.
+    if (changes === undefined) {
+      this.appliedIndex = index;
+      return;
+    }
+    const isFirstBatch = this.chains.length === 0;
+    this.recordBatch(batch, index, (chain) => {
+      const { entries, replacedSlots } = changes;
+      if (entries.size > 0)
+        this.appendRecord(chain, [{ index, events: entries.view(), activations: [] }], batch);
+      for (const slot of replacedSlots) this.replacedIndexes.set(slot, index);
+      // A new chain stores even an empty list, so that `load` can take a missing list for damage.
+      if (isFirstBatch || replacedSlots.length > 0) this.putReplacedSlots(chain, batch);
+      if (isFirstBatch) this.host.onRecording();
+    });
+  }
+
+  private putReplacedSlots({ floor }: Chain, batch: EngineBatch): void {
+    for (const [slot, index] of this.replacedIndexes)
+      if (index <= floor) this.replacedIndexes.delete(slot);
+    batch.put(this.replacedSlotsKey, encodeReplacedSlots(this.replacedIndexes));
+  }
+
+  /** Describes the journal for a scan of `range`. No command may have been applied since that was opened. */
+  openView(): JournalView {
+    const { appliedIndex, generation, isEnabled: recording } = this;
+    // Without a chain, an empty one describes the journal: its floor is the applied index.
+    const [chain = this.createChain(noBytes)] = this.chains;
+    return {
+      position: { appliedIndex, generation, floor: chain.floor, recording },
+      replacedIndexes: new Map(this.replacedIndexes),
+      chainKey: encodeChainKey(this.storeKey, chain),
+      headIndex: chain.headIndex,
+      onDamage: (index) => {
+        this.handleMissingRecord(chain, index);
+      },
+    };
+  }
+}
