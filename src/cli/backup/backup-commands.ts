@@ -13,7 +13,9 @@ type RepositoryCommands = typeof reports;
 const importRepositoryCommands = (): Promise<RepositoryCommands> =>
   import('./repository-commands.js');
 
-const atHelp = 'use the newest consistent backup from before this time, e.g. 2026-05-04T13:30Z';
+const atHelp =
+  'use the newest restore point or consistent backup from before this time, e.g. 2026-05-04T13:30Z';
+const pointHelp = 'use the restore point with this number (see backup list --points)';
 const keepHelp = 'number of backups to keep, 1 to 100000';
 const keepDailyHelp = 'also keep the last backup of this many days (UTC) that have one';
 const rateHelp = 'maximum bytes read per second, e.g. 20MiB (default: none)';
@@ -22,12 +24,14 @@ export function backupCommand(): Command {
   const backup = new Command('backup').addHelpText(
     'after',
     `
-Without a backup name, a command uses the latest backup. Every command accepts s3://BUCKET/PATH as the directory.
+Without a backup name, a command uses the latest backup, but restore and cat use a newer restore point if there is one.
+Every command accepts s3://BUCKET/PATH as the directory.
 
 Examples:
   quorate backup run /backup --every 1h             keep taking, verifying and pruning backups
   quorate backup create /backup                     back up the running cluster
   quorate backup list /backup                       show all backups, the latest one last
+  quorate backup list /backup --points              show all restore points, with their changes
   quorate backup verify /backup                     read and verify the latest backup
   quorate backup cat /backup --prefix user: | quorate kv load
                                                     restore only these keys
@@ -45,6 +49,10 @@ function addScheduleCommands(backup: Command): void {
   withClientFlags(backup.command('run <directory>'))
     .description('take, verify and prune backups on a schedule, until stopped')
     .option('--every <duration>', 'time between two backups, 1s to 7d', '1h')
+    .option(
+      '--point-every <duration>',
+      'also store a restore point this often, from 1s up to --every (default: none)',
+    )
     .option('--keep <n>', keepHelp, '24')
     .option('--keep-daily <days>', keepDailyHelp, '14')
     .option('--rate <bytes>', rateHelp)
@@ -90,10 +98,11 @@ and may hold only a part of a transaction.`,
 
 function addRestoreCommand(backup: Command): void {
   withClientFlags(backup.command('restore <directory> [backup]'))
-    .description('create a new cluster from a backup')
+    .description('create a new cluster from a backup or a restore point')
     .option('--shards <n>', shardsHelp, '8')
     .option('--replicas <n>', 'replicas of each shard, 1 to 7, each on a different host', '3')
     .option('--at <time>', atHelp)
+    .option('--point <n>', pointHelp)
     .option('--with-tokens', 'also restore the tokens, including those revoked since the backup')
     .addOption(
       new Option('--data-only', 'do not restore the settings, roles and users').conflicts(
@@ -116,6 +125,7 @@ If all nodes have TLS, permissions are enabled from the start: the first user ha
 function addRepositoryCommands(backup: Command): void {
   withOutputFlag(backup.command('list <directory>'))
     .description('list the backups in a directory')
+    .option('--points', 'list the restore points instead')
     .action(async (...args: Parameters<RepositoryCommands['runList']>) =>
       (await importRepositoryCommands()).runList(...args),
     );
@@ -135,6 +145,7 @@ function addRepositoryCommands(backup: Command): void {
     .description('print keys and values as JSON lines for quorate kv load, except leased keys')
     .option('--prefix <prefix>', 'only keys with this prefix', '')
     .option('--at <time>', atHelp)
+    .option('--point <n>', pointHelp)
     .action(async (...args: Parameters<RepositoryCommands['runCat']>) =>
       (await importRepositoryCommands()).runCat(...args),
     );

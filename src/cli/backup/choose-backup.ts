@@ -36,11 +36,25 @@ export async function chooseBackup(
   if (at === undefined) return { manifest: await chooseByName(repository, name) };
   if (name !== undefined) throw new UsageError('give either the name of a backup or --at');
   const manifest = await findBackupBefore(repository, parseTime(at));
-  const gapMs = Date.parse(at) - manifest.takenMs;
+  return { manifest, ...reportGap(repository, `backup ${manifest.id}`, manifest, at) };
+}
+
+/** Prints which backup or point is used. With `at`, also prints and returns its distance from that time. */
+export function reportGap(
+  repository: BackupRepository,
+  subject: string,
+  { takenMs }: Pick<Manifest, 'takenMs'>,
+  at: string | undefined,
+): { readonly gapMs?: number } {
+  if (at === undefined) {
+    repository.warn(`using ${subject}`);
+    return {};
+  }
+  const gapMs = Date.parse(at) - takenMs;
   repository.warn(
-    `using backup ${manifest.id}, which lacks the writes of the ${formatDuration(gapMs)} before ${at}`,
+    `using ${subject}, which lacks the writes of the ${formatDuration(gapMs)} before ${at}`,
   );
-  return { manifest, gapMs };
+  return { gapMs };
 }
 
 /**

@@ -14,7 +14,8 @@ import {
   type OutputFormat,
 } from '../output.js';
 import { formatDumpLine } from '../kv/load-dump.js';
-import { chooseBackup } from './choose-backup.js';
+import { withChosenState, type StateFlags } from './choose-state.js';
+import { listPoints } from './list-points.js';
 import { AttachedKeys } from '../../backup/attached-keys.js';
 import { BackupRepository, type StoredBackup } from '../../backup/repository.js';
 import type { Manifest, ManifestSlot } from '../../backup/manifest.js';
@@ -55,8 +56,12 @@ interface ListRow extends Pick<StoredBackup, 'kind' | 'name' | 'damage'> {
   readonly summary: BackupSummary | undefined;
 }
 
-export async function runList(path: string, { output }: OutputFlag): Promise<void> {
+export async function runList(
+  path: string,
+  { output, points = false }: OutputFlag & { readonly points?: boolean },
+): Promise<void> {
   const repository = await openRepository(path);
+  if (points) return listPoints(repository, output);
   const [copies, others]: [ListRow[], ListRow[]] = [[], []];
   for await (const backup of repository.readBackups()) {
     const { kind, name, damage } = backup;
@@ -219,14 +224,15 @@ export const progressBarOptions = {
 export async function runCat(
   path: string,
   name: string | undefined,
-  { prefix, at }: { readonly prefix: string; readonly at?: string },
+  { prefix, at, point }: StateFlags & { readonly prefix: string },
 ): Promise<void> {
-  const repository = await openRepository(path);
-  const { manifest } = await chooseBackup(repository, name, at);
   const attachedKeys = new AttachedKeys();
-  const items = readDumpItems(repository, manifest, Buffer.from(prefix), attachedKeys);
-  for await (const item of items)
-    if (!process.stdout.write(`${formatDumpLine(item)}\n`)) await once(process.stdout, 'drain');
+  const request = { name, at, point };
+  await withChosenState(await openRepository(path), request, async ({ repository, manifest }) => {
+    const items = readDumpItems(repository, manifest, Buffer.from(prefix), attachedKeys);
+    for await (const item of items)
+      if (!process.stdout.write(`${formatDumpLine(item)}\n`)) await once(process.stdout, 'drain');
+  });
   if (attachedKeys.count > 0)
     console.error(`keys omitted because they are attached to leases: ${attachedKeys.count}`);
 }

@@ -11,6 +11,7 @@ interface ExportFlags extends ClientFlags {
   /** The name of a backup. */
   readonly backup?: string;
   readonly at?: string;
+  readonly point?: string;
 }
 
 export function exportCommand(): Command {
@@ -25,25 +26,26 @@ export function exportCommand(): Command {
     .option('--scan', 'read the keys one by one, and take no snapshot')
     .option(
       '--from <directory>',
-      'convert the latest backup there or in s3://BUCKET/PATH, without a cluster',
+      'convert the latest backup or restore point there or in s3://BUCKET/PATH, without a cluster',
     )
     .option('--backup <name>', 'with --from, use this backup')
     .option(
       '--at <time>',
-      'with --from, use the newest consistent backup from before this time, e.g. 2026-05-04T13:30Z',
+      'with --from, use the newest restore point or consistent backup from before this time, e.g. 2026-05-04T13:30Z',
     )
+    .option('--point <n>', 'with --from, use the restore point with this number')
     .action(runExportCommand);
 }
 
 async function runExportCommand(path: string, flags: ExportFlags): Promise<void> {
-  const { from: location, backup: name, at, scan: scans = false, valkey = false } = flags;
-  if (location === undefined && (name ?? at) !== undefined)
-    throw new UsageError('--backup and --at need --from');
+  const { from: location, backup: name, at, point, scan: scans = false, valkey = false } = flags;
+  if (location === undefined && (name ?? at ?? point) !== undefined)
+    throw new UsageError('--point, --backup and --at need --from');
   if (location !== undefined && scans)
     throw new UsageError('--scan reads a cluster: leave it out to convert a backup');
   const request = { path, scans, isForValkey: valkey, isJson: flags.output === 'json' };
   // The implementation is imported lazily, so that `--help` stays fast.
   const { runBackupExport, runExport } = await import('../export-command.js');
   if (location === undefined) await withClient(flags, (client) => runExport(client, request));
-  else await runBackupExport({ location, name, at }, request);
+  else await runBackupExport({ location, name, at, point }, request);
 }

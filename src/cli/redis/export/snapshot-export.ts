@@ -14,7 +14,7 @@ import type { QuorateClient } from '../../../client/index.js';
 import { tuneRuntime } from '../../../config/runtime.js';
 import { KvError } from '../../../runtime/errors.js';
 import type { Element } from '../../../rdb/format.js';
-import { chooseBackup } from '../../backup/choose-backup.js';
+import { withChosenState, type ChosenState, type StateRequest } from '../../backup/choose-state.js';
 import { createClusterAccess } from '../../backup/cluster-calls.js';
 import { openRepository } from '../../backup/repository-commands.js';
 import { Unhealthy } from '../../output.js';
@@ -24,13 +24,9 @@ import { fillOutput, type ExportCounts, type ExportOutput, type KeyWriter } from
 const retryForMs = 60_000;
 const scanAdvice = 'or export with --scan, which takes no snapshot';
 
-export interface BackupChoice {
+export interface BackupChoice extends StateRequest {
   /** A directory, or s3://BUCKET/PATH. */
   readonly location: string;
-  /** The backup's name. Without it or `at`, the latest backup is chosen. */
-  readonly name?: string | undefined;
-  /** The backup is the last one before this ISO 8601 time. */
-  readonly at?: string | undefined;
 }
 
 interface Snapshot {
@@ -41,11 +37,17 @@ interface Snapshot {
 }
 
 export async function exportBackup(
-  { location, name, at }: BackupChoice,
+  { location, ...request }: BackupChoice,
   output: ExportOutput,
 ): Promise<ExportCounts> {
   const repository = await openRepository(location);
-  const { manifest } = await chooseBackup(repository, name, at);
+  return withChosenState(repository, request, (state) => exportState(state, output));
+}
+
+function exportState(
+  { repository, manifest }: ChosenState,
+  output: ExportOutput,
+): Promise<ExportCounts> {
   const { id, isConsistent, takenMs, cutEndMs = takenMs + cutMsMax } = manifest;
   if (!isConsistent)
     console.error(
