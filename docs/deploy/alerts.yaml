@@ -21,7 +21,7 @@ groups:
           summary: Prometheus finds no Quorate node to scrape
           description: Check that the nodes exist, and that the name of their scrape job contains "quorate".
 
-      # These four rules cover every problem of `cluster status`, also a shard with no replica left.
+      # The rules on `quorate_problems` cover every problem of `cluster status`, also a shard with no replica left.
       - alert: QuorateClusterCritical
         expr: max by (job, kind) (quorate_problems{severity="critical",kind!="replicas_differ"}) > 0
         for: 1m
@@ -39,7 +39,7 @@ groups:
           description: Run `quorate cluster status`, which names each problem and its remedy.
 
       - alert: QuorateClusterNeedsAttention
-        expr: max by (job, kind) (quorate_problems{severity="warning",kind!~"backup_.*"}) > 0
+        expr: max by (job, kind) (quorate_problems{severity="warning",kind!~"(backup|restore_point|standby)_.*"}) > 0
         for: 5m
         labels: { severity: info }
         annotations:
@@ -61,6 +61,38 @@ groups:
         annotations:
           summary: The backups of {{ $labels.job }} are failing or overdue
           description: Run `quorate cluster status` for the cause. If you stopped them on purpose, run `quorate backup unschedule`.
+
+      - alert: QuorateRestorePointsFailing
+        expr: max by (job) (quorate_problems{kind=~"restore_point_.*"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: The restore points of {{ $labels.job }} are failing or overdue
+          description: Recent writes cannot be restored, and do not reach a standby. Run `quorate cluster status` for the cause.
+
+      - alert: QuorateStandbyBehind
+        expr: max by (job) (quorate_problems{kind=~"standby_(agent_down|failed|lagging)"}) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: The standby {{ $labels.job }} does not keep up with its source
+          description: Run `quorate cluster status` on the standby, which says whether its agent is down, is failing, or gets no new points.
+
+      # This alert has no waiting time, because the agent may repair the difference quickly.
+      - alert: QuorateStandbyDiverged
+        expr: max by (job) (quorate_problems{kind="standby_diverged"}) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: The data of the standby {{ $labels.job }} may differ from its source
+          description: The agent repairs it from a backup. To find the cause, run `quorate cluster check` on the standby, and `quorate backup verify`.
+
+      - alert: QuoratePromotionUnfinished
+        expr: max by (job) (quorate_problems{kind="standby_promoting"}) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: The promotion of {{ $labels.job }} has not finished, so it neither follows nor serves
+          description: Repeat `quorate standby promote`, which continues the work.
 
       - alert: QuorateProblemsNotReported
         expr: count by (job) (quorate_cluster_info) unless on (job) quorate_problems

@@ -7,6 +7,8 @@ import { KvError } from '../runtime/errors.js';
 import type { Clock } from '../runtime/clock.js';
 import { describePlan, findTarget, summarizeAutopilot } from '../overview/autopilot.js';
 import { describeBackups } from '../overview/backups.js';
+import { describeRestorePoints } from '../overview/restore-points.js';
+import { summarizeStandby } from '../overview/standby.js';
 import { describeVerification } from '../overview/verification.js';
 import { findLabel } from '../overview/failure-domains.js';
 import { computeFaultTolerance } from '../overview/fault-tolerance.js';
@@ -101,6 +103,7 @@ export class ClusterStatus {
     // The problems of nodes are never omitted, because they are the causes of the shards' problems.
     const omitted = new Set(problems.filter(isAboutShard).slice(shardProblemsMax));
     const autopilot = summarizeAutopilot(overview);
+    const standby = summarizeStandby(overview);
     const reply: Overview = {
       kind: 'cluster',
       gatheredAtMs,
@@ -117,7 +120,8 @@ export class ClusterStatus {
       openMigrations: topology.migrations.filter(isUnfinished).length,
       runningOperations: topology.operations.filter(({ state }) => state === 'running').length,
       faultTolerance: computeFaultTolerance(overview).text,
-      backups: describeBackups(overview),
+      backups: `${describeBackups(overview)} ${describeRestorePoints(overview)}`.trimEnd(),
+      ...(standby !== null && standby.state !== 'promoted' && { standby }),
       verification: describeVerification(overview),
       diskPercentMax: findTarget(topology, 'diskPercentMax') ?? 100,
       autopilot: autopilot && {

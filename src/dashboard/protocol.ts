@@ -112,13 +112,26 @@ export interface Overview extends Gathered {
   readonly runningOperations: number;
   /** One sentence that says which failures the cluster survives now. */
   readonly faultTolerance: string;
-  /** One sentence that gives the time of the last good backup. */
+  /** Display text about the last good backup and the newest restore point. */
   readonly backups: string;
+  /** Only a standby has this field, until its promotion has finished. */
+  readonly standby?: Standby;
   /** Display text that says when the replicas were last compared, or '' before the first check. */
   readonly verification: string;
   /** The disk usage, in percent, above which the page highlights a disk. */
   readonly diskPercentMax: number;
   readonly autopilot: Autopilot | null;
+}
+
+/** StandbySummary in overview/standby.ts describes these fields. */
+export interface Standby {
+  readonly source: string;
+  readonly state: string;
+  readonly applied: { readonly number: number; readonly takenMs: number } | null;
+  readonly copying: string | null;
+  readonly lagMs: number | null;
+  readonly delayMs: number;
+  readonly silentMs: number;
 }
 
 export interface Autopilot {

@@ -23,6 +23,7 @@ import { createClusterSource } from './dashboard-port.js';
 import type { NodeStatus } from './node-status.js';
 import { Readiness } from './readiness.js';
 import { RedisPorts } from './redis-port.js';
+import { createRecoveryGauges } from './recovery-gauges.js';
 import type { Cancel } from '../runtime/clock.js';
 import { LoopDelayWindow } from '../observe/loop-delay.js';
 import { LatestValue } from '../runtime/latest-value.js';
@@ -235,6 +236,7 @@ export class ClientPort {
         backup_last_good_timestamp_seconds: () =>
           (status.backupHealth?.lastGood?.takenMs ?? 0) / 1000,
         backups_damaged: () => status.backupHealth?.damaged ?? 0,
+        ...createRecoveryGauges(components),
         oldest_check_age_seconds: () =>
           (status.describeVerification()?.oldestCheckAgeMs ?? 0) / 1000,
         key_index_builds: () => status.countKeyIndexes(({ phase }) => phase !== 'complete'),

@@ -327,6 +327,7 @@ export class NodeStatus {
         this.components.shards.readerLag.isOverdue(id),
       ),
       mayBootstrap: resolveBootstrapOptions(config) !== undefined,
+      wallMs: Math.floor(clock.wallMs()),
       ...buildBackupStatus(view.topology, clock.wallMs()),
       ...tls,
       warnings: [

@@ -122,6 +122,13 @@ export const nodeGaugeHelp = {
   backup_last_good_timestamp_seconds:
     'Time of the newest scheduled backup without known damage, or 0 if there is none',
   backups_damaged: 'Backups in the location of `backup run` that are known to be damaged',
+  restore_point_age_seconds:
+    'Time since the newest restorable point was reported, or since restore points were switched on; 0 while they are off',
+  standby: '1 if the cluster is a standby whose promotion has not finished',
+  standby_applied_point: 'Number of the last restore point that the standby has applied, or 0',
+  standby_lag_seconds:
+    'Age of the point that the standby has applied, including its delay; 0 before the first point and from the promotion on',
+  standby_delay_seconds: 'Time by which the standby stays behind on purpose (--delay)',
   oldest_check_age_seconds:
     'Longest time for which the replicas of a group have not been compared; 0 except on the metadata leader',
   key_index_builds:

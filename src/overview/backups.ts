@@ -2,7 +2,7 @@
 import type { BackupStatus } from '../../proto/messages.js';
 import { decodeBackupHealth, type BackupHealth } from './backup-report.js';
 import { countNoun, formatDuration } from './format.js';
-import { metadataGroupId, type ClusterOverview } from './overview.js';
+import { findLeadingReply, type ClusterOverview } from './overview.js';
 
 type Replies = Pick<ClusterOverview, 'nodes' | 'groups'>;
 
@@ -15,12 +15,13 @@ interface BackupProblem {
 /** A backup counts as missed after this many intervals without one. */
 const intervalsMax = 2;
 
-/** Returns the state of scheduled backups, if any. The metadata leader has the most recent one. */
-function findBackupStatus({ nodes, groups }: Replies): BackupStatus | undefined {
-  const leader = groups.find(({ id }) => id === metadataGroupId)?.leader?.node;
-  const source =
-    nodes.find(({ node }) => node.nodeId === leader) ?? nodes.find(({ reply }) => reply);
-  return source?.reply?.backups ?? undefined;
+export function isBackupMissed(waitedMs: number, intervalMs: number): boolean {
+  return waitedMs > intervalsMax * intervalMs;
+}
+
+/** Returns the state of scheduled backups, if any. */
+export function findBackupStatus(replies: Replies): BackupStatus | undefined {
+  return findLeadingReply(replies)?.backups ?? undefined;
 }
 
 /** Returns null if no backups are scheduled. */
@@ -69,7 +70,7 @@ function listScheduleProblems(
   { name, takenMs, intervalMs, waitedMs }: BackupStatus,
   failure: string,
 ): BackupProblem[] {
-  const isMissed = waitedMs > intervalsMax * intervalMs;
+  const isMissed = isBackupMissed(waitedMs, intervalMs);
   if (!isMissed && failure === '') return [];
   const last = name === '' ? 'none yet' : `the last is from ${new Date(takenMs).toISOString()}`;
   const action =

@@ -60,6 +60,19 @@ export function nameGroups(ids: readonly number[]): string {
   ].join(' and ');
 }
 
+/** Returns the status of the metadata leader, which is the most recent, or else that of any node. */
+export function findLeadingReply({ nodes, groups }: Pick<ClusterOverview, 'nodes' | 'groups'>): StatusReply | undefined {
+  const leader = groups.find(({ id }) => id === metadataGroupId)?.leader?.node;
+  const source =
+    nodes.find(({ node }) => node.nodeId === leader) ?? nodes.find(({ reply }) => reply);
+  return source?.reply;
+}
+
+/** Returns true if the cluster is a standby whose promotion has not finished. */
+export function awaitsPromotion({ standby }: TopologyReply): boolean {
+  return (standby?.state ?? 'promoted') !== 'promoted';
+}
+
 /** Asks every node for its status. A node that does not answer is part of the result. */
 export async function gatherOverview(
   topology: TopologyReply,
@@ -81,6 +94,8 @@ export async function gatherOverview(
   ].map((shard) =>
     buildGroupOverview(shard, replicasByGroup.get(shard.shardId) ?? new Map(), silent),
   );
+  // A standby is not meant to serve its slots.
+  if (awaitsPromotion(topology)) return { topology, nodes, groups };
   return { topology, nodes, groups: markUnservedSlots(topology, groups) };
 }
 

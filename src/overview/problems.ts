@@ -12,6 +12,8 @@ import {
 } from './overview.js';
 import { listPlacementProblems } from './placement-problems.js';
 import { listPriorityProblems } from './priority-problems.js';
+import { listRestorePointProblems } from './restore-points.js';
+import { listStandbyProblems } from './standby.js';
 import { listVerificationProblems } from './verification.js';
 
 /**
@@ -35,6 +37,13 @@ const severityByKind = {
   backup_failed: 'warning',
   backup_missed: 'warning',
   backup_damaged: 'warning',
+  restore_point_failed: 'warning',
+  restore_point_missed: 'warning',
+  standby_agent_down: 'warning',
+  standby_failed: 'warning',
+  standby_lagging: 'warning',
+  standby_diverged: 'warning',
+  standby_promoting: 'warning',
   replica_repaired: 'warning',
   collections_damaged: 'warning',
   check_overdue: 'warning',
@@ -88,6 +97,8 @@ export function listProblems(overview: ClusterOverview): readonly Problem[] {
     ...listPlacementProblems(voting),
     ...listPriorityProblems(overview),
     ...listBackupProblems(overview),
+    ...listRestorePointProblems(overview),
+    ...listStandbyProblems(overview),
   ];
   const silent = new Set(nodes.flatMap(({ node, reply }) => (reply ? [] : [node.nodeId])));
   const reported = listControllerProblems(overview);

@@ -11,9 +11,11 @@ import { describeVerification, summarizeVerification } from '../../overview/veri
 import { findLabel, hasZone } from '../../overview/failure-domains.js';
 import { computeFaultTolerance } from '../../overview/fault-tolerance.js';
 import { listLoadAdvice } from '../../overview/load-advice.js';
-import type { GroupOverview, ClusterOverview } from '../../overview/overview.js';
+import { awaitsPromotion, type GroupOverview, type ClusterOverview } from '../../overview/overview.js';
 import { countReaderShards, isReadReplica } from '../../overview/readers.js';
 import { listProblems, makesUnhealthy, type Problem } from '../../overview/problems.js';
+import { describeRestorePoints, summarizeRestorePoints } from '../../overview/restore-points.js';
+import { describeStandby, summarizeStandby } from '../../overview/standby.js';
 import { findDiskPercent, findShardBytes } from '../../overview/sizes.js';
 import { isUnfinished } from '../../overview/slot-moves.js';
 import { formatMovedSlots, sumProgress } from '../resharding/migration-progress.js';
@@ -98,10 +100,14 @@ function printStatus(overview: ClusterOverview, problems: readonly Problem[]): v
     console.log(
       `Add --expect-cluster ${topology.identity} to the servers' options, so that they create no new cluster if all seeds lose their disks.`,
     );
-  const verification = describeVerification(overview);
-  if (verification !== '') console.log(verification);
-  console.log(describeBackups(overview));
-  console.log(computeFaultTolerance(overview).text);
+  const summaries = [
+    describeVerification(overview),
+    describeStandby(overview),
+    awaitsPromotion(topology) ? '' : describeBackups(overview),
+    describeRestorePoints(overview),
+    computeFaultTolerance(overview).text,
+  ];
+  for (const text of summaries) if (text !== '') console.log(text);
   console.log(
     `cluster '${topology.clusterId}', map version ${topology.version}: ` +
       `${answering} of ${nodes.length} nodes answer, ` +
@@ -267,6 +273,8 @@ function formatStatusJson(overview: ClusterOverview, problems: readonly Problem[
     advice: listLoadAdvice(overview),
     survives: computeFaultTolerance(overview),
     backups: summarizeBackups(overview),
+    restorePoints: summarizeRestorePoints(overview),
+    standby: summarizeStandby(overview),
     verification: summarizeVerification(overview),
     autopilot: summarizeAutopilot(overview),
     nodes: nodes.map(({ node, reply, error }) => ({

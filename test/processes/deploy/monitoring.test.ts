@@ -43,12 +43,24 @@ const cases: Readonly<Record<string, readonly [firing: Series, silent: Series]>>
     'quorate_problems{instance="1",severity="critical"}': '1x8 stale',
   }),
   ClusterDegraded: vary('quorate_problems{severity="degraded"}', '2x9', '0x6 2 2 2'),
-  ClusterNeedsAttention: vary('quorate_problems{severity="warning"}', '1x9', '0x9'),
+  ClusterNeedsAttention: vary('quorate_problems{severity="warning"}', '1x9', '0x9', {
+    'quorate_problems{severity="warning",kind="restore_point_missed"}': '1x9',
+    'quorate_problems{severity="warning",kind="standby_lagging"}': '1x9',
+  }),
   ReplicasDiffer: vary('quorate_problems{kind="replicas_differ"}', '1x9', '0x9'),
   // The alert must not start over when a failing backup becomes a missed one.
   BackupsFailing: vary('quorate_problems{kind="backup_missed"}', '0x7 1 1', '0x9', {
     'quorate_problems{kind="backup_failed"}': '1x7 0 0',
   }),
+  RestorePointsFailing: vary('quorate_problems{kind="restore_point_missed"}', '0x8 1', '0x9', {
+    'quorate_problems{kind="restore_point_failed"}': '1x8 0',
+  }),
+  StandbyBehind: vary('quorate_problems{kind="standby_lagging"}', '0x8 1', '0x9', {
+    'quorate_problems{kind="standby_failed"}': '1x7 0 0',
+    'quorate_problems{kind="standby_agent_down"}': '0x7 1 0',
+  }),
+  StandbyDiverged: vary('quorate_problems{kind="standby_diverged"}', '0x8 1', '0x9'),
+  PromotionUnfinished: vary('quorate_problems{kind="standby_promoting"}', '1x9', '0x6 1 1 1'),
   ProblemsNotReported: vary('quorate_problems{job="a"}', '0 stale', '0x9', {
     'quorate_cluster_info{job="a"}': '1x9',
     'quorate_problems{job="b"}': '0x9',

@@ -30,24 +30,28 @@ import { AutopilotCard } from './autopilot.js';
 import { chartsIntervalMs } from './charts.js';
 import { LoadAdvice, Problems } from './problems.js';
 import { ShardGrid } from './shard-grid.js';
+import { StandbyCard } from './standby.js';
 
 const sparklineSamples = 60;
 
 export function OverviewPage(): JSX.Element {
   const { overview, isDisconnected } = useDashboard();
-  const { clusterId, level, nodes, problems, problemsOmitted } = overview;
+  const { clusterId, level, nodes, problems, problemsOmitted, standby } = overview;
   const hasZones = nodes.some(({ zone }) => zone !== null);
   const columns = nodeColumns.filter((column) => hasZones || column !== zoneColumn);
   return (
     <>
       <PageHeader title="Overview" summary={`Cluster ${escapeText(clusterId)} · level ${level}`}>
-        <ActionButton form={rebalance}>Rebalance</ActionButton>
+{standby === undefined && (<>
+<ActionButton form={rebalance}>Rebalance</ActionButton>
         <ActionButton form={() => createShard(overview)}>Create shard</ActionButton>
+</>)}
         <AddNodeButton />
       </PageHeader>
       {!isDisconnected && <Health />}
       <Problems problems={problems} omitted={problemsOmitted} />
       <LoadAdvice advice={overview.advice ?? []} />
+      <StandbyCard />
       <Tiles />
       <Card title="Nodes" remark={formatCount(nodes.length)}>
         <Table label="Nodes" columns={columns} rows={nodes} identify={({ id }) => id} />
@@ -70,11 +74,11 @@ const healthBySeverity = {
 } as const;
 
 function Health(): JSX.Element {
-  const { problems, faultTolerance, backups, verification } = useDashboard().overview;
+  const { problems, faultTolerance, backups, standby, verification } = useDashboard().overview;
   const [tone, title] = healthBySeverity[problems[0]?.severity ?? 'none'];
   return (
     <Notice tone={tone} title={title}>
-      <Sentence text={faultTolerance.replace(/^The cluster /, 'It ')} /> {backups}
+      <Sentence text={faultTolerance.replace(/^The cluster /, 'It ')} /> {standby ? 'It is a standby, and serves no keys until it is promoted.' : backups}
       {verification && ` ${verification}`}
     </Notice>
   );
