@@ -1,5 +1,7 @@
 /** Takes the README's screenshot of the dashboard, from a real cluster under load: `npm run screenshot`. */
-import { mkdtempSync, writeFileSync } from 'node:fs';
+import { spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -25,15 +27,28 @@ async function generateLoad({ admin }: LocalCluster, signal: AbortSignal): Promi
   }
 }
 
+/** Takes backups and restore points into a temporary directory until the signal aborts. */
+async function takeRestorePoints({ endpoints }: LocalCluster, signal: AbortSignal): Promise<void> {
+  const location = mkdtempSync(join(tmpdir(), 'quorate-screenshot-backups-'));
+  const args = ['backup', 'run', location, '--point-every', '10s', '-e', endpoints.join()];
+  const child = spawn(process.execPath, [join(projectRoot, 'dist/src/cli/quorate.js'), ...args], {
+    stdio: 'inherit',
+  });
+  signal.addEventListener('abort', () => child.kill());
+  await once(child, 'exit');
+  rmSync(location, { recursive: true });
+}
+
 async function takeScreenshot(cluster: LocalCluster): Promise<Buffer> {
   await sleep(loadMs);
   const browser = await launchChromium();
   try {
-    const viewport = { width: 1280, height: 910 };
+    const viewport = { width: 1280, height: 930 };
     const page = await browser.newPage({ viewport, deviceScaleFactor: 1.25 });
     await page.goto(`http://${cluster.node(1).httpAddress}/ui/`);
     await page.getByText('The cluster is healthy').waitFor();
     await page.getByText('gRPC p99').waitFor();
+    await page.getByText('and the newest, number').waitFor();
     return await page.screenshot();
   } finally {
     await browser.close();
@@ -58,6 +73,7 @@ try {
   const [image] = await Promise.all([
     takeScreenshot(cluster).finally(() => load.abort()),
     generateLoad(cluster, load.signal),
+    takeRestorePoints(cluster, load.signal),
   ]);
   if (image.length > imageBytesMax)
     throw new Error(

@@ -25,6 +25,8 @@ export class TopologyCacheWriter {
   private readonly clock: Clock;
   private readonly write: (topology: Topology) => void;
   private unsavedTopology: Topology | undefined;
+  /** The version of the last topology that was written, or that waits to be written. */
+  private savedVersion = 0;
   /** Cancels the cooldown timer, which runs for one second after each write. */
   private cancelCooldown: Cancel | undefined;
 
@@ -34,6 +36,10 @@ export class TopologyCacheWriter {
   }
 
   save(topology: Topology): void {
+    // A restart does not need the progress of restore points or of a standby, which would otherwise
+    // block the event loop with an fsync every few seconds.
+    if (topology.stableVersion !== undefined && topology.stableVersion <= this.savedVersion) return;
+    this.savedVersion = topology.version;
     this.unsavedTopology = topology;
     if (this.cancelCooldown === undefined) this.writePending();
   }

@@ -3,6 +3,8 @@
  * connects the HTTP port, which is already open, to the node's readiness and metrics.
  */
 import { getPriority } from '../meta/topology/priorities.js';
+import { isPointProgress } from '../meta/topology/backup-schedule.js';
+import type { RecordBackupRequest } from '../../proto/messages.js';
 import { statfsSync } from 'node:fs';
 import { buildOperatorReply } from '../api/services/admin-service.js';
 import { Caller } from '../auth/access.js';
@@ -85,6 +87,10 @@ export class ClientPort {
       adminMethods,
       accessControl,
       onChange: (user = 'a node', call, request) => {
+        // The reports of restore points would add thousands of lines a day to the audit log.
+        const { backups } = components.view.topology;
+        if (call === 'RecordBackup' && isPointProgress(backups, request as RecordBackupRequest))
+          return;
         components.log('info', { user, call, request }, 'a change of the cluster');
       },
     });

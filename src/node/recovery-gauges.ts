@@ -17,7 +17,10 @@ type GaugeName =
   | 'standby_lag_seconds'
   | 'standby_delay_seconds';
 
-export function createRecoveryGauges({ view, clock }: GaugeSources): Record<GaugeName, () => number> {
+export function createRecoveryGauges({
+  view,
+  clock,
+}: GaugeSources): Record<GaugeName, () => number> {
   const readStandby = (): StandbySummary | undefined => {
     const { standby } = view.topology;
     return standby && isStandby({ standby }) ? measureStandby(standby, clock.wallMs()) : undefined;

@@ -61,7 +61,10 @@ export function nameGroups(ids: readonly number[]): string {
 }
 
 /** Returns the status of the metadata leader, which is the most recent, or else that of any node. */
-export function findLeadingReply({ nodes, groups }: Pick<ClusterOverview, 'nodes' | 'groups'>): StatusReply | undefined {
+export function findLeadingReply({
+  nodes,
+  groups,
+}: Pick<ClusterOverview, 'nodes' | 'groups'>): StatusReply | undefined {
   const leader = groups.find(({ id }) => id === metadataGroupId)?.leader?.node;
   const source =
     nodes.find(({ node }) => node.nodeId === leader) ?? nodes.find(({ reply }) => reply);

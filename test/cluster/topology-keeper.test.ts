@@ -35,6 +35,16 @@ describe("the topology on a node's disk", () => {
     expect(clock.timersSet).to.equal(0);
   });
 
+  it('skips progress reports, unless they follow a change that it has not written', () => {
+    const { clock, keeper, written } = new Stage();
+    for (let version = 2; version < 500; version++) {
+      // The node never sees version 300, which is the only change that is not a progress report.
+      if (version !== 300) keeper.save({ ...at(version), stableVersion: version < 300 ? 1 : 300 });
+      clock.jump(10_000);
+    }
+    expect(written).to.deep.equal([2, 301]);
+  });
+
   it('flushes the topology when the node closes, and writes nothing afterwards', () => {
     const { clock, keeper, written } = new Stage();
     keeper.save(at(1));

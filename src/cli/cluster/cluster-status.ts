@@ -11,7 +11,11 @@ import { describeVerification, summarizeVerification } from '../../overview/veri
 import { findLabel, hasZone } from '../../overview/failure-domains.js';
 import { computeFaultTolerance } from '../../overview/fault-tolerance.js';
 import { listLoadAdvice } from '../../overview/load-advice.js';
-import { awaitsPromotion, type GroupOverview, type ClusterOverview } from '../../overview/overview.js';
+import {
+  awaitsPromotion,
+  type GroupOverview,
+  type ClusterOverview,
+} from '../../overview/overview.js';
 import { countReaderShards, isReadReplica } from '../../overview/readers.js';
 import { listProblems, makesUnhealthy, type Problem } from '../../overview/problems.js';
 import { describeRestorePoints, summarizeRestorePoints } from '../../overview/restore-points.js';

@@ -42,6 +42,7 @@ import {
   applyUndrain,
 } from './node-commands.js';
 import { applySetPriority } from './priority-command.js';
+import { trackStableVersion } from './progress.js';
 import { assignReaders } from '../topology/readers.js';
 import { applyEndOperation } from './operations.js';
 import { applyRecoverGroup } from './recovery-command.js';
@@ -123,10 +124,10 @@ export function applyCommand(
       // Increment the version of the resulting topology and not that of the old one, because a
       // forced recovery makes the version jump ahead.
       const next = effect.topology.version + 1;
-      const changedTopology = {
+      const changedTopology = trackStableVersion(topology, command, {
         ...assignReaders(startQueuedMigrations(effect.topology)),
         version: next,
-      };
+      });
       const changesPermissions = effect.rights !== undefined;
       return {
         topology: changesPermissions
@@ -139,12 +140,13 @@ export function applyCommand(
   }
 }
 
-/** Rejects a conditional command unless the map version equals `ifVersion` (compare-and-swap). */
+/** Rejects a conditional command if more than progress reports followed `ifVersion` (compare-and-swap). */
 function checkMapVersion(
-  { version }: Topology,
+  { version, stableVersion = version }: Topology,
   ifVersion: number | undefined,
 ): CommandEffect | undefined {
-  if (ifVersion === undefined || ifVersion === version) return undefined;
+  if (ifVersion === undefined || (ifVersion >= stableVersion && ifVersion <= version))
+    return undefined;
   return ifVersion > version
     ? rejected(
         'futureVersion',

@@ -3,6 +3,7 @@
  * group, so that the cluster notices when that process fails or disappears.
  */
 import { z } from 'zod';
+import type { RecordBackupRequest } from '../../../proto/messages.js';
 
 const millisecondsSchema = z.number().int().nonnegative();
 const dateSchema = millisecondsSchema.max(Date.UTC(9999, 0));
@@ -34,3 +35,17 @@ export const backupScheduleSchema = z.strictObject({
 });
 
 export type BackupSchedule = Readonly<z.output<typeof backupScheduleSchema>>;
+
+/** Returns true if restore points are on, and the report has no news except about those points. */
+export function isPointProgress(
+  schedule: BackupSchedule | undefined,
+  report: RecordBackupRequest,
+): boolean {
+  return (
+    schedule?.pointIntervalMs !== undefined &&
+    report.pointIntervalMs === schedule.pointIntervalMs &&
+    report.intervalMs === schedule.intervalMs &&
+    report.failure === schedule.failure &&
+    (report.name === '' || report.name === schedule.name)
+  );
+}

@@ -73,6 +73,7 @@ const headerSchema = z.strictObject({
   }),
   removedShards: z.array(groupIdSchema).default([]),
   rightsVersion: uintSchema.default(0),
+  stableVersion: uintSchema.exactOptional(),
   backups: backupScheduleSchema.exactOptional(),
   standby: standbySchema.exactOptional(),
 });
@@ -297,6 +298,7 @@ function encodeHeader(topology: Topology): string {
     },
     ...(removedShards.length === 0 ? {} : { removedShards }),
     ...(rightsVersion === 0 ? {} : { rightsVersion }),
+    stableVersion: topology.stableVersion,
     // Parsing puts the fields into the order of the schema.
     ...(topology.backups && { backups: backupScheduleSchema.parse(topology.backups) }),
     ...(topology.standby && { standby: standbySchema.parse(topology.standby) }),

@@ -304,6 +304,11 @@ export interface Topology {
    * are stored separately, because every client can read the topology.
    */
   readonly rightsVersion: number;
+  /**
+   * The map version since which only restore points or a standby have made progress. It is absent
+   * if the last change was of another kind.
+   */
+  readonly stableVersion?: number;
   /** The state of scheduled backups. It is absent if the cluster expects none. */
   readonly backups?: BackupSchedule;
   /** The standby record is present if the cluster was created as a standby, even once promoted. */

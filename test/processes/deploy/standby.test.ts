@@ -66,6 +66,9 @@ describe('a standby from the files of docs/deploy, after the loss of its primary
     await quorate(node, 'put greeting hello');
     // The first two reports that the test sees may be of points that began before the write.
     for (let count = 0; count < 3; count++) await waitForReport();
+    expect(platform.readLog(node), 'the audit log')
+      .to.contain('RecordBackup')
+      .and.not.to.match(new RegExp(`"pointNumber":"?${point}\\b`));
     await killAll();
   });
 

@@ -42,10 +42,12 @@ export function OverviewPage(): JSX.Element {
   return (
     <>
       <PageHeader title="Overview" summary={`Cluster ${escapeText(clusterId)} · level ${level}`}>
-{standby === undefined && (<>
-<ActionButton form={rebalance}>Rebalance</ActionButton>
-        <ActionButton form={() => createShard(overview)}>Create shard</ActionButton>
-</>)}
+        {standby === undefined && (
+          <>
+            <ActionButton form={rebalance}>Rebalance</ActionButton>
+            <ActionButton form={() => createShard(overview)}>Create shard</ActionButton>
+          </>
+        )}
         <AddNodeButton />
       </PageHeader>
       {!isDisconnected && <Health />}
@@ -78,7 +80,8 @@ function Health(): JSX.Element {
   const [tone, title] = healthBySeverity[problems[0]?.severity ?? 'none'];
   return (
     <Notice tone={tone} title={title}>
-      <Sentence text={faultTolerance.replace(/^The cluster /, 'It ')} /> {standby ? 'It is a standby, and serves no keys until it is promoted.' : backups}
+      <Sentence text={faultTolerance.replace(/^The cluster /, 'It ')} />{' '}
+      {standby ? 'It is a standby, and serves no keys until it is promoted.' : backups}
       {verification && ` ${verification}`}
     </Notice>
   );

@@ -13,7 +13,10 @@ export function StandbyCard(): JSX.Element | null {
   const facts = {
     Source: escapeText(source),
     'Applied point': applied?.number ?? 'None yet',
-    'Taken at': formatIfKnown(applied?.takenMs, (ms) => `${new Date(ms).toISOString().slice(0, 19)}Z`),
+    'Taken at': formatIfKnown(
+      applied?.takenMs,
+      (ms) => `${new Date(ms).toISOString().slice(0, 19)}Z`,
+    ),
     Lag: formatIfKnown(lagMs, formatDuration),
     Delay: delayMs === 0 ? 'None' : formatDuration(delayMs),
     'Agent last seen': `${formatDuration(silentMs)} ago`,
