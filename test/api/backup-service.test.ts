@@ -26,8 +26,8 @@ class Node {
         : undefined,
   });
 
-  async openView(shardId = 1): Promise<string> {
-    return ((await this.call('Open', { shardId })) as OpenViewReply).viewId;
+  async openView(shardId = 1, forPoint = false): Promise<string> {
+    return ((await this.call('Open', { shardId, forPoint })) as OpenViewReply).viewId;
   }
 
   async read(viewId: string, slots: number[], after = noBytes): Promise<ReadViewReply['parts']> {
@@ -102,6 +102,29 @@ describe('the storage engine snapshots from which the backup service reads', () 
     await node.read(first, []);
     await node.openView();
     expect([...node.open]).to.deep.equal([1, 3, 4]);
+  });
+
+  it('D683: limits the views of restore points apart from those of backups, and expires them after 30 s', async () => {
+    await node.openView();
+    for (let n = 0; n < 5; n++) await node.openView(1, true);
+    expect([...node.open]).to.deep.equal([1, 4, 5, 6]);
+    node.clock.jump(40_000);
+    expect([...node.open]).to.deep.equal([1]);
+  });
+
+  it("D683: keeps the view of a restore point like a backup's once a backup reads it", async () => {
+    const viewId = await node.openView(1, true);
+    await node.call('Read', { viewId, slots: [], after: noBytes, forBackup: true });
+    for (let n = 0; n < 5; n++) await node.openView(1, true);
+    node.clock.jump(0.9 * hourMs);
+    expect([...node.open]).to.deep.equal([1]);
+  });
+
+  it('rejects a write barrier of no time, or of more than a second', async () => {
+    for (const barrierMs of [0, 1001])
+      expect(await failureOf(node.call('Open', { shardId: 1, barrierMs }))).to.match(
+        /KV_INVALID.*from 1 to 1000/,
+      );
   });
 
   it('closes all snapshots and opens no new one when the disk is nearly full', async () => {

@@ -24,10 +24,10 @@ function leaderOf({ leader }: ShardCluster): ShardNode {
   return leader;
 }
 
-async function open(cluster: ShardCluster): Promise<BackupSnapshot> {
+async function open(cluster: ShardCluster, barrierMs?: number): Promise<BackupSnapshot> {
   const { shard } = leaderOf(cluster).shard ?? {};
   if (shard === undefined) throw new Error('the leader has no shard');
-  return settled(cluster, shard.openBackupSnapshot());
+  return settled(cluster, shard.openBackupSnapshot(barrierMs));
 }
 
 /** Sends a write to the leader. Returns an object that tracks its current outcome. */
@@ -85,6 +85,17 @@ describe('a backup snapshot of a shard and its write barrier', () => {
       const moment = await open(cluster);
       const during = begin(cluster, 'during');
       await cluster.until('the write is applied', () => during.outcome === 'applied');
+      expect(await settled(cluster, moment.release())).to.equal(false);
+      await moment.close();
+    }));
+
+  it('resumes writes sooner if the caller has asked for a shorter barrier', () =>
+    withShardCluster({}, async (cluster) => {
+      const startMs = cluster.clock.monotonicMs();
+      const moment = await open(cluster, 200);
+      const during = begin(cluster, 'during');
+      await cluster.until('the write is applied', () => during.outcome === 'applied');
+      expect(cluster.clock.monotonicMs() - startMs).to.be.within(200, 900);
       expect(await settled(cluster, moment.release())).to.equal(false);
       await moment.close();
     }));

@@ -243,7 +243,9 @@ function defineBackup(method: 'readView' | 'readChanges'): HeavyRequest {
             ({ slot }) => slot,
           );
           const request = { viewId, slots, after: Buffer.of(), since: slots.map(() => 0) };
-          const { parts } = await grpc.call(rpc[method], request);
+          const { parts } = await (method === 'readView'
+            ? grpc.call(rpc.readView, request)
+            : grpc.call(rpc.readChanges, request));
           await grpc.call(rpc.closeView, { viewId });
           return `${parts.length} slots`;
         });
@@ -426,6 +428,7 @@ export const requestsByRpc: Readonly<Record<RpcKey, readonly HeavyRequest[] | st
   releaseView: backupRequests,
   readView: backupRequests,
   readChanges: backupRequests,
+  readJournal: 'A worker thread builds each page, of about 1 MiB at most, as for a backup.',
   closeView: backupRequests,
   command: 'It carries the heavy Redis requests to their leaders, and is measured with them.',
   flushShard: 'It carries FLUSHALL and FLUSHDB to the leaders, and is measured with them.',

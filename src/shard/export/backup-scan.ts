@@ -28,7 +28,7 @@ export interface BackupPart {
   readonly end: boolean;
 }
 
-interface PartsRequest {
+export interface PartsRequest {
   /** The prefix of all engine keys of the replica. */
   readonly prefix: Uint8Array;
   readonly instances: readonly SlotInstance[];

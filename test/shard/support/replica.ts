@@ -135,6 +135,7 @@ export class Replica {
       () => this.room,
     );
     const last = entries[entries.length - 1];
+    if (last !== undefined) this.machine.finishBatch(batch, last.index);
     if (last !== undefined) putAppliedMarker(batch, this.prefix, last);
     await this.engine.write(batch, { sync: false });
     this.machine.onWritten();

@@ -19,6 +19,7 @@ import { RoundTimes } from '../../../src/shard/transactions/coordinator/round-ti
 import type { LoadedKey } from '../../../src/shard/transactions/job.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { KeyKind, MemoryEngine, type Engine } from '../../../storage/index.js';
+import { expectJournalBetween, JournaledShard } from '../export/journaled-shard.js';
 import { bytes, put, write } from '../support/command-texts.js';
 import { change, commit, drop, expireAt, readPart, round, store, vote } from '../support/parts.js';
 import { Replica } from '../support/replica.js';
@@ -205,6 +206,16 @@ describe('the bulk pieces of a staged round', () => {
       plain.replica.machine.slotState(slot),
     );
     expect(plain.lookups - bulk.lookups).to.equal(elements.length);
+  });
+
+  it('D680: add their elements to the key journal', async () => {
+    const shard = new JournaledShard();
+    await shard.put(['k']);
+    const earlier = await shard.openSnapshot();
+    const pieces = cutElements(1, true);
+    await shard.replica.apply([lock(), ...pieces, ...pieces.map(() => finish())]);
+    expect(await shard.replica.count('k', KeyKind.element)).to.equal(elements.length);
+    await expectJournalBetween(earlier, await shard.openSnapshot());
   });
 
   it('keep the limit on bytes', () => {
