@@ -15,6 +15,7 @@ export interface ShardSnapshot extends Pick<ReleaseViewReply, 'logTimeMs' | 'slo
 /** A slot, with the shard snapshot that the backup reads it from. */
 export interface ChosenSlot<V> {
   readonly metadata: SlotMetadata;
+  readonly state: SlotInView;
   readonly snapshot: V;
 }
 
@@ -51,6 +52,7 @@ export function chooseSnapshotPerSlot<V extends ShardSnapshot>(
     const { logTimeMs } = snapshot;
     chosen.push({
       metadata: { slot, ...pinField, epoch, change, shardSum, logTimeMs },
+      state,
       snapshot,
     });
     return found;

@@ -7,55 +7,31 @@
  * Invariant: if write A was acknowledged before write B was sent, a cut that contains B also
  * contains A, even when they went to different shards.
  */
-import type { RpcMethod } from '../../proto/definitions.js';
-import type { ReadViewReply, ReadViewRequest } from '../../proto/messages.js';
+import type { OpenViewRequest } from '../../proto/messages.js';
 import { hasFeature } from '../config/level.js';
 import { heavyRoundWaitMsMax } from '../config/job-budget.js';
 import { KvError, messageOf } from '../runtime/errors.js';
 import { rpc } from '../wire/rpc.js';
 import { Unhealthy } from '../runtime/command-errors.js';
 import { Backoff } from '../runtime/retry.js';
+import { chooseSnapshotPerSlot, countMissingSlots, type ChosenSlot } from './cut-slots.js';
 import {
-  chooseSnapshotPerSlot,
-  countMissingSlots,
-  type ChosenSlot,
-  type ShardSnapshot,
-} from './cut-slots.js';
-import type { Cut, SlotSource } from './slot-source.js';
-import { SnapshotReader } from './snapshot-reader.js';
+  closeSnapshots,
+  createChangeRequester,
+  createSlotSources,
+  isPermanentError,
+  keepSnapshotsAlive,
+  type ClusterAccess,
+  type OpenSnapshot,
+  type ReplicaChecks,
+} from './open-snapshots.js';
+import type { Cut } from './slot-source.js';
 
-/**
- * The RPCs, timers and randomness that a backup needs. Tests and the simulator supply their own
- * implementation.
- */
-export interface ClusterAccess {
-  /**
-   * Queries the nodes for the client address of each shard's leader. Rejects if a shard has no
-   * reachable leader.
-   */
-  findLeaders(): Promise<{
-    readonly clusterId: string;
-    readonly identity?: string | undefined;
-    readonly clusterLevel: number;
-    readonly leaders: ReadonlyMap<number, string>;
-  }>;
-  /** Sends one RPC to one node. Rejects with KvError. */
-  callNode<Q extends object, R extends object>(
-    address: string,
-    method: RpcMethod<Q, R>,
-    request: Q,
-    options: { readonly timeoutMs: number },
-  ): Promise<R>;
-  sleep(ms: number): Promise<void>;
-  /** Starts a periodic timer, and returns a function that cancels it. */
-  startInterval(ms: number, run: () => void): () => void;
-  /** Returns the wall-clock time in Unix milliseconds. */
-  wallMs(): number;
-  /** Returns a random number in [0, 1). */
-  random(): number;
-}
+export type { ClusterAccess };
 
-const attemptsMax = 3;
+/** `backup run` retries a backup's cut for this long, so that an election causes no alert. */
+export const scheduledRetryMs = 120_000;
+const defaultAttempts = 3;
 const backoffMsMax = 1000;
 /** The pause between two rounds of attempts doubles, because each attempt delays writes. */
 const roundPauseMsMin = 2000;
@@ -70,26 +46,19 @@ const drainTimeoutMs = 4000;
 const releaseTimeoutMs = 10_000;
 /** A successful cut ends within this time after its `takenMs`. */
 export const cutMsMax = openTimeoutMs + releaseTimeoutMs;
-const readTimeoutMs = 30_000;
-const readAttemptsMax = 5;
-/**
- * The keep-alive interval for snapshots. A node closes a snapshot that has been idle for an hour.
- */
-const keepAliveIntervalMs = 60_000;
 
-const permanentErrorCodes: ReadonlySet<string> = new Set([
-  'KV_UNIMPLEMENTED',
-  'KV_FORBIDDEN',
-  'KV_UNAUTHENTICATED',
-  'KV_WRONG_CLUSTER',
-  'KV_DISK_FULL',
-]);
+/** A cut, with the state of each shard and slot that a restore point needs. */
+export interface ClusterCut extends Cut {
+  /** The results of the replica checks, as they were known before the snapshots were opened. */
+  readonly checks: ReplicaChecks | undefined;
+  readonly snapshots: readonly OpenSnapshot[];
+  readonly slots: readonly ChosenSlot<OpenSnapshot>[];
+}
 
-interface OpenSnapshot extends ShardSnapshot {
-  readonly address: string;
-  readonly id: string;
-  /** How long the shard paused its writes for this snapshot. */
-  readonly heldMs: number;
+export interface CutLimits {
+  readonly attemptsMax?: number;
+  /** These fields are sent with the request that opens each snapshot. */
+  readonly view?: Omit<OpenViewRequest, 'shardId'>;
 }
 
 /** A cut has failed for a reason that may pass, such as an election or an overloaded machine. */
@@ -112,15 +81,21 @@ export interface RetryOptions {
 }
 
 /** Repeats `takeClusterSnapshot` with exponential backoff while its failures are transient. */
-export async function retryClusterSnapshot(
+export function retryClusterSnapshot(cluster: ClusterAccess, options: RetryOptions): Promise<Cut> {
+  return retryCut(cluster, options, () => takeClusterSnapshot(cluster, options.perShard));
+}
+
+/** Repeats `take` with exponential backoff while it rejects with TransientCutFailure. */
+export async function retryCut<T>(
   cluster: ClusterAccess,
-  { perShard, retryForMs, pause }: RetryOptions,
-): Promise<Cut> {
+  { retryForMs, pause }: Omit<RetryOptions, 'perShard'>,
+  take: () => Promise<T>,
+): Promise<T> {
   const deadlineMs = cluster.wallMs() + retryForMs;
   const backoff = new Backoff(roundPauseMsMin, roundPauseMsMax);
   for (;;)
     try {
-      return await takeClusterSnapshot(cluster, perShard);
+      return await take();
     } catch (error) {
       const leftMs = deadlineMs - cluster.wallMs();
       if (!(error instanceof TransientCutFailure) || leftMs <= 0) throw error;
@@ -130,19 +105,33 @@ export async function retryClusterSnapshot(
 
 /**
  * Opens a snapshot of every shard. With `perShard`, the snapshots need not form a consistent cut.
- * After three failed attempts, rejects with an Unhealthy error that names the remedy.
+ * After the last failed attempt, rejects with an Unhealthy error that names the remedy.
  */
-export async function takeClusterSnapshot(cluster: ClusterAccess, perShard = false): Promise<Cut> {
+export async function takeClusterSnapshot(
+  cluster: ClusterAccess,
+  perShard = false,
+  { attemptsMax = defaultAttempts, view = {} }: CutLimits = {},
+): Promise<ClusterCut> {
   const snapshots: OpenSnapshot[] = [];
   for (let attempt = 1; ; attempt++) {
-    let failure: Error = createSnapshotError('slots have migrated to a new shard', perShard);
+    let failure: Error = createSnapshotError(
+      'slots have migrated to a new shard',
+      perShard,
+      attempt,
+    );
     let foundLeaders = false;
     try {
-      const { clusterId, identity = '', clusterLevel, leaders } = await cluster.findLeaders();
+      const {
+        clusterId,
+        identity = '',
+        clusterLevel,
+        checks,
+        leaders,
+      } = await cluster.findLeaders();
       foundLeaders = true;
       if (hasFeature(clusterLevel, 'largeCommits')) await drainShards(cluster, leaders);
       const takenMs = cluster.wallMs();
-      snapshots.push(...(await openSnapshots(cluster, leaders, perShard)));
+      snapshots.push(...(await openSnapshots(cluster, leaders, perShard, view)));
       const slots = chooseSnapshotPerSlot(snapshots);
       const missing = countMissingSlots(snapshots, slots ?? []);
       if (slots !== undefined && missing <= 0)
@@ -153,7 +142,11 @@ export async function takeClusterSnapshot(cluster: ClusterAccess, perShard = fal
           cutEndMs: cluster.wallMs(),
           isConsistent: !perShard,
           heldMs: Math.max(...snapshots.map((snapshot) => snapshot.heldMs)),
-          ...createSlotSources(cluster, snapshots, slots),
+          checks,
+          snapshots,
+          slots,
+          sources: createSlotSources(cluster, slots),
+          close: keepSnapshotsAlive(cluster, snapshots),
           ...(hasFeature(clusterLevel, 'incrementalBackups') && {
             requestChanges: createChangeRequester(cluster, slots),
           }),
@@ -169,7 +162,7 @@ export async function takeClusterSnapshot(cluster: ClusterAccess, perShard = fal
           ? createUnsupportedError(error)
           : error;
       }
-      failure = foundLeaders ? createSnapshotError(messageOf(error), perShard) : error;
+      failure = foundLeaders ? createSnapshotError(messageOf(error), perShard, attempt) : error;
     }
     // With `perShard`, snapshots stay open across attempts. A slot that migrated while the
     // snapshots were being opened is then found in an earlier or a later attempt's snapshot.
@@ -205,14 +198,15 @@ async function openSnapshots(
   cluster: ClusterAccess,
   leaders: ReadonlyMap<number, string>,
   perShard: boolean,
+  view: CutLimits['view'],
 ): Promise<readonly OpenSnapshot[]> {
   const opened = await Promise.allSettled(
     Array.from(leaders, async ([shard, address]) => {
-      const request = { shardId: shard };
+      const request = { ...view, shardId: shard };
       const { viewId } = await cluster.callNode(address, rpc.openView, request, {
         timeoutMs: openTimeoutMs,
       });
-      return { shard, address, id: viewId };
+      return { shard, address, id: viewId, isForPoint: view?.forPoint === true };
     }),
   );
   const snapshots = opened.flatMap((each) => (each.status === 'fulfilled' ? [each.value] : []));
@@ -230,8 +224,8 @@ async function openSnapshots(
         );
       // The reply cannot be spread, because a decoded protobuf message keeps its default values in
       // the prototype.
-      const { logTimeMs, slots, untouched, heldMs } = reply;
-      return { ...snapshot, logTimeMs, slots, untouched, heldMs };
+      const { logTimeMs, slots, untouched, heldMs, journal } = reply;
+      return { ...snapshot, logTimeMs, slots, untouched, heldMs, journal };
     });
     return unwrapSettled(await Promise.allSettled(released));
   } catch (error) {
@@ -247,114 +241,6 @@ function unwrapSettled<T>(results: readonly PromiseSettledResult<T>[]): readonly
   });
 }
 
-/**
- * Closes snapshots and ignores failures, because a node eventually closes an idle snapshot itself.
- */
-async function closeSnapshots(
-  cluster: ClusterAccess,
-  snapshots: readonly Pick<OpenSnapshot, 'address' | 'id'>[],
-): Promise<void> {
-  const timeoutMs = openTimeoutMs;
-  await Promise.allSettled(
-    snapshots.map(({ address, id }) =>
-      cluster.callNode(address, rpc.closeView, { viewId: id }, { timeoutMs }),
-    ),
-  );
-}
-
-function createSlotSources(
-  cluster: ClusterAccess,
-  snapshots: readonly OpenSnapshot[],
-  slots: readonly ChosenSlot<OpenSnapshot>[],
-): Pick<Cut, 'sources' | 'close'> {
-  const sources = snapshots.flatMap((snapshot) => {
-    const savedSlots = slots
-      .filter((slot) => slot.snapshot === snapshot)
-      .map(({ metadata }) => metadata);
-    const numbers = savedSlots.map(({ slot }) => slot);
-    const reader = new SnapshotReader(numbers, (slotNumbers, after) =>
-      readSnapshot(cluster, snapshot, rpc.readView, { slots: [...slotNumbers], after }),
-    );
-    return savedSlots.map((metadata): SlotSource => ({
-      metadata,
-      readChunks: () => reader.readChunks(metadata.slot),
-      skip: () => {
-        reader.skip(metadata.slot);
-      },
-    }));
-  });
-  const stop = cluster.startInterval(keepAliveIntervalMs, () => {
-    for (const snapshot of snapshots)
-      // A failed keep-alive is ignored: if the snapshot is gone, the next read of one of its slots
-      // reports the error.
-      readSnapshot(cluster, snapshot, rpc.readView, { slots: [], after: new Uint8Array() }).catch(
-        () => undefined,
-      );
-  });
-  return {
-    sources: sources.sort((a, b) => a.metadata.slot - b.metadata.slot),
-    close: async () => {
-      stop();
-      await closeSnapshots(cluster, snapshots);
-    },
-  };
-}
-
-function createChangeRequester(
-  cluster: ClusterAccess,
-  slots: readonly ChosenSlot<OpenSnapshot>[],
-): NonNullable<Cut['requestChanges']> {
-  const sinceBySlot = new Map<number, number>();
-  const readers = new Map<number, SnapshotReader>();
-  for (const snapshot of new Set(slots.map((slot) => slot.snapshot))) {
-    const reader = new SnapshotReader([], (numbers, after) => {
-      const since = numbers.map((slot) => sinceBySlot.get(slot) ?? 0);
-      return readSnapshot(cluster, snapshot, rpc.readChanges, {
-        slots: [...numbers],
-        after,
-        since,
-      });
-    });
-    for (const slot of slots)
-      if (slot.snapshot === snapshot) readers.set(slot.metadata.slot, reader);
-  }
-  return (slot, since) => {
-    const reader = readers.get(slot);
-    if (reader === undefined) throw new Error(`slot ${slot} is not in the cut`);
-    sinceBySlot.set(slot, since);
-    reader.add(slot);
-    return reader.readChunks(slot);
-  };
-}
-
-/** Reads from a snapshot, and retries after transient errors such as a lost reply. */
-async function readSnapshot<Q extends ReadViewRequest>(
-  cluster: ClusterAccess,
-  { address, id, shard }: OpenSnapshot,
-  method: RpcMethod<Q, ReadViewReply>,
-  request: Omit<Q, 'viewId'>,
-): Promise<ReadViewReply> {
-  for (let attempt = 1; ; attempt++)
-    try {
-      const fullRequest = { ...request, viewId: id } as Q;
-      return await cluster.callNode(address, method, fullRequest, {
-        timeoutMs: readTimeoutMs,
-      });
-    } catch (error) {
-      const isSnapshotClosed = error instanceof KvError && error.code === 'KV_INVALID';
-      if (isSnapshotClosed || isPermanentError(error) || attempt === readAttemptsMax)
-        throw new Unhealthy(`shard ${shard} at ${address}: ${messageOf(error)}`, {
-          cause: error,
-        });
-      await cluster.sleep(backoffMsMax * attempt);
-    }
-}
-
-/** Returns true for errors that a retry cannot fix. */
-function isPermanentError(error: unknown): boolean {
-  return error instanceof KvError && permanentErrorCodes.has(error.code);
-}
-
 function createUnsupportedError(cause: KvError): Unhealthy {
   return new Unhealthy(
     `a node runs a version without backup support (${cause.message}): install this version on every node; ` +
@@ -363,12 +249,13 @@ function createUnsupportedError(cause: KvError): Unhealthy {
   );
 }
 
-function createSnapshotError(reason: string, perShard: boolean): Unhealthy {
+function createSnapshotError(reason: string, perShard: boolean, attempts: number): Unhealthy {
+  const when = attempts === 1 ? ',' : ` in ${attempts} attempts, the last time`;
   const alternatives = perShard
     ? ''
     : ', run this command closer to the nodes, or use --per-shard, which takes an independent snapshot of each shard';
   return new TransientCutFailure(
-    `no snapshot of the cluster could be taken in ${attemptsMax} attempts, the last time because ${reason}`,
+    `no snapshot of the cluster could be taken${when} because ${reason}`,
     `try again when its leaders are stable (quorate cluster check)${alternatives}`,
   );
 }

@@ -1,7 +1,8 @@
 /**
  * Decides what `quorate backup run` does next. When the newest backup is older than the interval,
  * a round scrubs the repository, takes a backup, prunes, and reports to the cluster. The repository
- * is the only durable state, so the process can be killed at any point.
+ * is the only durable state, so the process can be killed at any time. With restore points, a
+ * backup uses the cut of a point, and is also due whenever the points cannot continue without one.
  */
 import type { RecordBackupRequest } from '../../proto/messages.js';
 import { UsageError } from '../runtime/command-errors.js';
@@ -11,6 +12,11 @@ import { attemptLeaseMs, readLeaseState } from './attempt.js';
 import type { Manifest } from './manifest.js';
 import { pruneBackups, sweepLeftovers, type PruneResult } from './prune.js';
 import type { BackupRepository, RepositoryHealth } from './repository.js';
+import type { PointRecorder } from './recording/point-recorder.js';
+import type { PointCluster } from './recording/take-point.js';
+import { crossCheck } from './retention/cross-check.js';
+import { assessPoints } from './retention/point-health.js';
+import type { Cut } from './slot-source.js';
 import { scrubRepository, type ScrubResult } from './scrub.js';
 import type { WriteOptions, WrittenBackup } from './write-backup.js';
 
@@ -22,9 +28,14 @@ const retryMsMin = 5000;
 const pauseMsMax = 15 * 60_000;
 
 /** The connection to the cluster that one round uses. */
-export interface ScheduledCluster {
+export interface ScheduledCluster extends PointCluster {
   readonly identity: string | undefined;
-  takeBackup(repository: BackupRepository, options: WriteOptions): Promise<WrittenBackup>;
+  /** Writes a backup of `cut`, or else of a new cut, and closes that cut. */
+  takeBackup(
+    repository: BackupRepository,
+    options: WriteOptions,
+    cut?: Cut,
+  ): Promise<WrittenBackup>;
   report(request: RecordBackupRequest): Promise<void>;
 }
 
@@ -32,6 +43,8 @@ export interface SchedulerOptions {
   readonly intervalMs: number;
   readonly keep: number;
   readonly keepDaily: number;
+  /** The recorder of restore points, unless they are off. */
+  readonly points?: PointRecorder | undefined;
   readonly signal: AbortSignal;
   /** Connects for one round. Each round connects anew, which picks up renewed certificates. */
   readonly withCluster: (run: (cluster: ScheduledCluster) => Promise<void>) => Promise<void>;
@@ -57,6 +70,10 @@ export class BackupScheduler {
   /** The name of this process's last attempt, whose marker an outage may have left behind. */
   private lastAttempt: string | undefined;
   private mayPrune = false;
+  /** Why the last round failed, or '' if it succeeded. Every report repeats this text. */
+  private failure = '';
+  /** Describes the damage to retained restore points, if there is any. */
+  private pointDamage: string | undefined;
   private hasAnnounced = false;
   private retryMs = retryMsMin;
 
@@ -69,11 +86,12 @@ export class BackupScheduler {
    * for a failure that no retry can fix, such as a repository of another cluster.
    */
   async runRound(): Promise<number> {
-    const { withCluster, intervalMs, signal, warn } = this.options;
+    const { withCluster, intervalMs, points, signal, warn } = this.options;
     try {
       await withCluster((cluster) => this.workAndReport(cluster));
       this.retryMs = retryMsMin;
-      return Math.min(this.computeWaitMs(), pauseMsMax);
+      const pointWaitMs = points?.needsBackup === true ? retryMsMin : Infinity;
+      return Math.min(this.computeWaitMs(), pointWaitMs, pauseMsMax);
     } catch (error) {
       if (signal.aborted) return 0;
       if (error instanceof UsageError) throw error;
@@ -90,23 +108,26 @@ export class BackupScheduler {
   private async workAndReport(cluster: ScheduledCluster): Promise<void> {
     // A failed report is only a warning here, so that backups go on while the metadata group, which
     // receives the reports, has no quorum.
-    const tryReport = (failure: string): Promise<void> =>
-      this.report(cluster, failure).catch((error: unknown) => {
+    const tryReport = (): Promise<void> =>
+      this.report(cluster).catch((error: unknown) => {
         this.options.warn(`warning: the cluster did not get the report: ${messageOf(error)}`);
       });
     // The cluster must expect backups even if the first access to the repository never returns.
-    if (!this.hasAnnounced) await tryReport('');
+    if (!this.hasAnnounced) await tryReport();
     try {
       await this.doDueWork(cluster);
     } catch (error) {
-      if (!this.options.signal.aborted) await tryReport(messageOf(error));
+      if (this.options.signal.aborted) throw error;
+      this.failure = messageOf(error);
+      await tryReport();
       throw error;
     }
-    await this.report(cluster, '');
+    this.failure = '';
+    await this.report(cluster);
   }
 
   private async doDueWork(cluster: ScheduledCluster): Promise<void> {
-    const { openRepository, keep, keepDaily, onPruned } = this.options;
+    const { openRepository, keep, keepDaily, points, onPruned } = this.options;
     const repository = await openRepository();
     const lastName = (await repository.listCompleteBackups()).at(-1);
     const intact = await repository.findNewestIntact();
@@ -117,7 +138,8 @@ export class BackupScheduler {
     const isLastIntact = intact?.name === lastName;
     const isLastGood = isLastIntact && intact?.damage === undefined;
     this.latest = isLastGood && newest?.identity === cluster.identity ? newest : undefined;
-    if (this.computeWaitMs() === 0) {
+    await this.surveyPoints(repository);
+    if (this.computeWaitMs() === 0 || points?.needsBackup === true) {
       const isForeign = newest?.identity !== undefined && newest.identity !== cluster.identity;
       if (this.mayHaveLeftovers && !isForeign) await this.sweep(repository);
       await this.backUp(cluster, repository, newest, isLastIntact);
@@ -132,6 +154,24 @@ export class BackupScheduler {
     }
     this.mayPrune = false;
     if (this.health.damaged.length > 0) this.health = await repository.assessBackups();
+    await this.surveyPoints(repository);
+  }
+
+  /** A failed survey is only a warning, because backups must go on while the points cannot be read. */
+  private async surveyPoints(repository: BackupRepository): Promise<void> {
+    const { points } = this.options;
+    if (points === undefined) return;
+    try {
+      this.pointDamage = (await assessPoints(repository)).damage;
+      await points.survey(repository);
+    } catch (error) {
+      this.warnOrRethrow('the restore points cannot be checked', error);
+    }
+  }
+
+  private warnOrRethrow(problem: string, error: unknown): void {
+    if (error instanceof UsageError || this.options.signal.aborted) throw error;
+    this.options.warn(`warning: ${problem}: ${messageOf(error)}`);
   }
 
   /**
@@ -139,15 +179,14 @@ export class BackupScheduler {
    * That delays the next backup, so a process in a crash loop cannot fill the repository (D562).
    */
   private async sweep(repository: BackupRepository): Promise<void> {
-    const { onPruned, warn } = this.options;
+    const { onPruned } = this.options;
     if (this.lastAttempt !== undefined) await repository.removeInProgressMarker(this.lastAttempt);
     let result: PruneResult;
     try {
       result = await sweepLeftovers(repository);
     } catch (error) {
-      if (error instanceof UsageError) throw error;
       // Backups must continue even if a manifest is damaged, or the credentials forbid deletion.
-      warn(`warning: unused files cannot be removed: ${messageOf(error)}`);
+      this.warnOrRethrow('unused files cannot be removed', error);
       return;
     }
     onPruned(result);
@@ -175,7 +214,7 @@ export class BackupScheduler {
     const { hasNewFailure, untilMs } = this.scrub;
     const existing = await repository.listCompleteBackups();
     this.mayHaveLeftovers = true;
-    const { manifest, unreadablePacks } = await cluster.takeBackup(repository, {
+    const { manifest, unreadablePacks } = await this.takeBackup(cluster, repository, {
       since: hasNewFailure || !isLastIntact ? undefined : 'latest',
       scrubbedUntilMs: untilMs,
       damagedBackups: (newest?.damagedBackups ?? []).filter((name) => existing.includes(name)),
@@ -188,6 +227,32 @@ export class BackupScheduler {
     this.mayHaveLeftovers = false;
     this.mayPrune = true;
     if (unreadablePacks.length > 0) this.health = await repository.assessBackups();
+    if (manifest.point !== undefined) await crossCheck(repository, manifest, signal);
+  }
+
+  private async takeBackup(
+    cluster: ScheduledCluster,
+    repository: BackupRepository,
+    options: WriteOptions,
+  ): Promise<WrittenBackup> {
+    const { points } = this.options;
+    const point = await points?.beginBackup(cluster, repository).catch((error: unknown) => {
+      // A backup that is due by the schedule is taken even if its point cannot be stored (D706).
+      if (this.computeWaitMs() > 0) throw error;
+      this.warnOrRethrow('this backup gets no restore point', error);
+      return undefined;
+    });
+    try {
+      const written = await cluster.takeBackup(
+        repository,
+        { ...options, ...point?.options },
+        point?.cut,
+      );
+      await this.surveyPoints(repository);
+      return written;
+    } finally {
+      points?.endBackup();
+    }
   }
 
   /**
@@ -200,7 +265,10 @@ export class BackupScheduler {
     return ageMs < 0 ? 0 : Math.max(0, this.options.intervalMs - ageMs);
   }
 
-  private async report(cluster: ScheduledCluster, failure: string): Promise<void> {
+  /** Sends the state of both backups and points, because each report replaces the previous one. */
+  async report(cluster: ScheduledCluster): Promise<void> {
+    const { points } = this.options;
+    const failure = [this.failure, this.pointDamage].filter(Boolean).join('; ');
     const { lastGood, damaged } = this.health;
     const own = lastGood?.identity === cluster.identity ? lastGood : undefined;
     await cluster.report({
@@ -208,6 +276,7 @@ export class BackupScheduler {
       takenMs: own?.takenMs ?? 0,
       intervalMs: this.options.intervalMs,
       failure: encodeBackupFailure(damaged, failure, own !== undefined),
+      ...points?.describe(cluster.identity),
     });
     this.hasAnnounced = true;
   }

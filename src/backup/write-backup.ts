@@ -181,6 +181,13 @@ async function readBaseManifest(
   );
 }
 
+/** Rejects with UsageError if the repository holds another cluster's backups, or unrelated files. */
+export async function requireOwnRepository(repository: BackupRepository, cut: Cut): Promise<void> {
+  if ((await repository.listCompleteBackups()).length === 0)
+    await repository.rejectUnrelatedFiles();
+  else await readBaseManifest(repository, cut, {});
+}
+
 /** A changed slot whose chain gets another increment. */
 interface ChainExtension {
   readonly source: SlotSource;
@@ -521,7 +528,7 @@ class BackupWriter {
   }
 }
 
-function toManifestEntry({
+export function toManifestEntry({
   slot,
   pin,
   epoch,

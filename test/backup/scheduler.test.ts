@@ -14,6 +14,7 @@ import { verifyBackup } from '../../src/backup/verify.js';
 import { writeBackup } from '../../src/backup/write-backup.js';
 import { createFakeCut, createStringRecord } from './support/fake-cut.js';
 import { MemoryStore } from './support/memory-store.js';
+import { WithoutPoints } from './support/without-points.js';
 
 const hourMs = 3_600_000;
 const startMs = Date.UTC(2026, 0, 1);
@@ -23,7 +24,7 @@ const slots = Array.from({ length: 40 }, (_, slot) => ({
 }));
 
 /** A cluster whose data never changes, with its repository and a manual clock. Each slot gets its own pack. */
-class Site implements ScheduledCluster {
+class Site extends WithoutPoints implements ScheduledCluster {
   readonly store = new MemoryStore();
   readonly repository = new BackupRepository(this.store, () => undefined);
   readonly reports: RecordBackupRequest[] = [];

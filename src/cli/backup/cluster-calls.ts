@@ -1,5 +1,5 @@
 /**
- * Implements the ClusterAccess interface for `quorate backup create`, with a real client and real
+ * Implements the ClusterAccess interface for the backup commands, with a real client and real
  * timers.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -7,13 +7,15 @@ import type { QuorateClient } from '../../client/index.js';
 import { decodeClusterLevel } from '../../config/level.js';
 import { fetchVoterOverview } from '../cluster/cluster-overview.js';
 import { TransientCutFailure, type ClusterAccess } from '../../backup/cut.js';
+import type { ReplicaChecks } from '../../backup/open-snapshots.js';
+import type { ClusterOverview } from '../../overview/overview.js';
 import { processClock } from '../../runtime/clock.js';
 
-export function createClusterAccess(client: QuorateClient): ClusterAccess {
+export function createClusterAccess(client: QuorateClient, signal?: AbortSignal): ClusterAccess {
   return {
     findLeaders: () => findShardLeaders(client),
     callNode: (address, method, request, options) => client.at(address, method, request, options),
-    sleep: (ms) => sleep(ms),
+    sleep: (ms) => sleep(ms, undefined, { signal }),
     startInterval: (ms, run) => processClock.every(ms, run),
     wallMs: () => Date.now(),
     random: () => Math.random(),
@@ -22,12 +24,21 @@ export function createClusterAccess(client: QuorateClient): ClusterAccess {
 
 /** Returns the last time at which a replica was known to be damaged, in Unix milliseconds, or 0. */
 export async function fetchLastDamageMs(client: QuorateClient): Promise<number> {
-  const { nodes } = await fetchVoterOverview(client);
-  return Math.max(0, ...nodes.map(({ reply }) => reply?.lastDamageMs ?? 0));
+  return summarizeChecks(await fetchVoterOverview(client)).lastDamageMs;
+}
+
+function summarizeChecks({ nodes }: Pick<ClusterOverview, 'nodes'>): ReplicaChecks {
+  const status = nodes.find(({ reply }) => reply?.verification)?.reply?.verification;
+  const isClean =
+    status?.uncheckedGroups === 0 && status.findings.every(({ state }) => state === 'resolved');
+  return {
+    lastDamageMs: Math.max(0, ...nodes.map(({ reply }) => reply?.lastDamageMs ?? 0)),
+    checkedMs: isClean ? Math.max(0, Date.now() - status.oldestCheckAgeMs) : undefined,
+  };
 }
 
 async function findShardLeaders(client: QuorateClient): ReturnType<ClusterAccess['findLeaders']> {
-  const { topology, groups } = await fetchVoterOverview(client);
+  const { topology, groups, nodes } = await fetchVoterOverview(client);
   const addresses = new Map(topology.nodes.map((node) => [node.nodeId, node.clientAddress]));
   const leaders = new Map<number, string>();
   for (const { id, name, leader, problem } of groups.slice(1)) {
@@ -39,6 +50,7 @@ async function findShardLeaders(client: QuorateClient): ReturnType<ClusterAccess
     clusterId: topology.clusterId,
     identity: topology.identity,
     clusterLevel: decodeClusterLevel(topology.level),
+    checks: summarizeChecks({ nodes }),
     leaders,
   };
 }

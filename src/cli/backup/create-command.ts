@@ -8,6 +8,7 @@ import { startProgressBar } from '../terminal.js';
 import { createClusterAccess, fetchLastDamageMs } from './cluster-calls.js';
 import { configurationSchema, type Configuration } from '../../backup/configuration.js';
 import type { BackupRepository } from '../../backup/repository.js';
+import type { Cut } from '../../backup/slot-source.js';
 import { decodeClusterLevel, hasFeature } from '../../config/level.js';
 import { retryClusterSnapshot } from '../../backup/cut.js';
 import { writeMetricsFile } from '../../backup/metrics-file.js';
@@ -68,6 +69,16 @@ export async function takeBackup(
       return sleep(ms, undefined, { signal });
     },
   });
+  return backUpCut(client, repository, cut, options);
+}
+
+/** Writes the backup of a cut, closes the cut, and prints the result. */
+export async function backUpCut(
+  client: QuorateClient,
+  repository: BackupRepository,
+  cut: Cut,
+  options: TakeOptions,
+): Promise<WrittenBackup> {
   const bar = process.stderr.isTTY
     ? startProgressBar(cut.sources.length, progressBarOptions)
     : undefined;
@@ -75,7 +86,7 @@ export async function takeBackup(
   try {
     written = await writeBackup(repository, cut, {
       ...options,
-      configuration: await fetchConfiguration(client),
+      configuration: options.configuration ?? (await fetchConfiguration(client)),
       lastDamageMs: options.since === undefined ? 0 : await fetchLastDamageMs(client),
       onProgress: ({ slots }) => bar?.update(slots),
     });
@@ -87,7 +98,9 @@ export async function takeBackup(
   return written;
 }
 
-async function fetchConfiguration(client: QuorateClient): Promise<Configuration | undefined> {
+export async function fetchConfiguration(
+  client: QuorateClient,
+): Promise<Configuration | undefined> {
   const { level } = await client.topology();
   if (!hasFeature(decodeClusterLevel(level), 'backupMetadata')) return undefined;
   return configurationSchema.parse(JSON.parse((await client.backupConfiguration()).document));

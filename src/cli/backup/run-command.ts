@@ -1,48 +1,62 @@
 /** Implements `quorate backup run`, which takes backups on a schedule, and `quorate backup unschedule`. */
 import { stat } from 'node:fs/promises';
 import type { BackupRepository } from '../../backup/repository.js';
-import { BackupScheduler, type ScheduledCluster } from '../../backup/scheduler.js';
+import { scheduledRetryMs } from '../../backup/cut.js';
+import { runScheduleLoops } from '../../backup/schedule-loops.js';
+import type { ScheduledCluster } from '../../backup/scheduler.js';
 import { DirectoryStore } from '../../backup/stores/store.js';
 import type { QuorateClient } from '../../client/index.js';
-import { decodeClusterLevel, hasFeature } from '../../config/level.js';
+import { decodeClusterLevel, featureTable, hasFeature } from '../../config/level.js';
 import { fetchTopology } from '../cluster/cluster-overview.js';
 import { parseDurationMs } from '../duration.js';
 import { withClient, type ClientFlags } from '../options.js';
-import { formatDuration, printJson } from '../output.js';
+import { formatDuration, printJson, UsageError } from '../output.js';
 import { processClock } from '../../runtime/clock.js';
-import { sleep } from '../../runtime/waits.js';
-import { parseRate, takeBackup, withAbortOnSignal, type TakeOptions } from './create-command.js';
+import { createClusterAccess } from './cluster-calls.js';
+import {
+  backUpCut,
+  fetchConfiguration,
+  parseRate,
+  takeBackup,
+  withAbortOnSignal,
+  type TakeOptions,
+} from './create-command.js';
 import { parseRetention, printPruneResult, type RetentionFlags } from './prune-command.js';
 import { openRepository } from './repository-commands.js';
 
-/**
- * A failed cut (the snapshot of all shards) is retried for this long before it is reported, so that
- * an election causes no alert.
- */
-const cutRetryMs = 120_000;
+const intervalRange = { unit: 's', min: 1, max: 604_800 } as const;
 
 export interface RunFlags extends ClientFlags, RetentionFlags {
   readonly every: string;
+  readonly pointEvery?: string;
   readonly rate?: string;
 }
 
 export async function runSchedule(path: string, flags: RunFlags): Promise<void> {
   const { output } = flags;
-  const intervalMs = parseDurationMs('--every', flags.every, { unit: 's', min: 1, max: 604_800 });
+  const intervalMs = parseDurationMs('--every', flags.every, intervalRange);
+  const pointIntervalMs = parsePointInterval(flags, intervalMs);
   const retention = parseRetention(flags);
-  const options = { output, bytesPerSecond: parseRate(flags.rate), retryForMs: cutRetryMs };
+  const options = { output, bytesPerSecond: parseRate(flags.rate), retryForMs: scheduledRetryMs };
   // With JSON output, standard output has one object for each backup, and nothing else.
   const log = output === 'json' ? console.error : console.log;
   await withAbortOnSignal(async (signal) => {
-    log(`backing up to ${path} every ${formatDuration(intervalMs)}`);
-    const scheduler = new BackupScheduler({
+    const points =
+      pointIntervalMs === undefined
+        ? ''
+        : `, with a restore point every ${formatDuration(pointIntervalMs)}`;
+    log(`backing up to ${path} every ${formatDuration(intervalMs)}${points}`);
+    await runScheduleLoops({
       ...retention,
       intervalMs,
+      pointIntervalMs,
       signal,
       withCluster: (run) =>
-        withClient(flags, async (client) => run(await connectCluster(client, options))),
+        withClient(flags, async (client) =>
+          run(await connectCluster(client, flags, { ...options, signal })),
+        ),
       openRepository: () => openExistingRepository(path, signal),
-      wallMs: () => Date.now(),
+      clock: processClock,
       onScrubbed: ({ packsRead }) => {
         if (packsRead > 0) log(`${packsRead} files of earlier backups checked`);
       },
@@ -51,20 +65,41 @@ export async function runSchedule(path: string, flags: RunFlags): Promise<void> 
       },
       warn: console.error,
     });
-    while (!signal.aborted) await sleep(processClock, await scheduler.runRound(), signal);
   });
   log('stopped; if no more backups are wanted, run quorate backup unschedule');
 }
 
+function parsePointInterval(
+  { pointEvery, every }: RunFlags,
+  backupIntervalMs: number,
+): number | undefined {
+  if (pointEvery === undefined) return undefined;
+  const intervalMs = parseDurationMs('--point-every', pointEvery, intervalRange);
+  if (intervalMs <= backupIntervalMs) return intervalMs;
+  throw new UsageError(
+    `--point-every ${pointEvery} is longer than --every ${every}: choose a shorter time, such as 10s`,
+  );
+}
+
 async function connectCluster(
   client: QuorateClient,
+  { pointEvery }: RunFlags,
   options: TakeOptions,
 ): Promise<ScheduledCluster> {
   const { identity, level } = await fetchTopology(client);
+  if (pointEvery !== undefined && !hasFeature(decodeClusterLevel(level), 'restorePoints'))
+    throw new UsageError(
+      `restore points need cluster level ${featureTable.restorePoints.level}, and this cluster has level ` +
+        `${decodeClusterLevel(level)}: run quorate cluster upgrade, or omit --point-every`,
+    );
   const acceptsReports = hasFeature(decodeClusterLevel(level), 'backupMetadata');
   return {
     identity: identity === '' ? undefined : identity,
-    takeBackup: (repository, writeOptions) => {
+    access: createClusterAccess(client, options.signal),
+    fetchConfiguration: () => fetchConfiguration(client),
+    takeBackup: (repository, writeOptions, cut) => {
+      if (cut !== undefined)
+        return backUpCut(client, repository, cut, { ...options, ...writeOptions });
       if (!acceptsReports)
         console.error(
           'warning: until quorate cluster upgrade, the cluster reports no missed backup, and backups hold no settings or users',

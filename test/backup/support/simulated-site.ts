@@ -10,12 +10,13 @@ import { ManualClock } from '../../support/manual-clock.js';
 import { seededBytes } from '../../support/seeded-random.js';
 import { createFakeCutWithChanges, createStringRecord } from './fake-cut.js';
 import { MemoryStore } from './memory-store.js';
+import { WithoutPoints } from './without-points.js';
 
 export const intervalMs = 8 * 3_600_000;
 export const keep = 2;
 const sizes = { packBytesMax: 32_768, blockBytes: 2048 };
 
-export class SimulatedSite implements ScheduledCluster {
+export class SimulatedSite extends WithoutPoints implements ScheduledCluster {
   readonly identity = 'made/1';
   readonly clock = new ManualClock();
   readonly store = new MemoryStore();
