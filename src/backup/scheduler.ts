@@ -74,6 +74,7 @@ export class BackupScheduler {
   private failure = '';
   /** Describes the damage to retained restore points, if there is any. */
   private pointDamage: string | undefined;
+  private crossCheckFailure = '';
   private hasAnnounced = false;
   private retryMs = retryMsMin;
 
@@ -227,7 +228,19 @@ export class BackupScheduler {
     this.mayHaveLeftovers = false;
     this.mayPrune = true;
     if (unreadablePacks.length > 0) this.health = await repository.assessBackups();
-    if (manifest.point !== undefined) await crossCheck(repository, manifest, signal);
+    if (manifest.point !== undefined) await this.crossCheck(repository, manifest);
+  }
+
+  /** A cross-check that cannot be completed is reported until the next one, but delays no prune. */
+  private async crossCheck(repository: BackupRepository, manifest: Manifest): Promise<void> {
+    try {
+      await crossCheck(repository, manifest, this.options.signal);
+      this.crossCheckFailure = '';
+    } catch (error) {
+      const problem = 'the restore points cannot be compared with the backup';
+      this.warnOrRethrow(problem, error);
+      this.crossCheckFailure = `${problem}: ${messageOf(error)}`;
+    }
   }
 
   private async takeBackup(
@@ -268,7 +281,9 @@ export class BackupScheduler {
   /** Sends the state of both backups and points, because each report replaces the previous one. */
   async report(cluster: ScheduledCluster): Promise<void> {
     const { points } = this.options;
-    const failure = [this.failure, this.pointDamage].filter(Boolean).join('; ');
+    const failure = [this.failure, this.pointDamage, this.crossCheckFailure]
+      .filter(Boolean)
+      .join('; ');
     const { lastGood, damaged } = this.health;
     const own = lastGood?.identity === cluster.identity ? lastGood : undefined;
     await cluster.report({

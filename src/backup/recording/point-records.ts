@@ -33,7 +33,8 @@ const copiedShareMax = 0.25;
  * copy the same slots again, which would fill the repository.
  */
 const unjournaledBytesMax = 16 * MiB;
-const concurrentShards = 8;
+/** Each journal that is being read holds several MiB on its node. */
+const concurrentShards = 4;
 
 export interface PointRecords {
   readonly runs: WrittenRuns;
