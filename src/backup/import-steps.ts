@@ -52,7 +52,7 @@ export async function sendSteps(
     encodeStep(writer, step);
     return writer.finish();
   });
-  const { states } = await client.stepMigration({ shardId, steps: encoded, slots });
+  const { states } = await client.stepMigration({ shardId, steps: encoded, slots: [...slots] });
   return states.map(decodeSlotState);
 }
 

@@ -8,7 +8,7 @@ import type { InitClusterRequest, TopologyReply } from '../../proto/messages.js'
 import { KvError, type QuorateClient } from '../client/index.js';
 import { decodeClusterLevel, featureTable } from '../config/level.js';
 import { MiB } from '../runtime/bytes.js';
-import { groupBy, sumBy } from '../runtime/collections.js';
+import { groupBy, splitIntoChunks, sumBy } from '../runtime/collections.js';
 import { slotCount, type Slot } from '../slots/slot.js';
 import { UsageError } from '../runtime/command-errors.js';
 import type { BackupRepository } from './repository.js';
@@ -67,22 +67,33 @@ export async function restoreBackup(
     for (const { totals } of done) bytes += totals.bytes;
     options.onProgress?.({ slots, bytes });
   };
-  const batches = topology.shards.flatMap(({ shardId }) => {
-    const own = topology.slots.filter((range) => range.shardId === shardId);
-    const shardSlots = own.flatMap(({ first, last }) => homes.slice(first, last + 1));
-    return Array.from({ length: Math.ceil(shardSlots.length / slotsPerBatch) }, (_, n) => ({
-      shardId,
-      n,
-      homes: shardSlots.slice(n * slotsPerBatch, (n + 1) * slotsPerBatch),
-    }));
-  });
-  // Interleave the batches of the shards, so that all shards import concurrently.
-  const interleaved = batches.toSorted((a, b) => a.n - b.n);
-  await runWorkers(concurrentBatches, interleaved, async (own) => {
-    for (const { shardId, homes: some } of own)
-      await new ShardImport({ client, shardId, level, repository, manifest, onDone }).run(some);
-  });
+  await forEachSlotBatch(topology, homes, (shardId, batch) =>
+    new ShardImport({ client, shardId, level, repository, manifest, onDone }).run(batch),
+  );
   return topology;
+}
+
+/** Divides the slots into batches that each belong to one shard, and runs several batches at a time. */
+export function forEachSlotBatch<T extends { readonly slot: Slot }>(
+  topology: TopologyReply,
+  slots: readonly T[],
+  run: (shardId: number, batch: readonly T[]) => Promise<void>,
+): Promise<void> {
+  const owners = new Uint32Array(slotCount);
+  for (const { shardId, first, last } of topology.slots) owners.fill(shardId, first, last + 1);
+  const byShard = groupBy(slots, ({ slot }) => owners[slot]);
+  const batches = topology.shards.flatMap(({ shardId }) =>
+    Array.from(splitIntoChunks(byShard.get(shardId) ?? [], slotsPerBatch), (batch, n) => ({
+      shardId,
+      batch,
+      n,
+    })),
+  );
+  // The batches of the shards are interleaved, so that all shards work concurrently.
+  const interleaved = batches.toSorted((a, b) => a.n - b.n);
+  return runWorkers(concurrentBatches, interleaved, async (own) => {
+    for (const { shardId, batch } of own) await run(shardId, batch);
+  });
 }
 
 /**
@@ -92,13 +103,23 @@ export async function restoreBackup(
 export async function createCluster(
   client: QuorateClient,
   manifest: Manifest,
-  { endpoints, shards, replicas }: RestoreOptions,
+  options: RestoreOptions,
 ): Promise<TopologyReply> {
+  const layout = await planCluster(client, manifest, options);
+  return initCluster(client, { ...layout, restoring: manifest.id });
+}
+
+/** Returns the layout of a new cluster for a backup. Rejects with UsageError if the nodes have its cluster id. */
+export async function planCluster(
+  client: Pick<QuorateClient, 'status'>,
+  manifest: Manifest,
+  { endpoints, shards, replicas }: RestoreOptions,
+): Promise<InitClusterRequest> {
   await rejectSameClusterId(client, manifest, endpoints);
   const bytes = sumBy(manifest.slots, (slot) => slot.bytes);
   const autoShardsMin = Math.max(1, Math.ceil(bytes / autoShardBytesMax));
   const count = shards === 'auto' ? { shards: 0, autoShardsMin } : { shards };
-  return initCluster(client, { ...count, replicas, restoring: manifest.id });
+  return { ...count, replicas };
 }
 
 /**
@@ -129,7 +150,7 @@ async function initCluster(
  * cluster would mistake the new one for it.
  */
 async function rejectSameClusterId(
-  client: QuorateClient,
+  client: Pick<QuorateClient, 'status'>,
   { clusterId }: Manifest,
   endpoints: readonly string[],
 ): Promise<void> {
@@ -149,7 +170,7 @@ async function rejectSameClusterId(
  * Returns the data to import for each hash slot. Pinned keys, which had slots of their own, go back
  * into their hash slot.
  */
-function groupByHashSlot({ slots }: Manifest): readonly HashSlotData[] {
+export function groupByHashSlot({ slots }: Manifest): readonly HashSlotData[] {
   const groups = groupBy(slots, findHashSlot);
   return Array.from({ length: slotCount }, (_, slot) => {
     const parts = groups.get(slot) ?? [];

@@ -110,6 +110,11 @@ const commands: readonly LazyCommand[] = [
     load: async () => (await import('./backup/backup-commands.js')).backupCommand(),
   },
   {
+    name: 'standby',
+    summary: 'keep a second cluster up to date from restore points, and promote it',
+    load: async () => (await import('./standby/standby-commands.js')).standbyCommand(),
+  },
+  {
     name: 'recover',
     summary: 'recover Raft groups that have permanently lost their quorum',
     load: async () => (await import('./cluster/recover-command.js')).recoverCommand(),

@@ -59,18 +59,20 @@ export function parseLayout(flags: LayoutFlags): RestoreOptions {
 export async function enablePermissions(
   flags: ClientFlags,
   createCluster: (client: QuorateClient) => Promise<unknown>,
+  { isService = false } = {},
 ): Promise<CreatedToken | undefined> {
   const { tls } = readCredentials(flags);
   if (typeof tls !== 'string') return undefined;
+  const user = readCertificateUser(tls);
   const first = await withClient(flags, async (client) => {
     await createCluster(client);
-    return bootstrapPermissionsIfEmpty(client, readCertificateUser(tls) ?? 'admin', {
+    return bootstrapPermissionsIfEmpty(client, user ?? 'admin', {
       evenWithTokens: true,
     });
   });
   // The token is printed immediately, because a user without a certificate needs it to continue an
-  // interrupted command.
-  if (first !== undefined)
+  // interrupted command. A service prints it only for such a user, because its output goes to a log.
+  if (first !== undefined && !(isService && user !== undefined))
     (flags.output === 'json' ? console.error : console.log)(formatAdminTokenNotice(first));
   return first;
 }

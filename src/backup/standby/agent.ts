@@ -1,0 +1,131 @@
+/** Runs the loop of `quorate standby follow`, which polls for restore points and reports its state. */
+import type { StandbyInfo, TopologyReply } from '../../../proto/messages.js';
+import { KvError, type QuorateClient } from '../../client/index.js';
+import { toReportLine } from '../../overview/backup-report.js';
+import { UsageError } from '../../runtime/command-errors.js';
+import { messageOf } from '../../runtime/errors.js';
+import { Backoff } from '../../runtime/retry.js';
+import { PeriodicTask } from '../../runtime/tasks.js';
+import { sleep } from '../../runtime/waits.js';
+import type { BackupRepository } from '../repository.js';
+import { planCluster, type RestoreOptions } from '../restore.js';
+import { Follower, type FollowerOptions } from './follower.js';
+import { findNewestBase, noLimit, StandbySource } from './source.js';
+
+/** The cluster warns about an agent that has not reported for several of these intervals. */
+const reportIntervalMs = 20_000;
+const pollsPerInterval = 5;
+const pollMsMax = 2000;
+const firstRetryMs = 500;
+const retryMsMax = 30_000;
+
+export interface AgentOptions extends FollowerOptions {
+  readonly source: StandbySource;
+  readonly signal: AbortSignal;
+  /** The agent applies a point or backup only once it has this age. */
+  readonly delayMs: number;
+}
+
+/**
+ * Makes empty nodes a standby of the location, unless they are one. Rejects with UsageError, and
+ * changes nothing, if they hold other data or the location has no points of their source.
+ */
+export async function openStandby(
+  client: Pick<QuorateClient, 'topology' | 'status' | 'initStandby'>,
+  repository: BackupRepository,
+  layout: RestoreOptions,
+): Promise<StandbyInfo> {
+  let topology = await client.topology();
+  if (topology.version === 0) {
+    const backup = await findNewestBase(repository);
+    const cluster = await planCluster(client, backup, layout);
+    topology = await client
+      .initStandby({ cluster, source: backup.identity ?? '' })
+      .catch((error: unknown) => {
+        const isRefused =
+          error instanceof KvError && ['KV_INVALID', 'KV_UNIMPLEMENTED'].includes(error.code);
+        throw isRefused ? new UsageError(error.message, { cause: error }) : error;
+      });
+  }
+  const record = requireStandby(topology);
+  if (record.state === 'following')
+    await new StandbySource(repository, record.source).requireSameCluster();
+  return record;
+}
+
+export function requireStandby({ standby }: TopologyReply): StandbyInfo {
+  if (standby) return standby;
+  throw new UsageError(
+    'these nodes are not a standby: check --endpoints, or run quorate standby follow on nodes with empty data directories',
+  );
+}
+
+export class StandbyAgent {
+  private readonly options: AgentOptions;
+  private readonly follower: Follower;
+  private readonly backoff = new Backoff(firstRetryMs, retryMsMax);
+  private failure = '';
+  /** The last report that the cluster has stored, as JSON. */
+  private reported = '';
+
+  constructor(options: AgentOptions) {
+    this.options = options;
+    this.follower = new Follower(options);
+  }
+
+  /** Follows the source until the promotion, whose record it returns, or until the signal is aborted. */
+  async run(): Promise<StandbyInfo | undefined> {
+    const { source, signal } = this.options;
+    const { clock } = source.repository;
+    const heartbeat = new PeriodicTask(clock, reportIntervalMs, () =>
+      this.report({ evenIfUnchanged: true }),
+    ).start();
+    try {
+      while (!signal.aborted) {
+        const { pauseMs, record } = await this.runRound();
+        if (record?.state === 'promoted') return record;
+        if (pauseMs > 0) await sleep(clock, pauseMs, signal);
+      }
+      return undefined;
+    } finally {
+      heartbeat.stop();
+    }
+  }
+
+  /** Applies at most one target, and returns the pause before the next round. It never rejects. */
+  async runRound(): Promise<{ readonly pauseMs: number; readonly record?: StandbyInfo }> {
+    const { source, delayMs, signal, notify } = this.options;
+    try {
+      const record = await this.follower.readRecord();
+      // Without a delay the clock plays no part, so that a source whose clock is ahead causes no lag.
+      const timeMs = delayMs === 0 ? Infinity : source.repository.clock.wallMs() - delayMs;
+      const isBusy =
+        record.state === 'following' &&
+        (await this.follower.advance(record, { ...noLimit, timeMs }));
+      this.failure = '';
+      this.backoff.reset();
+      const pollMs = Math.min(source.intervalMs / pollsPerInterval || Infinity, pollMsMax);
+      return { pauseMs: isBusy ? 0 : pollMs, record };
+    } catch (error) {
+      if (signal.aborted) return { pauseMs: 0 };
+      const failure = toReportLine(messageOf(error));
+      if (failure !== this.failure) notify(`warning: ${failure}; the agent keeps trying`);
+      this.failure = failure;
+      return { pauseMs: this.backoff.nextMs() };
+    } finally {
+      await this.report({ evenIfUnchanged: false });
+    }
+  }
+
+  private async report({ evenIfUnchanged }: { readonly evenIfUnchanged: boolean }): Promise<void> {
+    const { client, source, delayMs, signal, notify } = this.options;
+    const report = { intervalMs: source.intervalMs, delayMs, failure: this.failure };
+    if (signal.aborted || (!evenIfUnchanged && JSON.stringify(report) === this.reported)) return;
+    try {
+      await client.updateStandby({ targetId: 0, report });
+      this.reported = JSON.stringify(report);
+    } catch (error) {
+      notify(`warning: the agent cannot report to the standby: ${messageOf(error)}`);
+    }
+  }
+}

@@ -1,0 +1,106 @@
+/**
+ * Promotes a standby, so that it serves exactly one restore point. The commit point is a
+ * compare-and-swap in the metadata group, which fixes a target that all slots have reached. The
+ * steps after it are idempotent, so a repeated command finishes an interrupted promotion.
+ */
+import assert from 'node:assert/strict';
+import type { StandbyInfo, StandbyTarget } from '../../../proto/messages.js';
+import { Unhealthy, UsageError } from '../../runtime/command-errors.js';
+import type { Configuration } from '../configuration.js';
+import { exceeds, Follower, type FollowerOptions } from './follower.js';
+import type { Limit } from './source.js';
+
+/** The point at which a standby is to be promoted. */
+export interface Goal extends Limit {
+  /** True if the operator has chosen the point. Otherwise a later one will do, which an agent has applied. */
+  readonly isExact: boolean;
+  /** True if the standby may be promoted as it is, without a look at the location for known damage. */
+  readonly acceptsApplied?: boolean;
+}
+
+/** What a promotion needs to know about its point, apart from the records. */
+export interface PointDetails {
+  /** The point has no write that was sent after this time, in Unix milliseconds. */
+  readonly cutEndMs: number;
+  /** The highest log time of the source's shards. Keys that had expired by then must stay expired. */
+  readonly logTimeMs: number;
+  readonly configuration: Configuration | undefined;
+}
+
+export interface PromotionOptions extends FollowerOptions {
+  readonly readDetails: (target: StandbyTarget) => Promise<PointDetails>;
+  /** The promotion calls this once its point is fixed, and before any client is served. */
+  readonly configure: (configuration: Configuration | undefined) => Promise<void>;
+}
+
+export class Promotion {
+  private readonly follower: Follower;
+  private readonly options: PromotionOptions;
+
+  constructor(options: PromotionOptions) {
+    this.options = options;
+    this.follower = new Follower(options);
+  }
+
+  /** Applies the remaining points up to the goal, promotes the standby, and returns its point. */
+  async run(goal: Goal): Promise<StandbyTarget> {
+    for (;;) {
+      const record = await this.follower.readRecord();
+      rejectPassedGoal(record, goal);
+      if (record.state === 'following' && (await this.catchUp(record, goal))) continue;
+      const { applied, state } = record;
+      assert(applied, 'a standby that has caught up has a point');
+      if (state === 'promoted' || (await this.promoteAt(applied, goal))) return applied;
+    }
+  }
+
+  /** Applies one target. Returns false if the standby has reached the goal. */
+  private async catchUp(record: StandbyInfo, goal: Goal): Promise<boolean> {
+    const { target, applied, divergence } = record;
+    const isAtGoal =
+      applied?.point === goal.point && applied.id === target?.id && divergence === '';
+    if (isAtGoal && goal.acceptsApplied === true) return false;
+    try {
+      return await this.follower.advance(record, goal);
+    } catch (error) {
+      if (!(error instanceof Unhealthy) || !applied || divergence !== '') throw error;
+      throw new Unhealthy(
+        `${error.message}; the last intact point is ${describePoint(applied)}: to accept the loss of all later writes, use --point ${applied.point}`,
+        { cause: error },
+      );
+    }
+  }
+
+  /** Promotes the standby at `target`. Returns false if an agent has stored a later target first. */
+  private async promoteAt(target: StandbyTarget, goal: Goal): Promise<boolean> {
+    const { client, readDetails, configure } = this.options;
+    const { cutEndMs, logTimeMs, configuration } = await readDetails(target);
+    if (cutEndMs > goal.timeMs) throw createPassedError(target);
+    const { standby } = await client.promoteStandby({ targetId: target.id, finished: false });
+    // No slot may be activated unless this very target has been fixed (D736).
+    if (standby?.state !== 'promoting' || standby.target?.id !== target.id) return false;
+    await configure(configuration);
+    await (await this.follower.createSteps(target)).activate(logTimeMs);
+    const finished = await client.promoteStandby({ targetId: target.id, finished: true });
+    if (finished.standby?.state === 'promoted') return true;
+    throw new Unhealthy(
+      'the cluster has refused to finish the promotion: see quorate cluster status',
+    );
+  }
+}
+
+/** Throws UsageError if the standby can no longer be promoted at the point that the operator chose. */
+export function rejectPassedGoal({ applied }: StandbyInfo, goal: Goal): void {
+  if (goal.isExact && applied && exceeds(applied, goal)) throw createPassedError(applied);
+}
+
+function createPassedError(applied: StandbyTarget): UsageError {
+  return new UsageError(
+    `the standby has applied point ${describePoint(applied)}, and cannot go back: use quorate backup restore for an earlier point`,
+  );
+}
+
+/** Returns a text such as "48211, taken at 2027-01-05T14:03:20.000Z". */
+export function describePoint({ point, takenMs }: StandbyTarget): string {
+  return `${point}, taken at ${new Date(takenMs).toISOString()}`;
+}

@@ -1,0 +1,199 @@
+/**
+ * Reads the backup location for a standby, and never writes to it. Polling for the next restore point
+ * takes one small read. Listings cost more, so they are cached for several intervals.
+ */
+import type { StandbyTarget } from '../../../proto/messages.js';
+import { MiB } from '../../runtime/bytes.js';
+import { Unhealthy, UsageError } from '../../runtime/command-errors.js';
+import type { Manifest } from '../manifest.js';
+import { describeMarkedPoint } from '../point-markers.js';
+import { mergeChanges } from '../points/merge-changes.js';
+import { pointPath, UnreadablePoint, type PointHeader } from '../points/point-file.js';
+import { countUp, createChainError, PointLog } from '../points/point-log.js';
+import { withScratch } from '../points/scratch.js';
+import type { BackupListing, BackupRepository } from '../repository.js';
+import { presentBackup, presentChanges, type TargetData } from './target-data.js';
+
+/** A standby that is behind merges up to this many points, and applies only their net changes. */
+const mergedPointsMax = 64;
+/** A merge takes no further point once its files have this size, which bounds its temporary files. */
+const mergedBytesMax = 128 * MiB;
+/** A listing is repeated after this many intervals between points, or after `listingAgeMsMax`. */
+const listingIntervals = 6;
+const listingAgeMsMax = 60_000;
+
+/** The standby must not move past this point number, nor past this time in Unix milliseconds. */
+export interface Limit {
+  readonly point: number;
+  readonly timeMs: number;
+}
+
+export const noLimit: Limit = { point: Infinity, timeMs: Infinity };
+
+/** A backup that was taken at a restore point, so that later points continue it. */
+export type BaseBackup = Manifest & Required<Pick<Manifest, 'point'>>;
+
+/** Thrown if the location ends before the applied point, as it does after it has been emptied. */
+export class LogReplaced extends Unhealthy {}
+
+export class StandbySource {
+  readonly repository: BackupRepository;
+  readonly log: PointLog;
+  /** The identity of the cluster that the standby follows. */
+  readonly identity: string;
+  /** The time between two points according to the last one that was read, or 0 before that. */
+  intervalMs = 0;
+  private listing: BackupListing | undefined;
+  private listedMs = -Infinity;
+  /** The highest point number in the last listing of the log. */
+  private newest = 0;
+  /** The time at which the log was last listed, or was seen to continue. */
+  private newestSeenMs = -Infinity;
+
+  constructor(repository: BackupRepository, identity: string) {
+    this.repository = repository;
+    this.log = new PointLog(repository.store);
+    this.identity = identity;
+  }
+
+  /**
+   * Returns the number of the newest point. Rejects with UsageError unless the location holds points
+   * of the followed cluster.
+   */
+  async requireSameCluster(): Promise<number> {
+    const { identity, clusterId } =
+      (await this.listLog()) ?? (await findNewestBase(this.repository));
+    if (identity === this.identity) return this.newest;
+    throw new UsageError(
+      `${this.repository.store.name} holds another cluster ('${clusterId}', ${identity ?? ''}) than the standby follows ` +
+        `(${this.identity}): name the right location, or start nodes with empty data directories`,
+    );
+  }
+
+  /** Returns a recent listing of the backups and of the markers for damaged points. */
+  async listBackups(): Promise<BackupListing> {
+    if (this.listing === undefined || this.isOutdated(this.listedMs)) {
+      this.listing = await this.repository.list();
+      this.listedMs = this.repository.clock.monotonicMs();
+    }
+    return this.listing;
+  }
+
+  /** Returns the newest undamaged backup within the limit (D732), from all backups or the named ones. */
+  async findBackup(limit: Limit, names?: readonly string[]): Promise<BaseBackup | undefined> {
+    for await (const backup of this.repository.readBackups(names)) {
+      if (backup.kind !== 'original' || backup.damage !== undefined) continue;
+      const { manifest } = backup;
+      const { point, identity, cutEndMs = Infinity } = manifest;
+      if (point === undefined || identity !== this.identity) continue;
+      if (point.number <= limit.point && cutEndMs <= limit.timeMs) return { ...manifest, point };
+    }
+    return undefined;
+  }
+
+  /**
+   * Returns the headers of the points to apply next, or none if the standby is up to date. Rejects
+   * with Unhealthy if the very next point cannot be applied. The result ends at any checkpoint,
+   * because a backup may have been taken there, with which the standby is compared.
+   */
+  async findNextPoints(applied: StandbyTarget, limit: Limit): Promise<readonly PointHeader[]> {
+    if (applied.point >= limit.point) return [];
+    // A limit on the number names a point that exists, so all points before it must exist too.
+    if (limit.point === Infinity && !(await this.hasPointAfter(applied.point))) return [];
+    const headers: PointHeader[] = [];
+    let bytes = 0;
+    for (const number of countUp(
+      applied.point + 1,
+      Math.min(applied.point + mergedPointsMax, limit.point),
+    ))
+      try {
+        const header = await this.log.readHeader(number);
+        this.intervalMs = header.intervalMs;
+        if (header.cutEndMs > limit.timeMs) break;
+        await this.requireSuccessor(header, (headers.at(-1) ?? applied).hash);
+        headers.push(header);
+        bytes += header.packBytes;
+        if (header.checkpoint === number || bytes >= mergedBytesMax) break;
+      } catch (error) {
+        // The points before an unusable one are applied first, and the next call reports it.
+        if (headers.length === 0) throw error;
+        break;
+      }
+    return headers;
+  }
+
+  /** Downloads and verifies the changes from `applied` to `target`, and then calls `use` with them. */
+  withChanges<T>(
+    applied: StandbyTarget,
+    target: StandbyTarget,
+    use: (data: TargetData) => Promise<T>,
+  ): Promise<T> {
+    return withScratch(async (scratch) => {
+      const after = { number: applied.point, hash: applied.hash };
+      const changes = await mergeChanges(this.log, after, target.point, scratch);
+      if (changes.point.hash !== target.hash) throw createChainError(target.point);
+      return use(presentChanges(changes));
+    });
+  }
+
+  async openBackup(name: string): Promise<TargetData> {
+    return presentBackup(this.repository.store, await this.repository.readListedManifest(name));
+  }
+
+  /**
+   * Returns whether any later point exists. If the next one stays away, only a listing can tell whether
+   * it was never taken, or has been pruned or lost.
+   */
+  private async hasPointAfter(number: number): Promise<boolean> {
+    if (await this.log.has(number + 1)) {
+      this.newestSeenMs = this.repository.clock.monotonicMs();
+      return true;
+    }
+    if (!this.isOutdated(this.newestSeenMs)) return this.newest > number;
+    await this.listLog();
+    if (this.newest >= number) return this.newest > number;
+    // The next call must list again, or it would take the standby to be up to date.
+    this.newestSeenMs = -Infinity;
+    throw new LogReplaced(
+      `${this.repository.store.name} no longer has ${pointPath(number)}, nor any later point`,
+    );
+  }
+
+  /** Finds the newest point, and returns its header unless that is damaged. */
+  private async listLog(): Promise<PointHeader | undefined> {
+    this.newest = (await this.log.list()).numbers.at(-1) ?? 0;
+    this.newestSeenMs = this.repository.clock.monotonicMs();
+    const { value: header } = await this.log.readHeaders([this.newest]).next();
+    if (header === undefined || header instanceof UnreadablePoint) return undefined;
+    this.intervalMs = header.intervalMs;
+    return header;
+  }
+
+  private async requireSuccessor(
+    { number, previousHash }: PointHeader,
+    hash: string,
+  ): Promise<void> {
+    if (previousHash === undefined)
+      throw new Unhealthy(`point ${number} starts the log anew, so it needs a complete backup`);
+    if (previousHash !== hash) throw createChainError(number);
+    const problem = describeMarkedPoint((await this.listBackups()).markedPoints, number);
+    if (problem !== undefined) throw new UnreadablePoint(number, problem);
+  }
+
+  private isOutdated(sinceMs: number): boolean {
+    const ageMsMax = Math.min(listingIntervals * this.intervalMs || Infinity, listingAgeMsMax);
+    return this.repository.clock.monotonicMs() - sinceMs >= ageMsMax;
+  }
+}
+
+/** Returns the newest backup that was taken at a restore point. Rejects with UsageError if none was. */
+export async function findNewestBase(repository: BackupRepository): Promise<Manifest> {
+  let damage: string | undefined;
+  for await (const backup of repository.readBackups())
+    if (backup.kind === 'unreadable') damage ??= backup.damage;
+    else if (backup.manifest.point !== undefined) return backup.manifest;
+  if (damage !== undefined) throw new Unhealthy(damage);
+  throw new UsageError(
+    `${repository.store.name} has no restore points: run quorate backup run with --point-every, and wait for its first backup`,
+  );
+}

@@ -1,0 +1,78 @@
+/** Defines `quorate standby` and its subcommands. */
+import { Command, Option } from 'commander';
+import { shardsHelp, withClientFlags } from '../options.js';
+import type { FollowFlags } from './follow-command.js';
+import type { PromoteFlags } from './promote-command.js';
+
+export function standbyCommand(): Command {
+  const standby = new Command('standby').addHelpText(
+    'after',
+    `
+The directory is that of quorate backup run --point-every, and may be s3://BUCKET/PATH. Both commands only read it.
+--endpoints names the nodes of the standby.
+
+Examples:
+  quorate standby follow /backup -e dr1:7400,dr2:7400     keep these nodes at the newest restore point
+  quorate standby promote /backup -e dr1:7400             serve clients after the loss of the primary
+  quorate standby promote /backup -e dr1:7400 --planned   move without loss, after the writers have stopped`,
+  );
+  addFollowCommand(standby);
+  addPromoteCommand(standby);
+  return standby;
+}
+
+function addFollowCommand(standby: Command): void {
+  withClientFlags(standby.command('follow <directory>'))
+    .description('create a standby cluster, and apply each new restore point until stopped')
+    .option('--shards <n>', shardsHelp, '8')
+    .option('--replicas <n>', 'replicas of each shard, 1 to 7, each on a different host', '3')
+    .option('--delay <duration>', 'stay this far behind the primary, up to 30d', '0s')
+    .option(
+      '--idle-after-promotion',
+      'do not exit once the cluster is promoted, for containers that always restart',
+    )
+    .addHelpText(
+      'after',
+      `
+Start the nodes as for quorate cluster init, with a new --cluster-id and empty data directories. --shards and --replicas
+apply only to the first start. The command keeps no state, so it can be killed and repeated at any time.`,
+    )
+    .action(async (location: string, flags: FollowFlags) =>
+      (await import('./follow-command.js')).runFollow(location, flags),
+    );
+}
+
+function addPromoteCommand(standby: Command): void {
+  withClientFlags(standby.command('promote <directory>'))
+    .description('make a standby serve clients, at the newest restore point')
+    .addOption(
+      new Option('--planned', 'wait for a point that has all writes until now').conflicts([
+        'force',
+        'at',
+        'point',
+      ]),
+    )
+    .option('--force', 'promote even if new points still arrive')
+    .addOption(
+      new Option(
+        '--at <time>',
+        'use the last point before this time, e.g. 2026-05-04T13:30Z',
+      ).conflicts('point'),
+    )
+    .option('--point <n>', 'use the point with this number')
+    .option('--with-tokens', 'also restore the tokens, including those revoked since the point')
+    .addOption(
+      new Option('--data-only', 'do not restore the settings, roles and users').conflicts(
+        'withTokens',
+      ),
+    )
+    .addHelpText(
+      'after',
+      `
+A promotion cannot be undone, and does not stop the old primary: keep clients away from that cluster.
+Repeat the same command to finish an interrupted promotion.`,
+    )
+    .action(async (location: string, flags: PromoteFlags) =>
+      (await import('./promote-command.js')).runPromote(location, flags),
+    );
+}
