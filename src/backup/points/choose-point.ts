@@ -40,9 +40,9 @@ export class PointChooser {
 
   async chooseByNumber(number: number): Promise<RestorablePoint> {
     const base = this.bases.findLast((each) => each.number <= number);
-    const points = await this.survey(
-      base?.number === number || !this.isPruned(base) ? base : undefined,
-    );
+    if (base?.isDetached === true && base.number === number)
+      return { number, header: undefined, base, damage: undefined, isSuspect: false };
+    const points = await this.survey(base);
     const earlier = points.filter((each) => each.number <= number);
     if (earlier.length === 0 || number > (points.at(-1)?.number ?? 0))
       throw new UsageError(
@@ -75,7 +75,7 @@ export class PointChooser {
     const base = this.bases
       .toSorted((a, b) => a.cutEndMs - b.cutEndMs)
       .findLast(({ cutEndMs }) => cutEndMs <= timeMs);
-    if (base === undefined || this.isPruned(base)) return { kind: 'backup', manifest };
+    if (base === undefined || base.isDetached) return { kind: 'backup', manifest };
     const points = await this.survey(base);
     const firstLater = points.find((point) => (findTimeMs(point) ?? 0) > timeMs);
     const earlier = points.filter(({ number }) => number < (firstLater?.number ?? Infinity));
@@ -98,7 +98,7 @@ export class PointChooser {
   ): Promise<RestorablePoint | undefined> {
     const end = points.findLastIndex((point) => !lacksBackup(point)) + 1;
     const [last, next] = [points[end - 1], points[end]];
-    if (next !== undefined)
+    if (next !== undefined && (points.at(-1)?.header?.takenMs ?? 0) > backup.takenMs)
       this.repository.warn(
         `warning: the points from ${next.number} on cannot be restored, because they have no complete backup to build on`,
       );
@@ -131,15 +131,9 @@ export class PointChooser {
     return lead === 0 ? isLater : lead > 0;
   }
 
-  /** Returns true for an old backup that has outlived the points after it, such as a daily one. */
-  private isPruned(base: PointBackup | undefined): boolean {
-    const { backups, numbers } = this.catalog;
-    if (base === undefined || base.number === backups.at(-1)?.number) return false;
-    return base.number + 1 < (numbers[0] ?? Infinity);
-  }
-
   private survey(base?: PointBackup): Promise<readonly SurveyedPoint[]> {
-    return surveyPoints(this.repository, { catalog: this.catalog, from: base?.number });
+    const from = base?.isDetached === false ? base.number : undefined;
+    return surveyPoints(this.repository, { catalog: this.catalog, from });
   }
 
   private async describeRanges(): Promise<string> {

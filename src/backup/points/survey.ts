@@ -14,6 +14,8 @@ export interface PointBackup extends PointId {
   readonly name: string;
   readonly cutEndMs: number;
   readonly damage: string | undefined;
+  /** True for an older backup, such as a daily one, whose following points have been pruned. */
+  readonly isDetached: boolean;
 }
 
 /** The backups and the files from which a survey starts. */
@@ -38,16 +40,24 @@ export interface SurveyedPoint {
 type Verdict = Pick<SurveyedPoint, 'base' | 'damage'>;
 
 export async function readCatalog(repository: BackupRepository): Promise<PointCatalog> {
-  const backups: PointBackup[] = [];
+  const found: Omit<PointBackup, 'isDetached'>[] = [];
+  let latest: string | undefined;
   for await (const backup of repository.readBackups()) {
     if (backup.kind === 'unreadable') continue;
     const { name, damage } = backup;
+    latest ??= name;
     const { point, takenMs, cutEndMs = takenMs } = backup.manifest;
     if (point !== undefined)
-      backups.push({ name, damage, cutEndMs, number: point.number, hash: point.sha256 });
+      found.push({ name, damage, cutEndMs, number: point.number, hash: point.sha256 });
   }
   // The log is listed last, so that it has the points of all these backups.
   const listing = await new PointLog(repository.store).list();
+  const [oldest = Infinity] = listing.numbers;
+  // Pruning never removes the points after the latest backup, so their absence is damage.
+  const backups = found.map((each) => ({
+    ...each,
+    isDetached: each.name !== latest && each.number + 1 < oldest,
+  }));
   return { ...listing, backups: backups.sort((a, b) => a.number - b.number) };
 }
 
@@ -84,8 +94,8 @@ export async function surveyPoints(
 function listExpectedNumbers({ numbers, backups }: PointCatalog, from?: number): readonly number[] {
   const [oldest] = numbers;
   if (oldest === undefined) return [];
-  // Pruning never removes the points after the newest backup while it keeps later ones.
-  const first = from ?? Math.min(oldest, backups.at(-1)?.number ?? oldest);
+  const first =
+    from ?? Math.min(oldest, backups.find((each) => !each.isDetached)?.number ?? oldest);
   const known = [...numbers, ...backups.map(({ number }) => number)].filter((n) => n >= first);
   return [...new Set(known.flatMap((n) => [n, n + 1]))].sort((a, b) => a - b).slice(0, -1);
 }
@@ -95,8 +105,9 @@ function judgeByChain(
   { number, previousHash }: PointHeader,
   damage: string | undefined,
 ): Verdict {
-  if (damage !== undefined || previous === undefined || previousHash === undefined)
-    return { base: undefined, damage };
+  // The oldest point has nothing to apply its changes to, so pruning may have removed its packs.
+  if (previous === undefined) return { base: undefined, damage: undefined };
+  if (damage !== undefined || previousHash === undefined) return { base: undefined, damage };
   if (previous.damage !== undefined || previousHash === (previous.header ?? previous.base)?.hash)
     return { base: previous.base, damage: previous.damage };
   return { base: undefined, damage: createChainError(number).problem };

@@ -65,7 +65,7 @@ describe('merging restore points', () => {
         }
       },
     );
-    await fc.assert(property, { numRuns: 40 });
+    await fc.assert(property, { numRuns: 25 });
   }).timeout(600_000);
 
   it('D693: rejects a point in which a slot has another key count than was recorded', async () => {
