@@ -61,7 +61,8 @@ export async function runSchedule(path: string, flags: RunFlags): Promise<void> 
         if (packsRead > 0) log(`${packsRead} files of earlier backups checked`);
       },
       onPruned: (result) => {
-        if (result.backups.length + result.points + result.packs > 0) printPruneResult(result, log);
+        if (result.backups.length + (result.points ?? 0) + result.packs > 0)
+          printPruneResult(result, log);
       },
       warn: console.error,
     });
