@@ -115,7 +115,7 @@ export const omittableFields: Readonly<Record<string, 'all' | readonly string[]>
     'memoryLimitBytes',
   ],
   StepMigrationRequest: ['logTimeMs', 'hasExpiring'],
-  TopologyReply: ['level', 'identity', 'patches'],
+  TopologyReply: ['level', 'identity', 'patches', 'restoredFrom'],
   TransferLeaderRequest: ['toReplica'],
   TxnReply: ['results'],
   TxnRequest: 'all',

@@ -5,6 +5,7 @@ import type { CreateFlags } from './create-command.js';
 import type { RetentionFlags } from './prune-command.js';
 import type { RestoreFlags } from './restore-command.js';
 import type { RunFlags } from './run-command.js';
+import type { VerifyFlags } from './verify-command.js';
 import { parseOutputFormat, shardsHelp, withClientFlags, type ClientFlags } from '../options.js';
 
 type RepositoryCommands = typeof reports;
@@ -134,11 +135,14 @@ function addRepositoryCommands(backup: Command): void {
     .action(async (...args: Parameters<RepositoryCommands['runShow']>) =>
       (await importRepositoryCommands()).runShow(...args),
     );
-  backup
-    .command('verify <directory> [backup]')
-    .description('read and verify a whole backup; exit code 3 if something is missing or damaged')
-    .action(async (location: string, name: string | undefined) =>
-      (await import('./verify-command.js')).runVerify(location, name),
+  withOutputFlag(backup.command('verify <directory> [backup]'))
+    .description(
+      'read and verify a whole backup and the restore points; exit code 3 if something is missing or damaged',
+    )
+    .option('--at <time>', 'verify only what a restore with this option reads')
+    .option('--point <n>', 'verify only what a restore of this point reads')
+    .action(async (location: string, name: string | undefined, flags: VerifyFlags) =>
+      (await import('./verify-command.js')).runVerify(location, name, flags),
     );
   backup
     .command('cat <directory> [backup]')

@@ -8,9 +8,9 @@ import { slotCount } from '../../slots/slot.js';
 import { withClient } from '../options.js';
 import { formatBytes, formatCount, printJson } from '../output.js';
 import { startProgressBar } from '../terminal.js';
-import { chooseBackup } from './choose-backup.js';
+import { withChosenState, type ChosenState, type StateFlags } from './choose-state.js';
 import { progressBarOptions, openRepository, summarizeBackup } from './repository-commands.js';
-import { createCluster, restoreBackup } from '../../backup/restore.js';
+import { createCluster, restoreBackup, type RestoreOptions } from '../../backup/restore.js';
 import {
   applyConfiguration,
   confirmPermissions,
@@ -20,18 +20,27 @@ import {
   type LayoutFlags,
 } from './new-cluster.js';
 
-export interface RestoreFlags extends LayoutFlags, ConfigurationFlags {
-  readonly at?: string;
-}
+export type RestoreFlags = LayoutFlags & ConfigurationFlags & StateFlags;
 
 export async function runRestore(
   path: string,
   name: string | undefined,
   flags: RestoreFlags,
 ): Promise<void> {
-  const repository = await openRepository(path);
-  const { manifest, ...gap } = await chooseBackup(repository, name, flags.at);
   const options = parseLayout(flags);
+  const findBegunRestore = (): Promise<string | undefined> =>
+    withClient(flags, async (client) => (await client.topology()).restoredFrom || undefined);
+  const request = { name, at: flags.at, point: flags.point, findBegunRestore };
+  await withChosenState(await openRepository(path), request, (state) =>
+    restoreState(state, options, flags),
+  );
+}
+
+async function restoreState(
+  { repository, manifest, ...choice }: ChosenState,
+  options: RestoreOptions,
+  flags: RestoreFlags,
+): Promise<void> {
   const first = await enablePermissions(flags, (client) =>
     createCluster(client, manifest, options),
   );
@@ -49,11 +58,12 @@ export async function runRestore(
     }).finally(() => bar?.stop());
   });
   const { backup, keys, bytes } = summarizeBackup(manifest);
+  const subject = choice.point === undefined ? `backup ${backup}` : `point ${choice.point}`;
   if (flags.output === 'json')
-    printJson({ backup, clusterId, keys, bytes, ...gap, ...(first && { first }) });
+    printJson({ backup, clusterId, keys, bytes, ...choice, ...(first && { first }) });
   else
     console.log(
-      `cluster '${clusterId}' has backup ${backup}: ${formatCount(keys)} keys, ${formatBytes(bytes)}`,
+      `cluster '${clusterId}' has ${subject}: ${formatCount(keys)} keys, ${formatBytes(bytes)}`,
     );
 }
 

@@ -1,20 +1,72 @@
 /** Implements `quorate backup verify`. */
+import type { Manifest } from '../../backup/manifest.js';
+import type { BackupRepository } from '../../backup/repository.js';
+import { verifyPoints, type VerifiedPoints } from '../../backup/retention/verify-points.js';
 import { verifyAndMark } from '../../backup/scrub.js';
-import { formatBytes, formatCount } from '../output.js';
+import { verifyBackup } from '../../backup/verify.js';
+import type { ClientFlags } from '../options.js';
+import { formatBytes, formatCount, printJson, Unhealthy } from '../output.js';
 import { startProgressBar } from '../terminal.js';
+import { withChosenState, type StateFlags } from './choose-state.js';
 import { openRepository, progressBarOptions, summarizeBackup } from './repository-commands.js';
 
-export async function runVerify(path: string, name: string | undefined): Promise<void> {
+export type VerifyFlags = StateFlags & Pick<ClientFlags, 'output'>;
+
+const noPoints: VerifiedPoints = { intact: 0, matched: 0, problems: [] };
+
+export async function runVerify(
+  path: string,
+  name: string | undefined,
+  { at, point, output }: VerifyFlags,
+): Promise<void> {
   const repository = await openRepository(path);
+  if ((at ?? point) !== undefined)
+    return withChosenState(repository, { name, at, point }, async (state) => {
+      // A point's manifest exists only in memory, so a marker for it would never be read or cleared.
+      const verify = state.point === undefined ? verifyAndMark : verifyBackup;
+      await verifyWithProgress(verify, state.repository, state.manifest);
+      printResult(state, noPoints, output);
+    });
   const manifest = await repository.read(name);
+  await verifyWithProgress(verifyAndMark, repository, manifest);
+  const points = await verifyPoints(repository, manifest, name === undefined ? 'all' : 'backup');
+  printResult({ manifest }, points, output);
+  if (points.problems.length > 0) throw new Unhealthy(points.problems.join('\n'));
+}
+
+async function verifyWithProgress(
+  verify: typeof verifyBackup,
+  repository: BackupRepository,
+  manifest: Manifest,
+): Promise<void> {
   const bar = process.stderr.isTTY
     ? startProgressBar(manifest.slots.length, progressBarOptions)
     : undefined;
-  await verifyAndMark(repository, manifest, (slots) => bar?.update(slots)).finally(() =>
-    bar?.stop(),
-  );
-  const { keys, bytes } = summarizeBackup(manifest);
-  console.log(
-    `backup ${manifest.id} is complete: ${formatCount(keys)} keys, ${formatBytes(bytes)}`,
-  );
+  await verify(repository, manifest, (slots) => bar?.update(slots)).finally(() => bar?.stop());
+}
+
+function printResult(
+  { manifest, point }: { readonly manifest: Manifest; readonly point?: number },
+  { intact, matched, problems }: VerifiedPoints,
+  output: VerifyFlags['output'],
+): void {
+  const { backup, keys, bytes } = summarizeBackup(manifest);
+  if (output === 'json') {
+    printJson({
+      backup,
+      point,
+      keys,
+      bytes,
+      intactPoints: intact,
+      matchedPoints: matched,
+      problems,
+    });
+    return;
+  }
+  const subject = point === undefined ? `backup ${backup}` : `point ${point}`;
+  console.log(`${subject} is complete: ${formatCount(keys)} keys, ${formatBytes(bytes)}`);
+  if (intact > 0)
+    console.log(
+      `${formatCount(intact)} restore points have intact files, and ${formatCount(matched)} of them were found to match this backup`,
+    );
 }

@@ -5,7 +5,7 @@
 import { createHash } from 'node:crypto';
 import { groupId, nodeId, replicaId, type NodeId } from '../../../raft/index.js';
 import { adminRole, emptyPermissions } from '../../auth/permissions.js';
-import { baseClusterLevel } from '../../config/level.js';
+import { baseClusterLevel, hasFeature } from '../../config/level.js';
 import type { SlotRange } from '../../slots/slot-map.js';
 import { slotCount } from '../../slots/slot.js';
 import { commandVersion, type CommandOf, type Rejection } from './schema.js';
@@ -225,7 +225,9 @@ function withInitialShards(
   const migration = topology.next.migration + (restoring === undefined ? 0 : restoreMigrationId);
   const next = { ...topology.next, replica, migration, shard: count + 1 };
   const standby = standbyOf === undefined ? {} : { standby: createStandbyRecord(standbyOf, nowMs) };
-  return { ...topology, ...standby, shards, slots, next };
+  const origin = restoring !== undefined &&
+    hasFeature(topology.level, 'restorePoints') && { restoredFrom: restoring };
+  return { ...topology, ...standby, ...origin, shards, slots, next };
 }
 
 function isValidInitialId(id: number): boolean {

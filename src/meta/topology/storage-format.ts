@@ -76,6 +76,7 @@ const headerSchema = z.strictObject({
   stableVersion: uintSchema.exactOptional(),
   backups: backupScheduleSchema.exactOptional(),
   standby: standbySchema.exactOptional(),
+  restoredFrom: z.string().exactOptional(),
 });
 const nodeSchema = z.strictObject({
   id: nodeIdSchema,
@@ -302,6 +303,7 @@ function encodeHeader(topology: Topology): string {
     // Parsing puts the fields into the order of the schema.
     ...(topology.backups && { backups: backupScheduleSchema.parse(topology.backups) }),
     ...(topology.standby && { standby: standbySchema.parse(topology.standby) }),
+    restoredFrom: topology.restoredFrom,
   });
 }
 

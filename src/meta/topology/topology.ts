@@ -311,6 +311,11 @@ export interface Topology {
   readonly stableVersion?: number;
   /** The state of scheduled backups. It is absent if the cluster expects none. */
   readonly backups?: BackupSchedule;
+  /**
+   * The name of the backup or restore point from which the cluster was created, so that a repeated
+   * restore can continue with it. It is absent in a cluster that was created below level 7.
+   */
+  readonly restoredFrom?: string;
   /** The standby record is present if the cluster was created as a standby, even once promoted. */
   readonly standby?: StandbyRecord;
   /** The next id to allocate for each kind of object. Ids are never reused. */
