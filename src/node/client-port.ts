@@ -4,6 +4,7 @@
  */
 import { getPriority } from '../meta/topology/priorities.js';
 import { isPointProgress } from '../meta/topology/backup-schedule.js';
+import { isStandby } from '../meta/topology/standby.js';
 import type { RecordBackupRequest } from '../../proto/messages.js';
 import { statfsSync } from 'node:fs';
 import { buildOperatorReply } from '../api/services/admin-service.js';
@@ -134,7 +135,8 @@ export class ClientPort {
     const isReady = this.readiness.notReadyReason() === undefined;
     const reason = this.readiness.notServingReason();
     const replicas = components.shards.all().map(({ group }) => group);
-    this.grpc?.health.update(isReady, replicas, reason === undefined);
+    const servesKeys = reason === undefined && !isStandby(components.view.topology);
+    this.grpc?.health.update(isReady, replicas, servesKeys);
     if (this.wasServing && reason !== undefined) {
       const message = `this node cannot serve, so try another: ${reason}`;
       this.grpc?.abandonCalls(message);

@@ -9,6 +9,7 @@ import { DenialLog } from '../auth/denial-log.js';
 import { measureIdleMs } from '../runtime/clock.js';
 import { createUnsafeRetryReporter } from '../observe/unsafe-retries.js';
 import { AdmissionQueue } from '../router/admission/admission-queue.js';
+import { findStandbyRefusal, guardKeyMethods } from '../router/admission/standby-guard.js';
 import { CallMemory } from '../router/memory/call-memory.js';
 import { ReplyMemory } from '../router/memory/reply-memory.js';
 import { Deadlines } from '../router/calls/deadlines.js';
@@ -125,7 +126,8 @@ export class ClientServices {
     const admission = (this.admission = new AdmissionQueue(clock, () => measureIdleMs(clock)));
     admission.limit.getDistanceMs = () => components.infrastructure.transport.distanceMs;
     const terms = { router, limits, clock, deadlines, memory, admission, ...observers };
-    const batches = new BatchService({ ...terms, onBatch: () => meters.startBatch() });
+    const { findRefusal } = this;
+    const batches = new BatchService({ ...terms, findRefusal, onBatch: () => meters.startBatch() });
     const scans = new ScanService(terms);
     const relay = this.createRelay(features);
     const messages = createBroker(components, relay);
@@ -143,7 +145,7 @@ export class ClientServices {
     this.jobs = createJobRouter(router, components);
     this.deadlines = deadlines;
     this.locks = this.createLockService();
-    this.unaryMethods = new Map([
+    const unaryMethods = new Map([
       ...kv.unaryMethods,
       ...this.locks.unaryMethods,
       ...new LeaseService({ router, limits, clock }).unaryMethods,
@@ -155,14 +157,29 @@ export class ClientServices {
       [rpc.readHistory.path, this.backfill.handleReadHistory] as const,
       [rpc.command.path, this.createCommandHandler()] as const,
     ]);
+    this.unaryMethods = guardKeyMethods(unaryMethods, findRefusal);
     this.streamMethods = {
-      scan: (request, sink) => scans.scan(request, sink),
-      range: (request, sink) => streamRange(ranges, request, sink),
+      scan: this.guardStream((request, sink) => scans.scan(request, sink)),
+      range: this.guardStream((request, sink) => streamRange(ranges, request, sink)),
       pipeline: (requests, sink) => batches.pipeline(requests, sink),
       watch: (request, sink) => topologies.watch(request, sink),
-      watchKeys: (request, sink) => this.watches.open(request, sink),
+      watchKeys: this.guardStream((request, sink) => this.watches.open(request, sink)),
     };
     this.peerEndpoint = this.createPeerEndpoint();
+  }
+
+  /** Returns the error for every request that accesses keys, or undefined if the cluster serves them. */
+  readonly findRefusal = (): KvError | undefined =>
+    findStandbyRefusal(this.options.components.view.topology);
+
+  private guardStream<Request, Sink, Result>(
+    open: (request: Request, sink: Sink) => Result,
+  ): (request: Request, sink: Sink) => Result {
+    return (request, sink) => {
+      const refusal = this.findRefusal();
+      if (refusal !== undefined) throw refusal;
+      return open(request, sink);
+    };
   }
 
   private createCommandHandler(): UnaryMethod {

@@ -24,6 +24,7 @@ import { readerLagMsMax } from '../cluster/reader-lag.js';
 import type { HostedGroup } from '../group/host.js';
 import { supportedClusterLevel } from '../config/level.js';
 import { getAutopilotMode } from '../meta/topology/settings.js';
+import { isStandby } from '../meta/topology/standby.js';
 import { metadataGroup, findShard } from '../meta/topology/topology.js';
 import { runAsMicrotask } from '../runtime/clock.js';
 import type { LockSample } from '../observe/lock-gauges.js';
@@ -149,6 +150,8 @@ export class NodeStatus {
       if (!isFounder || own <= infrastructure.host.removedFloor(record.id)) continue;
       const local = shards.get(record.id)?.shard;
       if (local === undefined) return `its replica of shard ${shard} is being created`;
+      // A standby is not meant to serve its slots, and must be ready for rolling restarts.
+      if (isStandby(view.topology)) continue;
       for (let slot = first; slot <= last; slot++)
         if (!hasEverServed(local.slotState(slot as Slot)))
           return record.birthSlots.length > 0
@@ -343,7 +346,7 @@ export class NodeStatus {
         ...listDistanceWarnings(transport.peers(), config),
         ...this.listOptionWarnings(),
         ...this.listLockWarnings(),
-        ...(getAutopilotMode(view.topology.settings) === 'on'
+        ...(getAutopilotMode(view.topology.settings) === 'on' || isStandby(view.topology)
           ? []
           : listSplitAdvice(this.components.shards.all())),
       ],

@@ -115,6 +115,7 @@ export class RedisPorts {
       plainOrder: 'slot',
       accessControl: components.accessControl,
       features: components.view.features,
+      findRefusal: services.findRefusal,
       isFlushEnabled: config.redisFlush,
       flushFences: services.createFlushFences(),
       flushSlots: (slots, database) => services.flushSlots(slots, database),

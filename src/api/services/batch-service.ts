@@ -100,6 +100,8 @@ export interface BatchServiceOptions extends RpcEnvironment {
   readonly router: Router;
   /** Called when a client's batch starts. Returns a callback for the end of the batch. */
   readonly onBatch?: () => (operations: number, errors: number) => void;
+  /** Returns the error with which every batch of a client fails at present, if there is one. */
+  readonly findRefusal?: () => KvError | undefined;
   readonly onUnsafeRetry?: UnsafeRetryReporter;
   readonly keySampler?: KeySampler;
 }
@@ -179,7 +181,10 @@ export class BatchService {
   ): void {
     const operations = request.operations ?? [];
     const { batchLengthMax } = this.options.limits;
-    if (operations.length === 0) {
+    const refusal = call.forwarded ? undefined : this.options.findRefusal?.();
+    if (refusal !== undefined) {
+      reject(refusal, undefined);
+    } else if (operations.length === 0) {
       reject(invalid('the batch is empty: give at least one operation'), undefined);
     } else if (operations.length > batchLengthMax) {
       reject(tooManyError('operations', operations.length, this.options.limits), undefined);

@@ -8,8 +8,9 @@ import { decodeClusterLevel } from '../../config/level.js';
 import { fetchVoterOverview } from '../cluster/cluster-overview.js';
 import { TransientCutFailure, type ClusterAccess } from '../../backup/cut.js';
 import type { ReplicaChecks } from '../../backup/open-snapshots.js';
-import type { ClusterOverview } from '../../overview/overview.js';
+import { awaitsPromotion, type ClusterOverview } from '../../overview/overview.js';
 import { processClock } from '../../runtime/clock.js';
+import { UsageError } from '../../runtime/command-errors.js';
 
 export function createClusterAccess(client: QuorateClient, signal?: AbortSignal): ClusterAccess {
   return {
@@ -39,6 +40,10 @@ function summarizeChecks({ nodes }: Pick<ClusterOverview, 'nodes'>): ReplicaChec
 
 async function findShardLeaders(client: QuorateClient): ReturnType<ClusterAccess['findLeaders']> {
   const { topology, groups, nodes } = await fetchVoterOverview(client);
+  if (awaitsPromotion(topology))
+    throw new UsageError(
+      `cluster '${topology.clusterId}' is a standby, and has no consistent state until it is promoted: use its primary, or the primary's backups`,
+    );
   const addresses = new Map(topology.nodes.map((node) => [node.nodeId, node.clientAddress]));
   const leaders = new Map<number, string>();
   for (const { id, name, leader, problem } of groups.slice(1)) {

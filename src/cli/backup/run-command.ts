@@ -11,6 +11,7 @@ import { fetchTopology } from '../cluster/cluster-overview.js';
 import { parseDurationMs } from '../duration.js';
 import { withClient, type ClientFlags } from '../options.js';
 import { formatDuration, printJson, UsageError } from '../output.js';
+import { awaitsPromotion } from '../../overview/overview.js';
 import { processClock } from '../../runtime/clock.js';
 import { createClusterAccess } from './cluster-calls.js';
 import {
@@ -87,7 +88,11 @@ async function connectCluster(
   { pointEvery }: RunFlags,
   options: TakeOptions,
 ): Promise<ScheduledCluster> {
-  const { identity, level } = await fetchTopology(client);
+  const topology = await fetchTopology(client);
+  const { identity, level, clusterId } = topology;
+  // The schedule retries this error, so the command can be deployed before a promotion.
+  if (awaitsPromotion(topology))
+    throw new Error(`cluster '${clusterId}' is a standby, so its backups begin once it is promoted`);
   if (pointEvery !== undefined && !hasFeature(decodeClusterLevel(level), 'restorePoints'))
     throw new UsageError(
       `restore points need cluster level ${featureTable.restorePoints.level}, and this cluster has level ` +

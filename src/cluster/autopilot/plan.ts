@@ -12,6 +12,7 @@ import { listOpenMigrations } from '../../meta/topology/migrations.js';
 import { isPinInTransition } from '../../meta/topology/pins.js';
 import { Placement } from '../../meta/topology/placement.js';
 import { getAutopilotMode, getSetting } from '../../meta/topology/settings.js';
+import { isStandby } from '../../meta/topology/standby.js';
 import type { ManualChanges, ShardRecord, Topology } from '../../meta/topology/topology.js';
 import { listVotingNodes } from '../../meta/topology/readers.js';
 import { formatDuration } from '../../overview/format.js';
@@ -77,6 +78,11 @@ const rules: readonly Rule[] = [
   { listActions: mergeSmallShards, undoes: ['slotsMs'] },
 ];
 
+/** Returns the rules that apply to the cluster. The shards and slots of a standby are fixed. */
+function listRules(topology: Topology): readonly Rule[] {
+  return isStandby(topology) ? rules.filter(({ undoes }) => !undoes.includes('slotsMs')) : rules;
+}
+
 /** The next action, or what the autopilot needs before it can choose one. */
 export type Plan = Action | { readonly kind: 'idle'; readonly waitingFor: string };
 
@@ -119,7 +125,7 @@ function* listActions(cluster: MeasuredCluster): Generator<Action> {
   const mode = getAutopilotMode(topology.settings);
   const placement = Placement.fromTopology(topology, figures);
   const blocked: Action[] = [];
-  for (const rule of rules) {
+  for (const rule of listRules(topology)) {
     if (mode === 'off' && rule.isBalancer !== true) continue;
     if (rule.undoes.includes('slotsMs') && findOpenWork(topology) !== undefined) break;
     const isHeld = createHoldTest(cluster, rule);
@@ -154,7 +160,7 @@ export function listBlockedActions(cluster: MeasuredCluster): ReadonlyMap<string
   const { topology, figures } = cluster;
   const placement = Placement.fromTopology(topology, figures);
   const blocked = new Map<string, BlockedAction>();
-  for (const [index, rule] of rules.entries()) {
+  for (const [index, rule] of listRules(topology).entries()) {
     // Planning the leaders of a large cluster is costly while its replicas are still unbalanced.
     if (rule.copiesNothing && findZeroLimit(topology, 'spreadMax') === undefined) continue;
     const isHeld = createHoldTest(cluster, rule);
@@ -268,7 +274,8 @@ export function toCommand(
 
 /** Lists the shards whose slot sizes the sampler must fetch, because a rule may split them. */
 export function listShardsNeedingSlots(cluster: MeasuredCluster): readonly ShardRecord[] {
-  if (getAutopilotMode(cluster.topology.settings) === 'off') return [];
+  const { topology } = cluster;
+  if (getAutopilotMode(topology.settings) === 'off' || isStandby(topology)) return [];
   return [...new Set(listSplitCandidates(cluster))];
 }
 

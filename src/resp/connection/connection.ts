@@ -410,7 +410,8 @@ export class RespConnection implements ConnectedClient {
         findArgumentCountError(command, argv.length, this.context) ??
         findArgumentSizeError(command, argv, this.context.store.limits) ??
         findPermissionDenial(command, argv, this) ??
-        this.findLevelDenial(command);
+        this.findLevelDenial(command) ??
+        this.findStandbyDenial(command);
       if (denial !== undefined) {
         if (this.login.hasCertificateExpired) this.isClosing = true;
         this.rejectCommand(name, denial);
@@ -427,6 +428,13 @@ export class RespConnection implements ConnectedClient {
     const failure = findDatabaseLevelError(this.database, this.context.features);
     if (failure === undefined || (kind === 'node' && flags.includes('fast'))) return undefined;
     return `ERR ${failure.message}`;
+  }
+
+  /** A standby still answers the commands with which clients connect and operators inspect it. */
+  private findStandbyDenial({ flags }: Command): string | undefined {
+    const refusal = this.context.findRefusal();
+    if (refusal === undefined || flags.every((flag) => flag === 'fast')) return undefined;
+    return `CLUSTERDOWN ${refusal.message}`;
   }
 
   private passToTransaction(command: Command, argv: Argv): void {

@@ -18,6 +18,7 @@ import type { TransactionKeyspace } from '../../shard/values/keyspace.js';
 import type { ClusterTopology } from '../cluster/cluster-topology.js';
 import type { Reply, RespVersion } from '../protocol/reply.js';
 import type { DatabaseSize } from '../../slots/databases.js';
+import type { KvError } from '../../runtime/errors.js';
 import type { LatestValue } from '../../runtime/latest-value.js';
 import type { PubSubBroker } from '../pubsub/broker.js';
 import type { ClientRegistry } from '../clients/client-registry.js';
@@ -104,6 +105,8 @@ export interface CommandContext {
   readonly parameters: ConfigParameters;
   /** Authenticates users. */
   readonly accessControl: AccessControl;
+  /** Returns the error for every command that reads or writes keys, if the cluster is a standby. */
+  readonly findRefusal: () => KvError | undefined;
   /** True if FLUSHALL and FLUSHDB are enabled. */
   readonly isFlushEnabled: boolean;
   /**

@@ -79,6 +79,7 @@ export function createTestContext(overrides: Partial<TestContext> = {}): TestCon
       wallMs: () => 0,
       onDenied: notTested,
     }),
+    findRefusal: () => undefined,
     isFlushEnabled: false,
     // No slot is flushed as a whole, so a flush scans and deletes the keys.
     flushSlots: () => Promise.resolve([]),

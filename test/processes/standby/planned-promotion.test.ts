@@ -1,0 +1,120 @@
+import { expect } from 'chai';
+import { rejects } from 'node:assert/strict';
+import type { GrantReply } from '../../../proto/messages.js';
+import { rpc } from '../../../src/wire/rpc.js';
+import { bytes } from '../support/fixture.js';
+import { argv } from '../support/quorate-command.js';
+import { RecoverySites, type Site } from '../support/recovery-sites.js';
+import type { RunningCommand } from '../support/running-command.js';
+import {
+  askRedis,
+  checkHealth,
+  follow,
+  get,
+  put,
+  waitMs,
+  waitUntilApplied,
+  waitUntilReady,
+} from './standby-sites.js';
+
+const message = /cluster 'standby' is a standby, and serves no keys until it is promoted/;
+
+// Each test continues with the clusters that the previous one left.
+describe('a standby of real nodes', function () {
+  this.timeout(240_000);
+  let sites: RecoverySites;
+  let primary: Site;
+  let standby: Site;
+  let points: RunningCommand;
+  let agent: RunningCommand;
+  let lease: GrantReply['lease'];
+
+  before(async () => {
+    sites = new RecoverySites();
+    const options = { nodes: 1, redis: true, flags: { 'redis-flush': 'on' } };
+    primary = await sites.startPrimary({ ...options, shards: 2 });
+    await askRedis(primary, ['SET early 1', 'SET removed 1', 'RPUSH list a']);
+    [points, standby] = await Promise.all([
+      sites.takePoints(primary),
+      sites.startEmptyNodes('standby', options),
+    ]);
+    agent = follow(sites, standby, 3);
+  });
+  after(() => sites.stop());
+
+  it('follows the restore points, and is ready and healthy', async () => {
+    await askRedis(primary, ['DEL removed', 'RPUSH list b']);
+    await waitUntilApplied(standby, agent, await sites.waitForFreshPoint(points));
+    await waitUntilReady(standby, 1);
+    await standby.quorate.expect('cluster status', 0, /is a standby of prod\/.*\nIt has applied/);
+    await agent.waitFor('the node serves', async () => (await checkHealth(standby, '')) === 'SERVING');
+    expect(await checkHealth(standby, 'quorate.v1.KV')).to.equal('NOT_SERVING');
+  });
+
+  it('refuses gRPC clients with KV_UNAVAILABLE, and names itself', async () => {
+    const { client, cluster } = standby;
+    const [key, address] = [bytes('early'), cluster.node(1).clientAddress];
+    const options = { timeoutMs: 5000 };
+    const requests = {
+      get: () => client.get({ key }, options),
+      put: () => client.put({ key, value: key }, options),
+      'put without the library': () => client.at(address, rpc.put, { key, value: key }, {}),
+      scan: () => client.scan({}, options).next(),
+      range: () => client.range({}, options).next(),
+      count: () => client.countRange({ prefix: key }, options),
+      deleteRange: () => client.deleteRange({ prefix: key }, options),
+      watch: () => client.watch({ key }, options)[Symbol.asyncIterator]().next(),
+      lease: () => client.grant({ key, ttlMs: 10_000 }, options),
+      leader: () => client.leader('election', options),
+      command: () => client.command(key, ['GET', key], options),
+    };
+    const refusal = { code: 'KV_UNAVAILABLE', outcome: 'notApplied', message };
+    await Promise.all(
+      Object.entries(requests).map(([name, send]) =>
+        rejects(send(), refusal).catch((cause: unknown) => {
+          throw new Error(`${name}: ${String(cause)}`, { cause });
+        }),
+      ),
+    );
+  });
+
+  it('refuses Redis clients with CLUSTERDOWN, but lets them connect', async () => {
+    const refused = ['GET early', 'SET a 1', 'BLPOP list 0', 'EVAL return(1) 0', 'WATCH early'];
+    refused.push('SCAN 0', 'KEYS *', 'RANDOMKEY', 'DBSIZE', 'FLUSHALL', 'FLUSHDB');
+    for (const port of ['redisPlainAddress', 'redisAddress'] as const) {
+      for (const [n, reply] of (await askRedis(standby, refused, port)).entries())
+        expect(reply, refused[n]).to.match(/^-CLUSTERDOWN /).and.to.match(message);
+      const replies = await askRedis(standby, ['PING', 'INFO', 'MULTI', 'GET a', 'EXEC'], port);
+      expect(replies.join()).to.match(/^PONG,# Server[^]*,OK,-CLUSTERDOWN .*,-EXECABORT/);
+    }
+  });
+
+  it('loses no acknowledged write in a planned promotion, and continues the fencing tokens', async () => {
+    const lock = await primary.client.lock('lock');
+    await lock.release();
+    ({ lease } = await primary.client.grant({ key: bytes('lease'), ttlMs: 600_000 }));
+    await primary.client.put({ key: bytes('leased'), value: bytes('1'), lease });
+    await put(primary, 'last', 'write');
+    const promote = argv`standby promote ${sites.location} --planned`;
+    await standby.quorate.expect(promote, 0, /^promoted at point \d+, taken at /);
+    const replies = await askRedis(standby, ['MGET early removed last leased', 'LRANGE list 0 -1']);
+    expect(replies).to.eql([
+      ['1', null, 'write', '1'],
+      ['a', 'b'],
+    ]);
+    const next = await standby.client.lock('lock');
+    await next.release();
+    expect(next.fence).to.be.above(lock.fence + 1_000_000_000);
+    await agent.waitForOutput(/was promoted at point \d+.*no longer needed/);
+    await standby.cluster.waitFor('the KV service serves', waitMs, async () => {
+      return (await checkHealth(standby, 'quorate.v1.KV')) === 'SERVING';
+    });
+  });
+
+  it('keeps the leases of the primary', async () => {
+    await standby.client.revoke({ lease });
+    await standby.cluster.waitFor('the key of the lease is deleted', waitMs, async () => {
+      return (await get(standby, 'leased')) === undefined;
+    });
+  });
+});
