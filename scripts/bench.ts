@@ -40,6 +40,8 @@ import { measureQueueHead } from './bench/coordination/queue-head.js';
 import { measureRanges } from './bench/coordination/ranges.js';
 import { measureWatchCost } from './bench/coordination/watch-cost.js';
 import { measureWatchLatency } from './bench/coordination/watch-latency.js';
+import { measurePointCost } from './bench/recovery/point-cost.js';
+import { measureStandby } from './bench/recovery/standby.js';
 import { measureLargeValues } from './bench/compare/large-values.js';
 
 const execFileAsync = promisify(execFile);
@@ -90,6 +92,8 @@ interface BenchOptions {
 /** The scenarios that `--only` accepts without `--vs`. */
 const scenarios: Readonly<Record<string, (options: BenchOptions) => Promise<void>>> = {
   backups: () => measureBackups(consistentCutCount),
+  points: measurePointCost,
+  standby: measureStandby,
   migrations: ({ turns }) => measureMigrations({ turns, mib: migratedMib }),
   scale: async ({ groups }) => {
     measureTopologies();
@@ -141,7 +145,7 @@ function defineProgram(): Command {
     .option('--turns <n>', 'rounds of each case', parseCount, 3)
     .option(
       '--keys <n>',
-      'keys for --vs and --only layouts, and for the figures of memory and restart',
+      'keys for --vs, --only layouts and --only standby, and for the figures of memory and restart',
       parseCount,
       1e6,
     )
@@ -154,7 +158,7 @@ function defineProgram(): Command {
     .option('--vs <other>', 'compare with etcd, redis, or the build of a commit')
     .option(
       '--scale <share>',
-      'factor for the keys, rounds and warm-up of --vs and layouts, for the entries of streams, for the sizes of distance, history, watch, watchers, ranges, queue-head, locks, lock-queues, large-writes, memory and neighbours, or for the 1 GiB of catch-up',
+      'factor for the keys, rounds and warm-up of --vs and layouts, for the entries of streams, for the sizes of distance, history, watch, watchers, ranges, queue-head, locks, lock-queues, large-writes, memory and neighbours, for the keys and the interval of points and standby, or for the 1 GiB of catch-up',
       parsePositiveNumber,
       1,
     )

@@ -55,12 +55,17 @@ export function readRssMiB(pid: number | undefined): number {
   return Number(match?.[1]) / 1024;
 }
 
+export function readPeakRssMiB(pid: number): number {
+  const match = /VmHWM:\s+(\d+) kB/.exec(readFileSync(`/proc/${pid}/status`, 'utf8'));
+  return Number(match?.[1]) / 1024;
+}
+
 /** Returns the highest resident memory of a process since its start or the previous call. */
 export function takePeakRssMiB(pid: number): number {
-  const match = /VmHWM:\s+(\d+) kB/.exec(readFileSync(`/proc/${pid}/status`, 'utf8'));
+  const peakMib = readPeakRssMiB(pid);
   // The value 5 makes Linux reset the peak to the current size.
   writeFileSync(`/proc/${pid}/clear_refs`, '5');
-  return Number(match?.[1]) / 1024;
+  return peakMib;
 }
 
 export function sumCpuSeconds(pids: readonly number[]): number {

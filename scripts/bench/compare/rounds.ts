@@ -262,7 +262,7 @@ export interface Pair {
 export const scaleCount = (count: number, { scale }: RoundOptions): number =>
   Math.max(2, Math.round(count * Math.min(1, scale)));
 
-const formatFigure = (figure: number): string =>
+export const formatFigure = (figure: number): string =>
   figure.toLocaleString('en', { maximumSignificantDigits: 3 });
 
 /** Measures two figures in alternating rounds. */

@@ -8,6 +8,8 @@ export interface LoadStats {
   /** Median request latency in microseconds, or NaN if the generator does not measure it. */
   readonly p50Us: number;
   readonly p99Us: number;
+  /** The latency of the slowest request, if the generator measures it. */
+  readonly maxUs?: number;
 }
 
 /** Collects the latencies of a load, which starts when the recorder is created. */
@@ -35,6 +37,7 @@ export class LoadRecorder {
       seconds,
       p50Us: percentileUs(0.5),
       p99Us: percentileUs(0.99),
+      maxUs: (sorted.at(-1) ?? NaN) * 1000,
     };
   }
 }

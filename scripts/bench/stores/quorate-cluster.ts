@@ -6,7 +6,7 @@ import type { GetRequest, PutRequest } from '../../../proto/messages.js';
 import { LocalCluster, type LocalClusterOptions } from '../../../src/testing/local-cluster.js';
 import { timeoutMsMax } from '../../../src/client/client-options.js';
 import { QuorateClient, slotOf } from '../../../src/client/index.js';
-import { enumerateKeys, type KeySource } from '../load/key-space.js';
+import { enumerateKeys, writeKey, type KeySource } from '../load/key-space.js';
 import type { LoadStats } from '../load/load-stats.js';
 import { runUnaryLoad } from '../load/unary-load.js';
 import { buildProbeOptions, takeLoopDelay } from '../loop-delay.js';
@@ -92,6 +92,7 @@ export async function runPuts(
   addresses: readonly string[],
   streams: number,
   nextKey: KeySource,
+  writeOwnKey = writeKey,
 ): Promise<LoadStats> {
   const stats = await runUnaryLoad({
     addresses,
@@ -101,6 +102,7 @@ export async function runPuts(
     connections: 64,
     streams,
     nextKey,
+    writeKey: writeOwnKey,
     timeoutMs: timeoutMsMax,
   });
   if (stats.failures > 0) throw new Error(`${stats.failures} puts failed`);
@@ -108,7 +110,7 @@ export async function runPuts(
 }
 
 /** Sums the keys of all shards. The replica with the most keys has applied every acknowledged put. */
-async function countKeys(cluster: LocalCluster): Promise<number> {
+export async function countKeys(cluster: LocalCluster): Promise<number> {
   const counts = new Map<number, number>();
   for (const { groups } of await cluster.statuses())
     for (const { kind, groupId, keys } of groups)
