@@ -84,6 +84,9 @@ import { pinKeyBytesMax } from '../../src/slots/pins.js';
 import { pinSlotMax, slotCount } from '../../src/slots/slot.js';
 import { admissionShares, lockWaitersMax, queueShare } from '../../src/locks/queue-mirrors.js';
 import { keyWatchersMax } from '../../src/watch/watch-service.js';
+import { intervalRange } from '../../src/cli/backup/run-command.js';
+import { delaySecondsMax } from '../../src/cli/standby/follow-command.js';
+import { getSetting } from '../../src/meta/topology/settings.js';
 import { formatCode, renderPage, renderTable } from './markdown.js';
 import { jobBudget } from '../../src/config/job-budget.js';
 
@@ -478,6 +481,20 @@ const cluster: readonly Row[] = [
   ['auth tokens', count(permissions.tokensMax), rejected],
 ];
 
+const recovery: readonly Row[] = [
+  [
+    'interval between restore points',
+    `${duration(intervalRange.min * 1000)} up to the interval between backups`,
+    rejected,
+  ],
+  [
+    'key journal of restore points, per node',
+    `the setting \`backupJournalMib\`, by default ${size(getSetting({}, 'backupJournalMib') * MiB)}`,
+    'The next point copies the changed slots whole, or waits for a backup if they are large',
+  ],
+  ['delay of a standby', `${delaySecondsMax / 86_400} days`, rejected],
+];
+
 function renderSection(title: string, rows: readonly Row[]): string {
   const cells = rows.map(([limit, value, beyond, option]) => [
     limit,
@@ -505,5 +522,6 @@ export function renderLimitsPage(): string {
     renderSection('Disk space and queues', load),
     renderSection('Connections', connections),
     renderSection('Cluster', cluster),
+    renderSection('Restore points and standby clusters', recovery),
   ]);
 }

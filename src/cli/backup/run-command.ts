@@ -25,7 +25,7 @@ import {
 import { parseRetention, printPruneResult, type RetentionFlags } from './prune-command.js';
 import { openRepository } from './repository-commands.js';
 
-const intervalRange = { unit: 's', min: 1, max: 604_800 } as const;
+export const intervalRange = { unit: 's', min: 1, max: 604_800 } as const;
 
 export interface RunFlags extends ClientFlags, RetentionFlags {
   readonly every: string;

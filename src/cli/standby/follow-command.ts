@@ -15,7 +15,7 @@ import { dayMs, parseDurationMs } from '../duration.js';
 import { withClient } from '../options.js';
 import { printJson } from '../output.js';
 
-const delaySecondsMax = 30 * 86_400;
+export const delaySecondsMax = 30 * 86_400;
 const startRetryMs = 1000;
 /** These errors mean that the nodes may still be starting. */
 const transientCodes = ['KV_UNAVAILABLE', 'KV_DEADLINE', 'KV_NOT_LEADER', 'KV_UNKNOWN_OUTCOME'];

@@ -23,9 +23,9 @@ export interface PageCommand {
   readonly output: string;
 }
 
-/** The pages use the ports of `quorate dev`, which lie at these offsets from 7400. */
+/** The pages use the ports of `quorate dev` and of a fourth node, which lie at these offsets from 7400. */
 const pagePort = 7400;
-const portOffsets = [0, 10, 20].flatMap((node) => [-21, 0, 1, 2, 3].map((at) => node + at));
+const portOffsets = [0, 10, 20, 30].flatMap((node) => [-21, 0, 1, 2, 3].map((at) => node + at));
 
 /** The parts of the output that differ between runs. */
 const varyingParts: readonly RegExp[] = [
