@@ -16,6 +16,7 @@ import { ByteWriter, KiB, MiB } from '../runtime/bytes.js';
 import { Unhealthy } from '../runtime/command-errors.js';
 import type { Pack, Extent } from './manifest.js';
 import { runWorkers } from '../runtime/parallel.js';
+import { decodeStoredGzip, encodeStoredGzip } from './stored-gzip.js';
 import type { BackupStore } from './stores/store.js';
 
 export const packDirectory = 'data';
@@ -27,6 +28,8 @@ export interface PackSizes {
    * records.
    */
   readonly blockBytes: number;
+  /** Blocks up to this size, which must be below 64 KiB, are not compressed. By default all are. */
+  readonly storedBytesMax?: number;
 }
 
 /** The pack size also bounds memory, because a writer buffers a pack until it is full. */
@@ -110,7 +113,10 @@ export class PackWriter {
   /** Compresses and appends one block. Calls must not overlap. */
   async writeBlock(records: Uint8Array): Promise<Extent> {
     const { buffer } = this;
-    const compressed = await compress(records);
+    const compressed =
+      records.byteLength <= (this.sizes.storedBytesMax ?? -1)
+        ? encodeStoredGzip(records)
+        : await compress(records);
     const size = blockHeaderBytes + compressed.byteLength;
     if (buffer.size + size > this.sizes.packBytesMax) await this.flushPack();
     if (buffer.size === 0) {
@@ -166,6 +172,8 @@ async function compress(records: Uint8Array): Promise<Buffer> {
 }
 
 async function decompress(compressed: Buffer): Promise<Buffer> {
+  const stored = decodeStoredGzip(compressed);
+  if (stored !== undefined) return stored;
   // A gzip stream ends with the size of its content.
   const chunkSize = chooseOutputBufferBytes(compressed.readUInt32LE(compressed.byteLength - 4));
   const options = { maxOutputLength: blockBytesMax, chunkSize };

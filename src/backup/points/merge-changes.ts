@@ -6,9 +6,10 @@
  * Invariant: a later record overrides an earlier one, and a whole copy or the removal of a slot discards
  * all of that slot's earlier records (D692).
  */
+import { KiB } from '../../runtime/bytes.js';
 import type { Configuration } from '../configuration.js';
 import { findHashSlot, type Extent, type Pack } from '../manifest.js';
-import { PackWriter } from '../packs.js';
+import { defaultPackSizes, PackWriter } from '../packs.js';
 import type { BackupStore } from '../stores/store.js';
 import { mergeSortedRuns } from './multiway-merge.js';
 import { pointPackPath, type Point, type PointId } from './point-file.js';
@@ -18,6 +19,11 @@ import type { PointSlot } from './slot-table.js';
 import { readRunBlocks, RunWriter, type SlotRecords } from './sorted-runs.js';
 
 const defaultFanIn = 64;
+/**
+ * The result has a block for each changed slot, and compressing the small ones would take most of a
+ * standby agent's CPU time. A slot has at most one small block, so they take up to about 64 MiB.
+ */
+const resultPackSizes = { ...defaultPackSizes, storedBytesMax: 4 * KiB };
 
 export interface MergeOptions {
   /** Limits the result to some hash slots and their pins. */
@@ -131,7 +137,7 @@ class PointMerger {
     for (const [slot, state] of this.states)
       slots.set(slot, { state, isWhole: this.replacedAt.has(slot), places: [] });
     const packs: Pack[] = [];
-    const writer = new PackWriter(this.scratch, packs);
+    const writer = new PackWriter(this.scratch, packs, resultPackSizes);
     const merged = this.consumeRuns(this.runs, (slot) => !this.replacedAt.has(slot));
     for await (const { slot, records } of merged)
       slots.get(slot)?.places.push(await writer.writeBlock(records));
