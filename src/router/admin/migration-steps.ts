@@ -71,7 +71,7 @@ export async function applyStepsAtTarget(
   if (isPacked) shard.features.require('packedChunks', 'a packed chunk');
   if (decoded.some(({ kind }) => standbySteps.has(kind)))
     shard.features.require('standby', 'a standby');
-  if (nodeWithFullDisk !== undefined && decoded.some(carriesRecords))
+  if (nodeWithFullDisk !== undefined && decoded.some(needsDiskSpace))
     throw notAppliedError(
       'KV_DISK_FULL',
       `the disk of node ${nodeWithFullDisk} is nearly full, so shard ${request.shardId} accepts no migration or restore: ` +
@@ -86,6 +86,11 @@ export async function applyStepsAtTarget(
   // include later steps, so the source must act on the states, not on the steps it sent.
   await Promise.all(decoded.map((step) => shard.proposeMigrationStep(step)));
   return { states: slots.map((slot) => encodeSlotState(shard.slotState(slot as Slot))) };
+}
+
+/** A promotion reads the slot states through a `replay` without parts, which a full disk must not block. */
+function needsDiskSpace(step: MigrationStep): boolean {
+  return carriesRecords(step) && (step.kind !== 'replay' || step.parts.length > 0);
 }
 
 /**

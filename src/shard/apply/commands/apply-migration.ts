@@ -251,7 +251,7 @@ function importRecord({ state, slot }: StepContext, record: MigrationRecord): vo
   replaceRecord(state, slot, record);
 }
 
-/** Writes or removes a record of an importing slot, and updates the expiry index. */
+/** Writes or removes a record of an importing slot, and keeps its indexes exact (D725). */
 export function replaceRecord(
   state: WorkingState,
   slot: Slot,

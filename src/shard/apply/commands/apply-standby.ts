@@ -77,7 +77,7 @@ function* replayPart(
 
 /**
  * Seals and activates a complete copy that has the expected number of keys. The change number
- * jumps, because the source may have issued more revisions and fencing tokens after the point.
+ * jumps, because the source may have issued more revisions and fencing tokens after the point (D726).
  */
 function promoteSlot(context: StepContext, args: SlotStepArgs): void {
   const { state, slot, id } = context;

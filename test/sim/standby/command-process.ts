@@ -1,0 +1,118 @@
+/**
+ * A process that runs `standby follow` or `standby promote` in the simulation. Its calls wait until the
+ * simulation delivers them. It reports its pending file and zlib work, so that the simulation can wait
+ * for it, and the timing of the thread pool never changes a run.
+ */
+import type { StandbyTarget } from '../../../proto/messages.js';
+import type { BackupRepository } from '../../../src/backup/repository.js';
+import type { FollowerOptions, StandbyClient } from '../../../src/backup/standby/follower.js';
+import { StandbySource } from '../../../src/backup/standby/source.js';
+import type { TargetData } from '../../../src/backup/standby/target-data.js';
+import { sourceIdentity } from './standby-cluster.js';
+
+/** A call fails with this error if it times out, or if its process is killed. */
+export class LostCall extends Error {}
+
+export interface PendingCall {
+  /** The shard that receives the call, or 0 for the metadata group. */
+  readonly group: number;
+  /** Executes the request, and returns a function that delivers the reply. It can be called repeatedly. */
+  readonly execute: () => Promise<() => void>;
+  readonly fail: () => void;
+  /** It is set while the reply is on its way. */
+  deliverReply?: (() => void) | undefined;
+}
+
+class ObservedSource extends StandbySource {
+  /** The number of operations that wait for the thread pool. */
+  busy = 0;
+
+  override withChanges<T>(
+    applied: StandbyTarget,
+    target: StandbyTarget,
+    use: (data: TargetData) => Promise<T>,
+  ): Promise<T> {
+    return this.count(1, () =>
+      super.withChanges(applied, target, (data) => this.count(-1, () => use(this.observe(data)))),
+    );
+  }
+
+  override async openBackup(name: string): Promise<TargetData> {
+    return this.observe(await super.openBackup(name));
+  }
+
+  private observe({ updates, openReader }: TargetData): TargetData {
+    return {
+      updates,
+      openReader: (planned) => {
+        const read = openReader(planned);
+        return (update) => {
+          const blocks = read(update)[Symbol.asyncIterator]();
+          return {
+            [Symbol.asyncIterator]: () => ({ next: () => this.count(1, () => blocks.next()) }),
+          };
+        };
+      },
+    };
+  }
+
+  private async count<T>(delta: number, work: () => Promise<T>): Promise<T> {
+    this.busy += delta;
+    try {
+      return await work();
+    } finally {
+      this.busy -= delta;
+    }
+  }
+}
+
+export class CommandProcess implements FollowerOptions {
+  readonly client: StandbyClient;
+  readonly source: ObservedSource;
+  readonly notify = (): void => undefined;
+  /** The process gets no replies, and its requests are delayed, before the event with this number. */
+  stalledUntil = 0;
+  isKilled = false;
+  private readonly calls = new Set<PendingCall>();
+
+  constructor(cluster: StandbyClient, repository: BackupRepository) {
+    this.source = new ObservedSource(repository, sourceIdentity);
+    this.client = {
+      topology: () => this.call(0, () => cluster.topology()),
+      updateStandby: (request) => this.call(0, () => cluster.updateStandby(request)),
+      promoteStandby: (request) => this.call(0, () => cluster.promoteStandby(request)),
+      stepMigration: (request) => this.call(request.shardId, () => cluster.stepMigration(request)),
+    };
+  }
+
+  /** A process has at most one call for each group, so this order is the same in every run. */
+  listCalls(): readonly PendingCall[] {
+    return [...this.calls].sort((a, b) => a.group - b.group);
+  }
+
+  kill(): void {
+    this.isKilled = true;
+    for (const call of this.calls) call.fail();
+  }
+
+  private call<T>(group: number, send: () => Promise<T>): Promise<T> {
+    return new Promise((resolve, reject) => {
+      const call: PendingCall = {
+        group,
+        execute: async () => {
+          const reply = await send();
+          return () => {
+            this.calls.delete(call);
+            resolve(reply);
+          };
+        },
+        fail: () => {
+          this.calls.delete(call);
+          reject(new LostCall());
+        },
+      };
+      this.calls.add(call);
+      if (this.isKilled) call.fail();
+    });
+  }
+}
