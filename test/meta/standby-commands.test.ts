@@ -75,7 +75,7 @@ describe('the metadata commands of a standby', () => {
     });
 
   it('keep the slots in their shards until the promotion has finished', () => {
-    const create: MetaCommand = { kind: 'createShard', nowMs };
+    const create: MetaCommand = { kind: 'createShard', replication: 3 };
     for (const topology of [empty, promoting])
       expect(reasonOf(apply(topology, create).result)).to.equal('isStandby');
     expect(after(promoted, create).shards).to.have.length(empty.shards.length + 1);

@@ -2,10 +2,9 @@
 import { crc32 } from 'node:zlib';
 import { expect } from 'chai';
 import { buildScanSteps } from '../../../src/backup/import-steps.js';
-import { decodeRecords } from '../../../src/backup/records.js';
-import { noBytes } from '../../../src/runtime/bytes.js';
-import { readBackupParts, splitBackupParts } from '../../../src/shard/export/backup-scan.js';
-import { buildStepArgs } from '../../../src/shard/migration/migration-step.js';
+import { ByteReader, noBytes } from '../../../src/runtime/bytes.js';
+import { readBackupParts, splitBackupParts, type PartsRequest } from '../../../src/shard/export/backup-scan.js';
+import { buildStepArgs, decodeRecord, type MigrationRecord } from '../../../src/shard/migration/migration-step.js';
 import { slotOf, type Slot } from '../../../src/slots/slot.js';
 import { decodeSlotKey, KeyKind } from '../../../storage/index.js';
 import { StandbyShard } from '../../sim/standby/standby-cluster.js';
@@ -34,7 +33,7 @@ async function* readBlocks(snapshot: Snapshot, home: Slot): AsyncGenerator<Uint8
   for (const slot of listParts(snapshot, home)) {
     const instances = [{ slot, instance: states.get(slot)?.instance ?? 0 }];
     for (let after: Uint8Array | undefined = noBytes; after !== undefined;) {
-      const request = { prefix, instances, after: after as Uint8Array, since: undefined };
+      const request: PartsRequest = { prefix, instances, after, since: undefined };
       for (const part of splitBackupParts(await scan.run(readBackupParts, request))) {
         yield part.records;
         after = part.end ? undefined : part.next;
@@ -65,7 +64,10 @@ async function updateSlot(
     await copySlot(shard, id, later, slot);
     return [];
   }
-  const records = pages.flatMap((page) => page.parts.flatMap((part) => [...decodeRecords(part.records)]));
+  const records: MigrationRecord[] = [];
+  for (const part of pages.flatMap((page) => page.parts))
+    for (const reader = new ByteReader(part.records); reader.remaining > 0; )
+      records.push(decodeRecord(reader));
   const part = { slot, offset: 0, change: findChange(later, slot), records };
   await shard.proposeMigrationStep({ kind: 'replay', id, peer: 0, parts: [part] });
   return records.map(({ kind, stored }) => `${stored === undefined ? 'remove' : 'put'} ${kind}`);
