@@ -129,7 +129,11 @@ export async function takeClusterSnapshot(
         leaders,
       } = await cluster.findLeaders();
       foundLeaders = true;
-      if (hasFeature(clusterLevel, 'largeCommits')) await drainShards(cluster, leaders);
+      if (hasFeature(clusterLevel, 'largeCommits'))
+        await drainShards(cluster, leaders).catch(async (error: unknown) => {
+          if (hasFeature(clusterLevel, 'restorePoints')) await cancelDrains(cluster, leaders);
+          throw error;
+        });
       const takenMs = cluster.wallMs();
       snapshots.push(...(await openSnapshots(cluster, leaders, perShard, view)));
       const slots = chooseSnapshotPerSlot(snapshots);
@@ -188,6 +192,23 @@ async function drainShards(
     if ((await Promise.all(calls)).every(({ drained }) => drained)) return;
   } while (cluster.wallMs() < deadlineMs);
   throw new Unhealthy(`a large transaction did not end within ${heavyRoundWaitMsMax / 1000} s`);
+}
+
+/**
+ * Lets large transactions resume after a failed drain. A shard would otherwise stop them for five more
+ * seconds, so frequent restore points that keep failing on one shard would starve them on all others.
+ * Failures are ignored, because the stop then ends by itself.
+ */
+async function cancelDrains(
+  cluster: ClusterAccess,
+  leaders: ReadonlyMap<number, string>,
+): Promise<void> {
+  const options = { timeoutMs: drainTimeoutMs };
+  await Promise.allSettled(
+    Array.from(leaders, ([shardId, address]) =>
+      cluster.callNode(address, rpc.drainShard, { shardId, cancel: true }, options),
+    ),
+  );
 }
 
 /**

@@ -520,6 +520,11 @@ export class Shard {
     return this.fences.drain(backupFence, () => true);
   }
 
+  /** Lets heavy rounds resume, because no backup snapshot will follow the drain. */
+  cancelDrainForBackup(): void {
+    this.fences.end(backupFence);
+  }
+
   /** Opens a snapshot for a backup; see `BackupSnapshot.open`. */
   openBackupSnapshot(barrierMs?: number): Promise<BackupSnapshot> {
     const { group, machine, clock, reservations } = this;

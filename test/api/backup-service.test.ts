@@ -112,14 +112,6 @@ describe('the storage engine snapshots from which the backup service reads', () 
     expect([...node.open]).to.deep.equal([1]);
   });
 
-  it("D683: keeps the view of a restore point like a backup's once a backup reads it", async () => {
-    const viewId = await node.openView(1, true);
-    await node.call('Read', { viewId, slots: [], after: noBytes, forBackup: true });
-    for (let n = 0; n < 5; n++) await node.openView(1, true);
-    node.clock.jump(0.9 * hourMs);
-    expect([...node.open]).to.deep.equal([1]);
-  });
-
   it('rejects a write barrier of no time, or of more than a second', async () => {
     for (const barrierMs of [0, 1001])
       expect(await failureOf(node.call('Open', { shardId: 1, barrierMs }))).to.match(

@@ -62,7 +62,7 @@ interface OpenView {
   readonly shard: number;
   /** The snapshot of the shard from which this view reads. */
   readonly moment: BackupSnapshot;
-  limits: ViewLimits;
+  readonly limits: ViewLimits;
   lastUsedMs: number;
 }
 
@@ -119,8 +119,10 @@ export class BackupService {
     return shard;
   }
 
-  private async drainShard({ shardId }: DrainShardRequest): Promise<DrainShardReply> {
-    return { drained: await this.requireShard(shardId).drainForBackup() };
+  private async drainShard({ shardId, cancel }: DrainShardRequest): Promise<DrainShardReply> {
+    if (cancel !== true) return { drained: await this.requireShard(shardId).drainForBackup() };
+    this.options.shard(shardId)?.cancelDrainForBackup();
+    return { drained: false };
   }
 
   private async openView(request: OpenViewRequest): Promise<OpenViewReply> {
@@ -157,15 +159,11 @@ export class BackupService {
   }
 
   private async readView(
-    { viewId, slots, after, forBackup }: ReadViewRequest,
+    { viewId, slots, after }: ReadViewRequest,
     since?: readonly number[],
   ): Promise<ReadViewReply> {
-    const view = this.touchView(viewId);
-    if (forBackup === true) {
-      view.limits = backupViewLimits;
-      this.closeDisplacedViews(view);
-    }
-    const { parts, readBytes } = await view.moment.read(slots.map(parseSlot), after, since);
+    const { moment } = this.touchView(viewId);
+    const { parts, readBytes } = await moment.read(slots.map(parseSlot), after, since);
     await this.options.bulkRate.wait(readBytes);
     return { parts };
   }
