@@ -41,6 +41,7 @@ import { serviceMutants } from './service-mutants.js';
 import { sessionBufferMutants } from './session-buffer-mutants.js';
 import { speedMutants } from './speed-mutants.js';
 import { stagedRoundMutants } from './staged-round-mutants.js';
+import { standbyMutants } from './standby-mutants.js';
 import { storageMutants } from './storage-mutants.js';
 import { timeMutants } from './time-mutants.js';
 import { txnExecutorMutants } from './txn-executor-mutants.js';
@@ -80,6 +81,7 @@ export const allMutants: readonly Mutant[] = [
   ...timeMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...dashboardMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...backupMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...standbyMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...largeValueMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...quarantineMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...damageMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

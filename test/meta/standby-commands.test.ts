@@ -70,7 +70,11 @@ describe('the metadata commands of a standby', () => {
       const diverged = after(recovered, update(1, { completed: true }));
       expectIgnored(diverged, promote(1));
       const id = diverged.next.migration;
-      const repaired = after(diverged, update(1, { next: backup }), update(id, { completed: true }));
+      const repaired = after(
+        diverged,
+        update(1, { next: backup }),
+        update(id, { completed: true }),
+      );
       expect(after(repaired, promote(id)).standby?.state).to.equal('promoting');
     });
 

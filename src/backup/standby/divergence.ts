@@ -54,8 +54,11 @@ export class DivergenceCheck {
       if (backup.point < oldest) break;
       const own = this.own.get(backup.point);
       if (own === undefined) continue;
-      if (own.digest !== backup.digest)
+      if (own.digest !== backup.digest) {
+        // If this backup is found damaged, it cannot repair the standby, and must not accuse it forever.
+        this.backups.delete(name);
         return `the standby's checksums at point ${backup.point} differ from those of backup ${name}`;
+      }
       for (const number of this.own.keys()) if (number <= backup.point) this.own.delete(number);
       break;
     }

@@ -25,7 +25,11 @@ describe('the follower and the promotion of a standby', () => {
   const openSource = (): StandbySource => new StandbySource(site.repository, sourceIdentity);
 
   function createFollower(overrides: Partial<StandbyClient> = {}): Follower {
-    return new Follower({ client: { ...cluster.client, ...overrides }, source: openSource(), notify });
+    return new Follower({
+      client: { ...cluster.client, ...overrides },
+      source: openSource(),
+      notify,
+    });
   }
 
   /** Applies all targets within the limit, and returns the point that the standby has reached. */
@@ -37,7 +41,11 @@ describe('the follower and the promotion of a standby', () => {
     return expect.fail(`the follower does not come to rest: ${lines.join('; ')}`);
   }
 
-  function promote(point: number, overrides: Partial<StandbyClient> = {}, isExact = true): Promise<StandbyTarget> {
+  function promote(
+    point: number,
+    overrides: Partial<StandbyClient> = {},
+    isExact = true,
+  ): Promise<StandbyTarget> {
     const source = openSource();
     return new Promotion({
       client: { ...cluster.client, ...overrides },

@@ -3,8 +3,16 @@ import { crc32 } from 'node:zlib';
 import { expect } from 'chai';
 import { buildScanSteps } from '../../../src/backup/import-steps.js';
 import { ByteReader, noBytes } from '../../../src/runtime/bytes.js';
-import { readBackupParts, splitBackupParts, type PartsRequest } from '../../../src/shard/export/backup-scan.js';
-import { buildStepArgs, decodeRecord, type MigrationRecord } from '../../../src/shard/migration/migration-step.js';
+import {
+  readBackupParts,
+  splitBackupParts,
+  type PartsRequest,
+} from '../../../src/shard/export/backup-scan.js';
+import {
+  buildStepArgs,
+  decodeRecord,
+  type MigrationRecord,
+} from '../../../src/shard/migration/migration-step.js';
 import { slotOf, type Slot } from '../../../src/slots/slot.js';
 import { decodeSlotKey, KeyKind } from '../../../storage/index.js';
 import { StandbyShard } from '../../sim/standby/standby-cluster.js';
@@ -25,7 +33,9 @@ function listParts({ states }: Snapshot, slot: Slot): readonly Slot[] {
 }
 
 function findChange(snapshot: Snapshot, slot: Slot): number {
-  return Math.max(...listParts(snapshot, slot).map((part) => snapshot.states.get(part)?.change ?? 0));
+  return Math.max(
+    ...listParts(snapshot, slot).map((part) => snapshot.states.get(part)?.change ?? 0),
+  );
 }
 
 async function* readBlocks(snapshot: Snapshot, home: Slot): AsyncGenerator<Uint8Array> {
@@ -42,7 +52,12 @@ async function* readBlocks(snapshot: Snapshot, home: Slot): AsyncGenerator<Uint8
   }
 }
 
-async function copySlot(shard: StandbyShard, id: number, from: Snapshot, slot: Slot): Promise<void> {
+async function copySlot(
+  shard: StandbyShard,
+  id: number,
+  from: Snapshot,
+  slot: Slot,
+): Promise<void> {
   const slots = [buildStepArgs(slot, { change: findChange(from, slot) })];
   await shard.proposeMigrationStep({ kind: 'reimport', id, peer: 0, slots });
   const copy = { slot, copied: false, sent: 0, blocks: readBlocks(from, slot) };
@@ -59,14 +74,16 @@ async function updateSlot(
   const { appliedIndex } = earlier.journal.position;
   const parts = listParts(later, slot);
   const pages = await readPages(later, appliedIndex, parts);
-  const isReplaced = parts.some((part) => (later.journal.replacedIndexes.get(part) ?? 0) > appliedIndex);
+  const isReplaced = parts.some(
+    (part) => (later.journal.replacedIndexes.get(part) ?? 0) > appliedIndex,
+  );
   if (isReplaced || pages.some(({ gap }) => gap)) {
     await copySlot(shard, id, later, slot);
     return [];
   }
   const records: MigrationRecord[] = [];
   for (const part of pages.flatMap((page) => page.parts))
-    for (const reader = new ByteReader(part.records); reader.remaining > 0; )
+    for (const reader = new ByteReader(part.records); reader.remaining > 0;)
       records.push(decodeRecord(reader));
   const part = { slot, offset: 0, change: findChange(later, slot), records };
   await shard.proposeMigrationStep({ kind: 'replay', id, peer: 0, parts: [part] });
@@ -84,11 +101,19 @@ async function listPairs({ replica }: StandbyShard): Promise<string> {
 
 /** Promotes the shard, and returns the replies to reads of every type. */
 async function promoteAndRead(shard: StandbyShard, id: number): Promise<readonly string[]> {
-  const slots = hashSlots.map((slot) => buildStepArgs(slot, { epoch: 1, keys: shard.slotState(slot).keys }));
+  const slots = hashSlots.map((slot) =>
+    buildStepArgs(slot, { epoch: 1, keys: shard.slotState(slot).keys }),
+  );
   await shard.proposeMigrationStep({ kind: 'promote', id, peer: 0, slots });
   const served = new ServedShard(shard.replica);
   served.group.lead();
-  const reads = ['STRLEN @text', 'HGETALL @hash', 'LRANGE @list 0 -1', 'SCARD @set', 'XLEN @stream'];
+  const reads = [
+    'STRLEN @text',
+    'HGETALL @hash',
+    'LRANGE @list 0 -1',
+    'SCARD @set',
+    'XLEN @stream',
+  ];
   const replies: string[] = [];
   for (const tag of tags)
     for (const line of [...reads, 'ZRANGE @zset 0 -1 WITHSCORES', 'ZRANK @zset m99'])
@@ -110,7 +135,8 @@ describe('a standby of a shard with all data types, expiry, leases, flushes and 
         for (let n = 0; n < 5; n++) await source.step();
         const later = await source.shard.openSnapshot();
         for (const slot of hashSlots)
-          for (const kind of await updateSlot(standby, id, [earlier, later], slot)) replayed.add(kind);
+          for (const kind of await updateSlot(standby, id, [earlier, later], slot))
+            replayed.add(kind);
         earlier = later;
         if (id % 7 === 0) await (id % 2 === 0 ? standby.replaceLeader() : standby.crash(3));
         if (id % 5 !== 0) continue;

@@ -70,7 +70,12 @@ for (const mode of ['in one batch', 'with a restart after each'] as const)
 
     it('D723: ignore the steps of an earlier target', async () => {
       const steps = [reimport(1), chunk(1, 'a=1'), replay(2, 0, 'a=2'), replay(4, 0, 'a=4')];
-      const late = [...steps.slice(0, 3), replay(2, 1, 'b=2'), reimport(3), promote(2, { keys: 1 })];
+      const late = [
+        ...steps.slice(0, 3),
+        replay(2, 1, 'b=2'),
+        reimport(3),
+        promote(2, { keys: 1 }),
+      ];
       expect(await apply(...steps, ...late)).to.equal('a=4');
       expect(shard.slotState(slot).ownership).to.equal(SlotOwnership.importing);
     });

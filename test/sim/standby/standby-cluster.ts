@@ -79,7 +79,9 @@ export class StandbyShard {
   }
 
   private catchUp(): Promise<unknown> {
-    this.applying = this.applying.then(() => this.replica.apply(this.log.slice(this.replica.index)));
+    this.applying = this.applying.then(() =>
+      this.replica.apply(this.log.slice(this.replica.index)),
+    );
     return this.applying;
   }
 }

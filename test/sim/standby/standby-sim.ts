@@ -188,9 +188,8 @@ export class StandbySimulation {
 
   /** Records an error unless the injected faults explain it. */
   private judgeError(error: unknown): void {
-    const isAboutSlots = /differ from|has lost its data|has not accepted|is incomplete|refused/.test(
-      messageOf(error),
-    );
+    const isAboutSlots =
+      /differ from|has lost its data|has not accepted|is incomplete|refused/.test(messageOf(error));
     const isExpected = isAboutSlots
       ? this.wasRecovered
       : [LostCall, Unhealthy, UsageError].some((kind) => error instanceof kind);
@@ -205,7 +204,8 @@ export class StandbySimulation {
   private killProcess(): void {
     const process = this.random.pick([...this.processes.keys()]);
     if (process === undefined) return;
-    if (this.processes.get(process) === 'promotion' && this.fixed) this.seen.add('killed promotion');
+    if (this.processes.get(process) === 'promotion' && this.fixed)
+      this.seen.add('killed promotion');
     this.strayCalls.push(...process.listCalls());
     process.kill();
   }
@@ -252,7 +252,9 @@ export class StandbySimulation {
     for (const call of this.listCalls()) if (call.group === group) call.deliverReply = undefined;
     if (group === 0) return;
     const shard = this.cluster.getShard(group);
-    await (this.random.chance(0.7) ? shard.crash(this.random.integer(0, 12)) : shard.replaceLeader());
+    await (this.random.chance(0.7)
+      ? shard.crash(this.random.integer(0, 12))
+      : shard.replaceLeader());
   }
 
   private async recoverByForce(): Promise<void> {
@@ -350,7 +352,8 @@ export class StandbySimulation {
     const { record, servingSlots } = this.cluster;
     const { point = 0 } = this.fixed ?? {};
     expect([record.state, servingSlots]).to.deep.equal(['promoted', tags.length]);
-    for (const target of [record.applied, ...this.reported]) expect(target).to.deep.equal(this.fixed);
+    for (const target of [record.applied, ...this.reported])
+      expect(target).to.deep.equal(this.fixed);
     const isWanted = this.goals.some((goal) =>
       goal.isExact ? point === goal.point : point >= goal.point,
     );
