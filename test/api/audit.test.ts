@@ -25,6 +25,8 @@ describe('the audit log', () => {
   it('records the RPCs that change the cluster, only on the node that the caller contacted', async () => {
     const changes = [
       'InitCluster',
+      'InitStandby',
+      'PromoteStandby',
       'ChangeCluster',
       'TransferLeader',
       'RepairReplica',

@@ -203,11 +203,14 @@ describe('the S3 client', () => {
   };
   for (const [name, body] of Object.entries(wrongLists))
     it(`fails a prune when a listing with status 200 is ${name} (D60)`, async () => {
-      server.fault = () => ({ status: 200, body });
-      await rejects(
-        pruneBackups(new BackupRepository(open()), 1),
-        /LIST backups\/: .*given up after/,
-      );
+      for (const directory of ['backups', 'log']) {
+        server.fault = ({ url = '' }) =>
+          url.includes(`prefix=${directory}`) ? { status: 200, body } : undefined;
+        await rejects(
+          pruneBackups(new BackupRepository(open()), 1),
+          new RegExp(`LIST ${directory}/: .*given up after`),
+        );
+      }
     });
 
   const transient: Readonly<Record<string, Fault>> = {
