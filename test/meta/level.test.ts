@@ -82,4 +82,11 @@ describe('a cluster bootstrapped for a restore', () => {
     for (const other of [initOf(firstNodes(3)), { ...restoring, restoring: 'backup-2' }])
       expect(reasonOf(apply(born, other).result)).to.equal('initTwice');
   });
+
+  it('D696: stores the name of its backup, but not at a level whose nodes could not read it', () => {
+    const current = after(emptyTopology, { ...restoring, level: 7 });
+    const stored = piecesOf(current).toSorted(([a], [b]) => (a < b ? -1 : 1));
+    expect(decodeTopology(stored).restoredFrom).to.equal('backup-1');
+    expect(headOf(after(emptyTopology, { ...restoring, level: 6 }))).not.to.include('restoredFrom');
+  });
 });
