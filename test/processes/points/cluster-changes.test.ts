@@ -1,0 +1,90 @@
+/** Checks every restore point of a cluster that loses leaders and changes its layout under load. */
+import { expect } from 'chai';
+import { RedisClient } from '../../support/redis-client.js';
+import { isInstalled } from '../deploy/deploy-files.js';
+import { leaderOf } from '../support/fixture.js';
+import { LedgerWorkload } from '../support/ledger-workload.js';
+import { readAllPoints } from '../support/point-contents.js';
+import { argv } from '../support/quorate-command.js';
+import { RecoverySites, type Site } from '../support/recovery-sites.js';
+import { S3Server } from '../support/s3-server.js';
+
+const cachedKeys = Array.from({ length: 50 }, (_, n) => `cached:${n}`);
+
+async function killLeader({ cluster }: Site, group: number): Promise<void> {
+  const leader = await leaderOf(cluster, group);
+  await cluster.kill(leader);
+  await leaderOf(cluster, group);
+  cluster.startNode(leader);
+  await cluster.waitUntilReady(120_000);
+}
+
+async function askDatabase3({ cluster }: Site, commands: readonly string[]): Promise<void> {
+  const redis = new RedisClient(Number(cluster.node(1).redisPlainAddress?.split(':').at(-1)));
+  const replies = await redis.askAll(['SELECT 3', ...commands]).finally(() => redis.close());
+  expect([...new Set(replies)]).to.eql(['OK']);
+}
+
+describe('restore points of a changing cluster', function () {
+  this.timeout(1_200_000);
+  const server = new S3Server();
+  let sites: RecoverySites;
+
+  beforeEach(() => {
+    sites = new RecoverySites();
+  });
+
+  afterEach(async () => {
+    await sites.stop();
+    await server.stop();
+  });
+
+  for (const store of ['a directory', 'SeaweedFS'])
+    it(`are consistent cuts despite elections, migrations, pins and a flush, in ${store}`, async function () {
+      if (store === 'SeaweedFS' && !isInstalled('weed')) this.skip();
+      const primary = await sites.startPrimary({ shards: 2, redis: true });
+      const { client, quorate } = primary;
+      if (store === 'SeaweedFS') {
+        await server.start('weed', primary);
+        sites.location = 's3://bucket/prod';
+      }
+      const backupRun = await sites.takePoints(primary, argv`--every 20s --keep 1000`);
+      const ledger = new LedgerWorkload(client);
+      const change = async (line: string): Promise<number> => {
+        await quorate.expect(`${line} --wait --timeout 45s`, 0, /./);
+        return sites.waitForFreshPoint(backupRun);
+      };
+      let [filled, flushed] = [0, 0];
+      await ledger.runDuring(async () => {
+        await askDatabase3(primary, cachedKeys.map((key) => `SET ${key} x`));
+        await killLeader(primary, 1);
+        await change('shard split 1');
+        await change('slot pin account:3 --shard 3');
+        filled = await change('slot pin --prefix number:{0} --shard 2');
+        await askDatabase3(primary, ['FLUSHDB']);
+        flushed = await sites.waitForFreshPoint(backupRun);
+        await killLeader(primary, 0);
+        await change('slot unpin account:3');
+        await Promise.all([change('shard merge 2 --into 1,3'), killLeader(primary, 3)]);
+        await change('slot unpin --prefix number:{0}');
+      });
+      await sites.waitForFreshPoint(backupRun);
+      expect(await backupRun.stop(), backupRun.output).to.equal(0);
+      console.log(backupRun.output, (await quorate.run(argv`backup list ${sites.location} --points`)).out);
+
+      let highest = 0;
+      const cachedCounts = new Map<number, number>();
+      for await (const { header, contents } of readAllPoints(sites.openStore())) {
+        highest = ledger.expectConsistent(contents, header);
+        const cached = [...contents.keys()].filter((key) => key.includes('cached:'));
+        cachedCounts.set(header.number, cached.length);
+        if (header.number >= flushed) expect(cached, `point ${header.number}`).to.eql([]);
+      }
+      expect(highest).to.equal(ledger.lastNumber);
+      expect(cachedCounts.get(filled)).to.equal(cachedKeys.length);
+      const backups = (await quorate.json(argv`backup list ${sites.location}`)) as { backup: string }[];
+      for (const { backup } of backups)
+        await quorate.expect(argv`backup verify ${sites.location} ${backup}`, 0, /is complete/);
+      primary.cluster.assertRunning();
+    });
+});
