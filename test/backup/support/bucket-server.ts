@@ -24,6 +24,8 @@ export class BucketServer {
   /** Decides which requests get an injected fault. */
   fault = (_: IncomingMessage): Fault | undefined =>
     ++this.requests % 7 === 0 ? { status: 503, body: formatErrorXml('SlowDown') } : undefined;
+  /** The server awaits this function before each request takes effect, so that a test can stall it. */
+  beforeRequest = (_: IncomingMessage): Promise<unknown> | undefined => undefined;
   /** The share of replies that break off although their request has taken effect. */
   brokenReplyShare = 0.05;
   readonly objects = new Map<string, Buffer>();
@@ -52,6 +54,7 @@ export class BucketServer {
     const { pathname, searchParams } = new URL(request.url ?? '', 'http://localhost');
     const [, bucket, key = ''] = /^\/([^/]+)\/?(.*)$/.exec(decodeURIComponent(pathname)) ?? [];
     const body = await buffer(request);
+    await this.beforeRequest(request);
     const end = (status: number, bytes: string | Buffer = '', type = 'application/xml'): void => {
       const reply = Buffer.from(bytes);
       const cut = this.random.integer(0, Math.max(0, reply.length - 1));

@@ -20,14 +20,15 @@ const laneCount = 8;
 /** The pause between two requests of a client leaves CPU time for the test itself. */
 const pauseMs = 20;
 
-export const formatAccountKey = (n: number): string => `account:${n % accountCount}`;
-export const formatNumberKey = (n: number): string => `number:{${n % laneCount}}${n}`;
+const formatAccountKey = (n: number): string => `account:${n % accountCount}`;
+const formatNumberKey = (n: number): string => `number:{${n % laneCount}}${n}`;
 
 export class LedgerWorkload {
   private readonly client: QuorateClient;
   /** Number N was sent and acknowledged at the times in element N - 1. */
   private readonly writes: { readonly sentMs: number; acknowledgedMs: number }[] = [];
   private transfers = 0;
+  private isRunning = false;
 
   constructor(client: QuorateClient) {
     this.client = client;
@@ -44,17 +45,20 @@ export class LedgerWorkload {
 
   /** Writes until `work` has ended. Rejects if `work` or any write fails. */
   async runDuring(work: () => Promise<unknown>): Promise<void> {
-    const ended = new AbortController();
+    this.isRunning = true;
     const repeat = async (step: () => Promise<void>): Promise<void> => {
-      do {
-        await step();
-        await sleep(pauseMs);
-      } while (!ended.signal.aborted);
+      for (; this.isRunning; await sleep(pauseMs)) await step();
     };
     const steps = [() => this.writeNumber(), () => this.transfer(), () => this.transfer()];
-    await Promise.all([...steps.map(repeat), work().finally(() => ended.abort())]).finally(() =>
-      ended.abort(),
-    );
+    const tasks = [...steps.map(repeat), work()];
+    await Promise.all(tasks.map((task) => task.finally(() => (this.isRunning = false))));
+  }
+
+  /** Resolves once this many further numbers have been acknowledged. It needs `runDuring`. */
+  async waitForNumbers(count: number): Promise<void> {
+    const goal = this.lastNumber + count;
+    while (this.isRunning && this.lastNumber < goal) await sleep(pauseMs);
+    expect(this.lastNumber, 'the last acknowledged number').to.be.at.least(goal);
   }
 
   /**

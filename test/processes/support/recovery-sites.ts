@@ -62,16 +62,16 @@ export class RecoverySites {
   }
 
   /** Starts a command against a site. The command runs until `stop` at the latest. */
-  run({ cluster }: Site, args: readonly string[]): RunningCommand {
-    const command = new RunningCommand(args, cluster.endpoints);
+  run({ cluster }: Site, args: readonly string[], variables?: NodeJS.ProcessEnv): RunningCommand {
+    const command = new RunningCommand(args, cluster.endpoints, variables);
     this.commands.push(command);
     return command;
   }
 
   /** Starts `backup run` with a point every second, and waits until its first backup is complete. */
-  async takePoints(site: Site, flags: readonly string[] = []): Promise<RunningCommand> {
+  async takePoints(site: Site, flags: readonly string[] = [], timeoutMs?: number): Promise<RunningCommand> {
     const command = this.run(site, argv`backup run ${this.location} --point-every 1s ${flags}`);
-    await command.waitForOutput(/backup \S+ .*is complete/);
+    await command.waitForOutput(/backup \S+ .*is complete/, timeoutMs);
     return command;
   }
 
