@@ -107,7 +107,7 @@ describe('restore points of a disturbed command', function () {
     const begun = await sites.findNewestPoint();
     const expected = await readPoint(sites.openStore(), begun);
     const target = await sites.startEmptyNodes('new', { nodes: 1 });
-    const restore = argv`backup restore ${sites.location} --shards 2 --replicas 1`;
+    const restore = argv`backup restore ${sites.location} --shards 2 --replicas 1 --timeout 45s`;
     let hasStalled = false;
     // The first read of records after the cluster has been created never gets a reply.
     bucket.beforeRequest = async ({ url = '' }) => {

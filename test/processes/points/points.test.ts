@@ -45,12 +45,12 @@ describe('restore points of a running cluster', function () {
       );
       await sites.waitForFreshPoint(backupRun);
       beforeMistake = new Date().toISOString();
-      await quorate.expect('kv del --prefix user:', 0, /200/);
+      await quorate.expect('kv del --prefix user: --timeout 45s', 0, /keys deleted/);
       await sites.waitForFreshPoint(backupRun);
       const cat = argv`backup cat ${sites.location} --prefix user:`;
       expect((await quorate.expect(cat, 0, /using point \d+/)).out).to.equal('');
       const { out } = await quorate.expect([...cat, '--at', beforeMistake], 0, /lacks the writes/);
-      await quorate.expect('kv load', 0, /200/, out);
+      await quorate.expect('kv load --timeout 45s', 0, /200/, out);
     });
     const restored = [...(await dumpCluster(quorate))].filter(([key]) => key.startsWith('user:'));
     expect(new Map(restored)).to.eql(users);
@@ -91,7 +91,7 @@ describe('restore points of a running cluster', function () {
     const { quorate } = await sites.startEmptyNodes('new', { nodes: 1 });
     const source = argv`${sites.location} --at ${beforeMistake}`;
     const used = new RegExp(`using point ${lastGood?.point} of ${lastGood?.time}`);
-    await quorate.expect(argv`backup restore ${source} --shards 3 --replicas 1`, 0, used);
+    await quorate.expect(argv`backup restore ${source} --shards 3 --replicas 1 --timeout 45s`, 0, used);
     expect(await dumpCluster(quorate)).to.eql(expected);
     const cat = argv`backup cat ${sites.location} --point ${lastGood?.point}`;
     expect(parseDump((await quorate.expect(cat, 0, used)).out)).to.eql(expected);
@@ -103,7 +103,7 @@ describe('restore points of a running cluster', function () {
   it('name the remedy for a wrong interval, time or number, with exit code 2', async () => {
     const range = /the restorable points are 1 \(\S+\) to \d+/;
     const cases = [
-      ['run', '--point-every 500ms', /--point-every.* 1 ?s/],
+      ['run', '--point-every 500ms', /--point-every must be an integer from 1 to/],
       ['run', '--point-every 2h', /longer than --every 1h: choose a shorter time/],
       ['cat', '--at 2020-01-01T00:00Z', range],
       ['restore', '--point 100000', range],

@@ -41,5 +41,5 @@ export function parseDump(output: string): Contents {
 }
 
 export async function dumpCluster(quorate: QuorateCommand): Promise<Contents> {
-  return parseDump((await quorate.expect('kv dump', 0, /"key"/)).out);
+  return parseDump((await quorate.expect('kv dump --timeout 45s', 0, /"key"/)).out);
 }
