@@ -3,8 +3,10 @@ import { expect } from 'chai';
 import type { RecordBackupRequest } from '../../../proto/messages.js';
 import { takeClusterSnapshot } from '../../../src/backup/cut.js';
 import { PointLog } from '../../../src/backup/points/point-log.js';
+import { surveyPoints } from '../../../src/backup/points/survey.js';
 import { PointRecorder } from '../../../src/backup/recording/point-recorder.js';
 import { BackupRepository } from '../../../src/backup/repository.js';
+import { verifyPoints } from '../../../src/backup/retention/verify-points.js';
 import type { ScheduleOptions } from '../../../src/backup/schedule-loops.js';
 import { BackupScheduler, type ScheduledCluster } from '../../../src/backup/scheduler.js';
 import { writeBackup } from '../../../src/backup/write-backup.js';
@@ -119,6 +121,15 @@ export class RecordingSite implements ScheduledCluster {
       this.beforeOperation = undefined;
       return act();
     };
+  }
+
+  /** Checks that neither `backup list --points` nor `backup verify` finds any damage. */
+  async expectNoDamage(): Promise<void> {
+    const { repository } = this;
+    expect((await surveyPoints(repository)).flatMap(({ damage }) => damage ?? [])).to.eql([]);
+    const latest = await repository.findNewestIntact();
+    if (latest !== undefined)
+      expect((await verifyPoints(repository, latest.manifest, 'all')).problems).to.eql([]);
   }
 
   /** Checks that each restorable point from number `from` on equals the cluster at its cut, and returns their numbers. */

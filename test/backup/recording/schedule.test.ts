@@ -146,8 +146,11 @@ describe('a backup schedule with restore points', function () {
       wasKilled = writesLeft < 0;
       site.beforeOperation = undefined;
       store.failureShare = 0;
+      await site.expectNoDamage();
+      await site.verifyPoints();
       site.clock.stall(attemptLeaseMs);
       await site.writePoints(await site.start(), 1);
+      await site.expectNoDamage();
       const newest = await site.log.read((await site.verifyPoints()).at(-1) ?? 0);
       expect(newest.shards[0]?.index, `after ${survivedWrites} writes`).to.equal(site.access.index);
       expect(site.lastReport, `after ${survivedWrites} writes`).to.include({ failure: '' });
@@ -170,7 +173,10 @@ describe('a backup schedule with restore points', function () {
       const backups = round % 10 === 0 ? runners.map(({ scheduler }) => scheduler.runRound()) : [];
       await Promise.all([...backups, ...runners.map((runner) => runner.takePoint())]);
       store.failureShare = 0;
-      if (round % 40 === 39) expect(await site.verifyPoints()).not.to.eql([]);
+      if (round % 40 === 39) {
+        await site.expectNoDamage();
+        expect(await site.verifyPoints()).not.to.eql([]);
+      }
       expect(store.files.size).to.be.below(300);
     }
     await takeNextBackup(site.createRunner());

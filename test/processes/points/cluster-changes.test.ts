@@ -3,7 +3,7 @@ import { expect } from 'chai';
 import { RedisClient } from '../../support/redis-client.js';
 import { isInstalled } from '../deploy/deploy-files.js';
 import { leaderOf } from '../support/fixture.js';
-import { LedgerWorkload } from '../support/ledger-workload.js';
+import { ledgerSlots, LedgerWorkload } from '../support/ledger-workload.js';
 import { readAllPoints } from '../support/point-contents.js';
 import { argv } from '../support/quorate-command.js';
 import { RecoverySites, type Site } from '../support/recovery-sites.js';
@@ -58,14 +58,17 @@ describe('restore points of a changing cluster', function () {
       await ledger.runDuring(async () => {
         await askDatabase3(primary, cachedKeys.map((key) => `SET ${key} x`));
         await killLeader(primary, 1);
-        await change('shard split 1');
-        await change('slot pin account:3 --shard 3');
-        filled = await change('slot pin --prefix number:{0} --shard 2');
+        // Shard 3 gets only busy slots, so that its split and the merge move no thousands of empty ones.
+        await quorate.expect('shard create --timeout 45s', 0, /shard 3/);
+        await change(`migration start --slots ${ledgerSlots.filter((_, n) => n % 2 === 0).join()} --to 3`);
+        await change('shard split 3');
+        await change('slot pin account:3 --shard 4');
+        filled = await change('slot pin --prefix number:{0} --shard 1');
         await askDatabase3(primary, ['FLUSHDB']);
         flushed = await sites.waitForFreshPoint(backupRun);
         await killLeader(primary, 0);
         await change('slot unpin account:3');
-        await Promise.all([change('shard merge 2 --into 1,3'), killLeader(primary, 3)]);
+        await Promise.all([change('shard merge 4 --into 1,2'), killLeader(primary, 2)]);
         await change('slot unpin --prefix number:{0}');
       });
       await sites.waitForFreshPoint(backupRun);

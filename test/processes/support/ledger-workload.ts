@@ -13,6 +13,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { PointHeader } from '../../../src/backup/points/point-file.js';
 import type { QuorateClient } from '../../../src/client/index.js';
 import { sumBy } from '../../../src/runtime/collections.js';
+import { slotOf } from '../../../src/slots/slot.js';
 import { bytes } from './fixture.js';
 
 const accountCount = 12;
@@ -22,6 +23,12 @@ const pauseMs = 20;
 
 const formatAccountKey = (n: number): string => `account:${n % accountCount}`;
 const formatNumberKey = (n: number): string => `number:{${n % laneCount}}${n}`;
+
+/** The hash slots that the workload writes. */
+export const ledgerSlots = [
+  ...Array.from({ length: accountCount }, (_, n) => formatAccountKey(n)),
+  ...Array.from({ length: laneCount }, (_, n) => formatNumberKey(n)),
+].map((key) => slotOf(bytes(key)));
 
 export class LedgerWorkload {
   private readonly client: QuorateClient;

@@ -23,6 +23,8 @@ import { argv, QuorateCommand } from './quorate-command.js';
 import { RunningCommand } from './running-command.js';
 
 const startMsMax = 120_000;
+/** On an overloaded machine, only one attempt at a point in each minute has enough time for its cut. */
+const freshPointMsMax = 300_000;
 
 /** A site is one cluster, with a client and a CLI that connect to it. */
 export interface Site extends Fixture {
@@ -92,9 +94,8 @@ export class RecoverySites {
    */
   async waitForFreshPoint(backupRun: RunningCommand): Promise<number> {
     const point = (await this.findNewestPoint()) + 2;
-    await backupRun.waitFor(`point ${point} is stored`, async () => {
-      return (await this.findNewestPoint()) >= point;
-    });
+    const isStored = async (): Promise<boolean> => (await this.findNewestPoint()) >= point;
+    await backupRun.waitFor(`point ${point} is stored`, isStored, freshPointMsMax);
     return point;
   }
 
