@@ -11,6 +11,7 @@ import { MiB } from '../runtime/bytes.js';
 import { groupBy, splitIntoChunks, sumBy } from '../runtime/collections.js';
 import { slotCount, type Slot } from '../slots/slot.js';
 import { UsageError } from '../runtime/command-errors.js';
+import { parsePointName } from './points/materialize.js';
 import type { BackupRepository } from './repository.js';
 import { findHashSlot, type Manifest, type ManifestSlot } from './manifest.js';
 import { runWorkers } from '../runtime/parallel.js';
@@ -134,12 +135,15 @@ async function initCluster(
     return await client.initCluster(request);
   } catch (error) {
     if (!(error instanceof KvError) || error.code !== 'KV_INVALID') throw error;
-    const { version, clusterId } = await client.topology();
+    const { version, clusterId, restoredFrom } = await client.topology();
     // No cluster exists, so the request itself was invalid, and the original error explains why.
     if (version === 0) throw error;
+    // An operator cannot know which point an earlier command has chosen for a time, or as the newest.
+    const point = parsePointName(restoredFrom ?? '');
+    const source = point === undefined ? 'the same backup,' : `--point ${point} and the same`;
     throw new UsageError(
       `cluster '${clusterId}' exists already, and was not created by this restore: to continue an interrupted one, name ` +
-        'the same backup, --shards and --replicas; otherwise start nodes with empty data directories',
+        `${source} --shards and --replicas; otherwise start nodes with empty data directories`,
       { cause: error },
     );
   }

@@ -56,11 +56,16 @@ describe('restore points of a changing cluster', function () {
       };
       let [filled, flushed] = [0, 0];
       await ledger.runDuring(async () => {
-        await askDatabase3(primary, cachedKeys.map((key) => `SET ${key} x`));
+        await askDatabase3(
+          primary,
+          cachedKeys.map((key) => `SET ${key} x`),
+        );
         await killLeader(primary, 1);
         // Shard 3 gets only busy slots, so that its split and the merge move no thousands of empty ones.
         await quorate.expect('shard create --timeout 45s', 0, /shard 3/);
-        await change(`migration start --slots ${ledgerSlots.filter((_, n) => n % 2 === 0).join()} --to 3`);
+        await change(
+          `migration start --slots ${ledgerSlots.filter((_, n) => n % 2 === 0).join()} --to 3`,
+        );
         await change('shard split 3');
         await change('slot pin account:3 --shard 4');
         filled = await change('slot pin --prefix number:{0} --shard 1');
@@ -73,7 +78,6 @@ describe('restore points of a changing cluster', function () {
       });
       await sites.waitForFreshPoint(backupRun);
       expect(await backupRun.stop(), backupRun.output).to.equal(0);
-      console.log(backupRun.output, (await quorate.run(argv`backup list ${sites.location} --points`)).out);
 
       let highest = 0;
       const cachedCounts = new Map<number, number>();
@@ -85,7 +89,9 @@ describe('restore points of a changing cluster', function () {
       }
       expect(highest).to.equal(ledger.lastNumber);
       expect(cachedCounts.get(filled)).to.equal(cachedKeys.length);
-      const backups = (await quorate.json(argv`backup list ${sites.location}`)) as { backup: string }[];
+      const backups = (await quorate.json(argv`backup list ${sites.location}`)) as {
+        backup: string;
+      }[];
       for (const { backup } of backups)
         await quorate.expect(argv`backup verify ${sites.location} ${backup}`, 0, /is complete/);
       primary.cluster.assertRunning();

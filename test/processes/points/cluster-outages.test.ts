@@ -81,7 +81,9 @@ describe('restore points after an outage', function () {
     const since = await withoutPoints(async () => {
       await writeNumbers();
       for (let batch = 0; batch < 40; batch++) {
-        const keys = Array.from({ length: 100 }, (_, n) => seededBytes(500, `${batch} ${n}`).toString('hex'));
+        const keys = Array.from({ length: 100 }, (_, n) =>
+          seededBytes(500, `${batch} ${n}`).toString('hex'),
+        );
         await Promise.all(keys.map((key) => client.put({ key: bytes(key), value: bytes('x') })));
       }
       await cluster.waitFor('no journal reaches back to the last point', 120_000, hasOverflowed);
@@ -107,7 +109,10 @@ describe('restore points after an outage', function () {
       }
       const survivor = argv`--data-directory ${cluster.node(1).directory}`;
       const [listing, plan] = [join(directory, 'listing.json'), join(directory, 'plan.json')];
-      writeFileSync(listing, (await quorate.expect(argv`recover list ${survivor} -o json`, 0, /./)).out);
+      writeFileSync(
+        listing,
+        (await quorate.expect(argv`recover list ${survivor} -o json`, 0, /./)).out,
+      );
       writeFileSync(plan, (await quorate.expect(argv`recover plan ${listing}`, 0, /./)).out);
       await quorate.expect(argv`recover apply ${survivor} --plan ${plan} --yes`, 0, /recovers/);
       cluster.startNode(1);
@@ -123,7 +128,6 @@ describe('restore points after an outage', function () {
 
   it('are all consistent cuts', async () => {
     expect(await backupRun.stop(), backupRun.output).to.equal(0);
-    console.log(backupRun.output, (await primary.quorate.run(argv`backup list ${sites.location} --points`)).out);
     let highest = 0;
     for await (const { header, contents } of readAllPoints(sites.openStore()))
       highest = ledger.expectConsistent(contents, header);

@@ -86,14 +86,12 @@ describe('restore points of a disturbed command', function () {
       }
       await second.waitForOutput(/is complete[^]*is complete/);
       expect(await backupRun.stop(), backupRun.output).to.equal(0);
-      console.log(backupRun.output);
       backupRun = second;
     }));
 
   it('are all consistent cuts in the order of their numbers', async () => {
     await sites.waitForFreshPoint(backupRun);
     await backupRun.stop();
-    console.log(backupRun.output, (await primary.quorate.run(argv`backup list ${sites.location} --points`)).out);
     const highest: number[] = [];
     for await (const { header, contents } of readAllPoints(sites.openStore()))
       highest.push(ledger.expectConsistent(contents, header));
@@ -122,7 +120,11 @@ describe('restore points of a disturbed command', function () {
     backupRun = startCommand();
     await ledger.runDuring(() => sites.waitForFreshPoint(backupRun));
     await backupRun.stop();
-    await target.quorate.expect([...restore, '--point', String(begun + 1)], 2, new RegExp(`point-${begun}-`));
+    await target.quorate.expect(
+      [...restore, '--at', new Date().toISOString()],
+      2,
+      new RegExp(`name --point ${begun} and the same --shards`),
+    );
     await target.quorate.expect(restore, 0, new RegExp(`using point ${begun} `));
     expect(await dumpCluster(target.quorate)).to.eql(expected);
   });

@@ -62,12 +62,13 @@ describe('restore points with damaged files or wrong times', function () {
       const { location } = sites;
       const log = new PointLog(sites.openStore());
       const points = await Promise.all((await log.list()).numbers.map((n) => log.read(n)));
-      const { number = 0, packs: [pack] = [] } = points.slice(2, -1).find(({ packs }) => packs.length > 0) ?? {};
+      const { number = 0, packs: [pack] = [] } =
+        points.slice(2, -1).find(({ packs }) => packs.length > 0) ?? {};
       const intact = await readPoint(sites.openStore(), number - 1);
       inject(number, pack?.sha256 ?? '');
 
       const advice = new RegExp(`last intact point (before it )?is ${number - 1}\\b`);
-      const target = await sites.startEmptyNodes(fault.replaceAll(" ", "-"), { nodes: 1 });
+      const target = await sites.startEmptyNodes(fault.replaceAll(' ', '-'), { nodes: 1 });
       for (const command of [
         argv`backup cat ${location}`,
         argv`backup cat ${location} --point ${number}`,
@@ -83,14 +84,18 @@ describe('restore points with damaged files or wrong times', function () {
 
       const backupRun = await sites.takePoints(primary);
       const newest = await sites.waitForFreshPoint(backupRun);
-      console.log(backupRun.output, (await quorate.run(argv`cluster status`)).out);
       await backupRun.stop();
-      expect(ledger.expectConsistent(await readPoint(sites.openStore(), newest))).to.equal(ledger.lastNumber);
+      expect(ledger.expectConsistent(await readPoint(sites.openStore(), newest))).to.equal(
+        ledger.lastNumber,
+      );
       await quorate.expect(argv`backup cat ${location} --point ${number + 1}`, 3, advice);
     });
 
   it('stay consistent and in order while the clock of the command steps both ways', async () => {
-    const [offsetFile, clockFile] = [join(sites.directory, 'offset'), join(sites.directory, 'clock.mjs')];
+    const [offsetFile, clockFile] = [
+      join(sites.directory, 'offset'),
+      join(sites.directory, 'clock.mjs'),
+    ];
     const setOffset = (offsetMs: number): void => {
       writeFileSync(`${offsetFile}.new`, String(offsetMs));
       renameSync(`${offsetFile}.new`, offsetFile);
@@ -102,9 +107,13 @@ describe('restore points with damaged files or wrong times', function () {
       const now = Date.now;
       Date.now = () => now() + Number(readFileSync(${JSON.stringify(offsetFile)}, 'utf8'));`,
     );
-    const backupRun = sites.run(primary, argv`backup run ${sites.location} --point-every 1s --every 3s --keep 1000`, {
-      NODE_OPTIONS: `--import=${pathToFileURL(clockFile).href}`,
-    });
+    const backupRun = sites.run(
+      primary,
+      argv`backup run ${sites.location} --point-every 1s --every 3s --keep 1000`,
+      {
+        NODE_OPTIONS: `--import=${pathToFileURL(clockFile).href}`,
+      },
+    );
     const countBackups = (): number => backupRun.output.split('is complete').length;
     await ledger.runDuring(async () => {
       for (const hours of [0, 5, -5, 0]) {
@@ -116,7 +125,6 @@ describe('restore points with damaged files or wrong times', function () {
     });
     await sites.waitForFreshPoint(backupRun);
     await backupRun.stop();
-    console.log(backupRun.output, (await primary.quorate.run(argv`backup list ${sites.location} --points`)).out);
 
     const states = [];
     for await (const state of readAllPoints(sites.openStore())) states.push(state);
@@ -127,7 +135,10 @@ describe('restore points with damaged files or wrong times', function () {
       const atMs = Date.now() + hours * hourMs;
       const chosen = await cat(argv`--at ${new Date(atMs).toISOString()}`, /using/);
       const earlier = states.filter(({ header }) => header.cutEndMs <= atMs);
-      expect(earlier.map(({ contents }) => contents), `${hours} h`).to.deep.include(chosen);
+      expect(
+        earlier.map(({ contents }) => contents),
+        `${hours} h`,
+      ).to.deep.include(chosen);
     }
     await primary.quorate.expect(argv`backup verify ${sites.location}`, 0, /points/);
   });

@@ -91,7 +91,11 @@ describe('restore points of a running cluster', function () {
     const { quorate } = await sites.startEmptyNodes('new', { nodes: 1 });
     const source = argv`${sites.location} --at ${beforeMistake}`;
     const used = new RegExp(`using point ${lastGood?.point} of ${lastGood?.time}`);
-    await quorate.expect(argv`backup restore ${source} --shards 3 --replicas 1 --timeout 45s`, 0, used);
+    await quorate.expect(
+      argv`backup restore ${source} --shards 3 --replicas 1 --timeout 45s`,
+      0,
+      used,
+    );
     expect(await dumpCluster(quorate)).to.eql(expected);
     const cat = argv`backup cat ${sites.location} --point ${lastGood?.point}`;
     expect(parseDump((await quorate.expect(cat, 0, used)).out)).to.eql(expected);
@@ -109,6 +113,10 @@ describe('restore points of a running cluster', function () {
       ['restore', '--point 100000', range],
     ] as const;
     for (const [verb, flags, shown] of cases)
-      await primary.quorate.expect(argv`backup ${verb} ${sites.location} ${flags.split(' ')}`, 2, shown);
+      await primary.quorate.expect(
+        argv`backup ${verb} ${sites.location} ${flags.split(' ')}`,
+        2,
+        shown,
+      );
   });
 });

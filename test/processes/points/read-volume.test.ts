@@ -40,7 +40,10 @@ describe('a restore point of a large cluster', function () {
       return Promise.all(puts.map((put) => client.put(put)));
     };
     for (let first = 0; first < keyCount; first += keysPerBatch)
-      await putKeys(Array.from({ length: keysPerBatch }, (_, n) => first + n), 'old');
+      await putKeys(
+        Array.from({ length: keysPerBatch }, (_, n) => first + n),
+        'old',
+      );
     // A restart empties the node's caches, so that the counter sees what the backup reads.
     const restart = async (): Promise<void> => {
       await cluster.terminate(1);
@@ -56,18 +59,23 @@ describe('a restore point of a large cluster', function () {
     const since = await sites.waitForFreshPoint(backupRun);
     process.kill(backupRun.pid, 'SIGSTOP');
     const step = Math.floor(keyCount / changedCount);
-    await putKeys(Array.from({ length: changedCount }, (_, n) => n * step), 'new');
+    await putKeys(
+      Array.from({ length: changedCount }, (_, n) => n * step),
+      'new',
+    );
     const countAll = (): number[] => [cluster.pid(1), backupRun.pid].map(countReadBytes);
     const before = countAll();
     process.kill(backupRun.pid, 'SIGCONT');
     const last = await sites.waitForFreshPoint(backupRun);
     const readBytes = countAll().map((count, n) => count - (before[n] ?? 0));
-    console.log({backupBytes, readBytes, since, last});
+    console.log({ backupBytes, readBytes, since, last });
 
     const log = new PointLog(sites.openStore());
     const points = [];
     for await (const point of log.walk(await log.readHeader(since), last)) points.push(point);
     expect(sumBy(points, ({ written }) => written)).to.equal(changedCount);
-    expect(Math.max(...readBytes), 'the reads of the node or command').to.be.below(storedBytes / 100);
+    expect(Math.max(...readBytes), 'the reads of the node or command').to.be.below(
+      storedBytes / 100,
+    );
   });
 });

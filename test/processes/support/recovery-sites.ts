@@ -71,7 +71,11 @@ export class RecoverySites {
   }
 
   /** Starts `backup run` with a point every second, and waits until its first backup is complete. */
-  async takePoints(site: Site, flags: readonly string[] = [], timeoutMs?: number): Promise<RunningCommand> {
+  async takePoints(
+    site: Site,
+    flags: readonly string[] = [],
+    timeoutMs?: number,
+  ): Promise<RunningCommand> {
     const command = this.run(site, argv`backup run ${this.location} --point-every 1s ${flags}`);
     await command.waitForOutput(/backup \S+ .*is complete/, timeoutMs);
     return command;

@@ -17,9 +17,18 @@ export class RunningCommand {
   private hasEnded = false;
 
   /** `variables` are added to the command's environment. */
-  constructor(args: readonly string[], endpoints: readonly string[], variables: NodeJS.ProcessEnv = {}) {
+  constructor(
+    args: readonly string[],
+    endpoints: readonly string[],
+    variables: NodeJS.ProcessEnv = {},
+  ) {
     this.name = `quorate ${args.join(' ')}`;
-    const env = { ...process.env, ...variables, QUORATE_ENDPOINTS: endpoints.join(), NO_COLOR: '1' };
+    const env = {
+      ...process.env,
+      ...variables,
+      QUORATE_ENDPOINTS: endpoints.join(),
+      NO_COLOR: '1',
+    };
     const child = spawn(process.execPath, [...process.execArgv, quorate, ...args], { env });
     for (const stream of [child.stdout, child.stderr])
       stream.setEncoding('utf8').on('data', (piece: string) => (this.output += piece));
