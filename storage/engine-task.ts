@@ -84,8 +84,12 @@ function createArrayReader(pairs: readonly Pair[]): RangeReader {
  * Returns a scan of pairs that are in memory and sorted by key, which runs its tasks on the calling
  * thread. `assertUsable` throws if the engine is closed or has failed.
  */
-export function createArrayScan(pairs: readonly Pair[], assertUsable: () => void): EngineScan {
-  let steps: ScanSteps | undefined = new ScanSteps(createArrayReader(pairs));
+export function createArrayScan(
+  pairs: readonly Pair[],
+  assertUsable: () => void,
+  lookups: Pick<RangeReader, 'lookUpLatest'> = {},
+): EngineScan {
+  let steps: ScanSteps | undefined = new ScanSteps({ ...createArrayReader(pairs), ...lookups });
   return {
     run: async (task, input) => {
       assertUsable();

@@ -209,8 +209,14 @@ export class MemoryEngine implements Engine {
 
   async openScan(range: KeyRange): Promise<EngineScan> {
     this.assertUsable();
-    const scan = createArrayScan(this.currentState.range(range), () => {
-      this.assertUsable();
+    const lookUpLatest = (keys: readonly Uint8Array[]): (Uint8Array | undefined | null)[] =>
+      keys.map((key) =>
+        this.variation?.flipCoin() === true
+          ? null
+          : this.currentState.values.get(keyToString(key))?.value,
+      );
+    const scan = createArrayScan(this.currentState.range(range), () => this.assertUsable(), {
+      lookUpLatest,
     });
     return Promise.resolve({
       run: async (task, input) => this.pass(await scan.run(task, this.pass(input))),

@@ -12,6 +12,7 @@ import { eventMutants } from './event-mutants.js';
 import { followMutants } from './follow-mutants.js';
 import { historyMutants } from './history-mutants.js';
 import { importMutants } from './import-mutants.js';
+import { journalMutants } from './journal-mutants.js';
 import { largeShardMutants } from './large-shard-mutants.js';
 import { endpointMutants } from './endpoint-mutants.js';
 import { largeValueMutants } from './large-value-mutants.js';
@@ -91,6 +92,7 @@ export const allMutants: readonly Mutant[] = [
   ...watchServiceMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...eventMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...historyMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...journalMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...followMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...sessionBufferMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...importMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

@@ -8,7 +8,10 @@ export const journalMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/state/working-state.ts',
     find: 'this.recordInJournal(slot, kind, key, this.addToTotals(slot, kind, key, stored));',
     replace: 'this.addToTotals(slot, kind, key, stored);',
-    checks: [tests('shard/export/journal-model', 'D680')],
+    checks: [
+      tests('shard/export/journal-model', 'D680'),
+      tests('sim/node/restore-points', 'stored forms'),
+    ],
   },
   {
     name: 'journal-omits-bulk-piece',

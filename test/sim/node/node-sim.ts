@@ -12,6 +12,7 @@ import { SimRandom } from '../random.js';
 import { Timeline } from '../timeline.js';
 import { Trace } from '../trace.js';
 import { Calls } from './calls.js';
+import { compressions, trackCompressions } from './compression.js';
 import { requireIntactCollections } from './intact-collections.js';
 import { linearized } from './linearizable.js';
 import { Links } from './links.js';
@@ -107,6 +108,7 @@ export async function runPlan(
   // Scripts yield, and long jobs fail, after some real time, which would make a run depend on the machine's speed.
   const { monotonicMs } = stopwatch;
   Object.assign(stopwatch, { monotonicMs: () => 0 });
+  const stopTracking = trackCompressions();
   let failure: string | undefined;
   try {
     await sim.run(options.seconds * 1000);
@@ -116,6 +118,7 @@ export async function runPlan(
     await turn();
     process.removeListener('unhandledRejection', onRejection);
     Object.assign(stopwatch, { monotonicMs });
+    stopTracking();
   }
   const { trace, coverage } = sim;
   const { seed } = options;
@@ -371,6 +374,7 @@ class NodeSim implements NodeWorld {
   /** Lets all promises triggered by the last event settle, then runs the checks. */
   private async settle(): Promise<void> {
     await turn();
+    while (compressions.size > 0) await Promise.allSettled(compressions).then(turn);
     for (const node of this.touchedNodes) this.checks.afterEvent(node);
     this.touchedNodes.clear();
     if (this.isStormy) this.script?.afterEvent?.();

@@ -1,35 +1,12 @@
 import { expect } from 'chai';
 import { Coverage } from '../coverage.js';
 import { formsCovered } from '../forms/form-coverage.js';
-import { drawThresholds } from '../forms/form-plan.js';
-import { SimRandom } from '../random.js';
-import { planOfBackups } from './backups.js';
 import { runPlan } from './node-sim.js';
-import type { NodePlan } from './plan.js';
+import { planOfForms } from './stored-forms.js';
 
 /** The test ends with the first seed after which nothing is missing. */
 const seeds = [1, 2, 3, 4, 5, 6];
 const seconds = 8;
-/** These make the rarest forms frequent. */
-const lowest = { listRemovalsMax: 1, purgedFieldsMax: 1, streamSweptRecordsMax: 1 };
-
-/** One node with fast links and disks runs many jobs for little CPU time. `npm run sim` adds the other faults. */
-function planOfForms(seed: number): NodePlan {
-  return {
-    ...planOfBackups(seed),
-    nodes: 1,
-    replication: 1,
-    shards: 2,
-    clients: 1,
-    thinkMaxMs: 2000,
-    commandShare: 0,
-    applyMaxMs: 0,
-    isUpgraded: false,
-    faults: new Map([['power cut', 5000]]),
-    operations: new Map([['migration begun', 300]]),
-    forms: { thresholds: { ...drawThresholds(new SimRandom(seed)), ...lowest }, typesPerFamily: 7 },
-  };
-}
 
 describe('the simulation of stored forms', () => {
   it('stores values in every form, and all replies and backups agree with the model', async function () {
