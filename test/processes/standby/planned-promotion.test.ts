@@ -31,7 +31,7 @@ describe('a standby of real nodes', function () {
 
   before(async () => {
     sites = new RecoverySites();
-    const options = { nodes: 1, redis: true, flags: { 'redis-flush': 'on' } };
+    const options = { nodes: 1, redis: true, flags: { 'redis-flush': 'true' } };
     primary = await sites.startPrimary({ ...options, shards: 2 });
     await askRedis(primary, ['SET early 1', 'SET removed 1', 'RPUSH list a']);
     [points, standby] = await Promise.all([
