@@ -9,7 +9,7 @@ import { bytes, leaderOf } from '../support/fixture.js';
 import { argv } from '../support/quorate-command.js';
 import { RecoverySites, type Site } from '../support/recovery-sites.js';
 import { S3Server } from '../support/s3-server.js';
-import { askRedis, follow, waitMs, waitUntilApplied } from './standby-sites.js';
+import { askRedis, follow, moveLeader, waitMs, waitUntilApplied } from './standby-sites.js';
 
 const accounts = Array.from({ length: 16 }, (_, n) => `account:${n}`);
 /** This many jobs are enqueued after the workers have stopped, so that the standby gets a backlog. */
@@ -48,10 +48,11 @@ describe('a standby whose primary is lost under load', function () {
   }
 
   /** Splits a shard and kills its leaders. Node 1 stays up, because BullMQ is connected to it. */
-  async function disturb({ cluster, client, quorate }: Site): Promise<void> {
+  async function disturb(primary: Site): Promise<void> {
+    const { cluster, quorate } = primary;
     await quorate.expect('shard split 1 --wait --timeout 60s', 0, /shard 3/);
     for (const node of [2, 3]) {
-      await client.transferLeader({ groupId: node - 1, nodeId: node });
+      await moveLeader(primary, node - 1, node);
       await cluster.kill(node);
       await leaderOf(cluster, node - 1);
       cluster.startNode(node);

@@ -2,6 +2,8 @@ import { expect } from 'chai';
 import { existsSync, mkdirSync, readdirSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { logDirectory, pointPath } from '../../../src/backup/points/point-file.js';
+import { PointLog } from '../../../src/backup/points/point-log.js';
+import { supportedClusterLevel } from '../../../src/config/level.js';
 import { argv } from '../support/quorate-command.js';
 import { RecoverySites, type Site } from '../support/recovery-sites.js';
 import type { RunningCommand } from '../support/running-command.js';
@@ -131,6 +133,21 @@ describe('a standby whose commands and files fail', function () {
     await restartPoints();
     await catchUpAndStop();
     expect((await standby.client.topology()).standby?.failure).to.equal('');
+  });
+
+  it('waits at a point that needs a higher cluster level, and asks for an upgrade', async () => {
+    await points.stop();
+    const log = new PointLog(sites.openStore());
+    const { hash, ...newest } = await log.read(await sites.findNewestPoint());
+    const [number, level] = [newest.number + 1, supportedClusterLevel + 1];
+    await log.append({ ...newest, number, level, previousHash: hash });
+    agent = follow(sites, standby, 1);
+    await agent.waitForOutput(/needs cluster level .* run quorate cluster upgrade; the agent keeps/);
+    expect(await readAppliedPoint(standby)).to.equal(newest.number);
+    await standby.quorate.expect(promote('--force'), 2, /needs cluster level/);
+    await agent.stop();
+    rmSync(join(sites.location, pointPath(number)));
+    await restartPoints();
   });
 
   it('names the last intact point with exit code 3, and is promoted there on request, even after failures', async () => {

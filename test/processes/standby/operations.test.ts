@@ -6,7 +6,7 @@ import { bytes } from '../support/fixture.js';
 import { argv } from '../support/quorate-command.js';
 import { RecoverySites, type Site } from '../support/recovery-sites.js';
 import type { RunningCommand } from '../support/running-command.js';
-import { follow, get, put, waitMs, waitUntilApplied, waitUntilReady } from './standby-sites.js';
+import { follow, get, moveLeader, put, waitMs, waitUntilApplied, waitUntilReady } from './standby-sites.js';
 
 // Each test continues with the clusters that the previous one left.
 describe('the operation of a standby of three nodes', function () {
@@ -98,7 +98,7 @@ describe('the operation of a standby of three nodes', function () {
     await sites.waitForFreshPoint(points);
     await points.stop();
     await primary.cluster.kill(1);
-    await client.transferLeader({ groupId: 1, nodeId: 4 });
+    await moveLeader(standby, 1, 3);
     await quorate.expect(argv`standby promote ${sites.location} --timeout 60s`, 0, /^promoted/);
     await expectAllKeys(standby);
     await cluster.waitFor('the expired keys are removed', waitMs, async () => {

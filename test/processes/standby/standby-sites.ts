@@ -58,6 +58,13 @@ export async function askRedis(
   }
 }
 
+/** Makes the replica on a server the leader of a shard, unless it is. */
+export async function moveLeader({ cluster, client }: Site, shard: number, server: number): Promise<void> {
+  const own = (await cluster.status(server))?.groups.find(({ groupId }) => groupId === shard);
+  if (own === undefined) throw new Error(`server ${server} has no replica of shard ${shard}`);
+  if (own.role !== 'leader') await client.transferLeader({ groupId: shard, toReplica: own.replicaId });
+}
+
 export function waitUntilReady({ cluster }: Site, node: number): Promise<void> {
   return cluster.waitFor(`node ${node} is ready`, waitMs, () =>
     fetch(`http://${cluster.node(node).httpAddress}/readyz`).then(

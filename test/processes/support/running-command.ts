@@ -59,6 +59,12 @@ export class RunningCommand {
     );
   }
 
+  /** Waits until the command ends by itself, and returns its exit code. */
+  async waitForExit(timeoutMs = waitMsMax): Promise<number | null> {
+    await this.waitFor('the command exits', () => this.hasEnded, timeoutMs);
+    return this.child.exitCode;
+  }
+
   /** Sends a signal, and returns the exit code, which is null if the signal has killed the command. */
   async stop(signal: NodeJS.Signals = 'SIGTERM'): Promise<number | null> {
     this.child.kill(signal);
