@@ -3,6 +3,7 @@ import type { BigKeysReply, BigKeysRequest, HotKeysReply } from '../../proto/mes
 import { groupId } from '../../raft/index.js';
 import { allPermissions, type UserPermissions } from '../auth/access.js';
 import { KeySampler } from '../observe/key-sampler.js';
+import { findStandbyRefusal } from '../router/admission/standby-guard.js';
 import { MiB, noBytes, startsWith } from '../runtime/bytes.js';
 import { createStopwatch } from '../runtime/clock.js';
 import { invalid, overloadedError, unavailableError } from '../runtime/errors.js';
@@ -49,6 +50,8 @@ export class KeyStatistics {
 
   async findBigKeys(request: BigKeysRequest, access = allPermissions): Promise<BigKeysReply> {
     this.components.view.features.require('keyStatistics', 'searching for big keys');
+    const refusal = findStandbyRefusal(this.components.view.topology);
+    if (refusal !== undefined) throw refusal;
     const { shardId, slots, limit, bytesMin, resumeSlot, resumeKey } = request;
     if (limit < 1 || limit > listedKeysMax)
       throw invalid(`limit must be from 1 to ${listedKeysMax}`);

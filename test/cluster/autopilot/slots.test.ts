@@ -5,6 +5,7 @@ import {
   type ModelNode,
 } from '../../../scripts/bench/autopilot/model-cluster.js';
 import { planNextAction } from '../../../src/cluster/autopilot/plan.js';
+import { createStandbyRecord } from '../../../src/meta/topology/standby.js';
 import { getDatabaseSlot } from '../../../src/slots/databases.js';
 import { slotCount } from '../../../src/slots/slot.js';
 import {
@@ -47,6 +48,15 @@ describe('automatic splits and merges', () => {
     cluster.settle();
     expect(cluster.plan).to.deep.equal({ kind: 'idle', waitingFor: '' });
     expect(listGib(cluster)).to.deep.equal([20]);
+  });
+
+  it('neither splits a standby nor warns about it', () => {
+    for (const settings of [{}, { autopilot: 1 }]) {
+      const cluster = createSingleShard(20, settings);
+      cluster.topology = { ...cluster.topology, standby: createStandbyRecord('prod/1', 0) };
+      expect(cluster.plan).to.deep.equal({ kind: 'idle', waitingFor: '' });
+      expect(listWarnings(cluster)).to.deep.equal([]);
+    }
   });
 
   it('advises a split, although an earlier rule waits for more hosts', () => {

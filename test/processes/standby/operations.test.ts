@@ -49,7 +49,7 @@ describe('the operation of a standby of three nodes', function () {
   });
   after(() => sites.stop());
 
-  it('refuses to split, merge, move or pin its slots, and to be backed up', async () => {
+  it('refuses to split, merge or pin its slots, and to be backed up, searched or restored into', async () => {
     const { quorate, client } = standby;
     const { slots } = await client.topology();
     for (const line of ['shard split 1', 'shard merge 2', 'shard create', 'slot pin a --shard 1'])
@@ -58,6 +58,9 @@ describe('the operation of a standby of three nodes', function () {
     const path = join(sites.directory, 'copy');
     await quorate.expect(argv`backup create ${path}`, 2, /is a standby/);
     await quorate.expect(argv`backup create ${path} --per-shard`, 2, /is a standby/);
+    await quorate.expect('kv big --timeout 5s', 3, /is a standby/);
+    const restore = argv`backup restore ${sites.location} --shards 2`;
+    await quorate.expect(restore, 2, /was not created by this restore/);
   });
 
   it('survives a rolling restart that waits for /readyz', () =>
