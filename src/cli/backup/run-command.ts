@@ -92,7 +92,9 @@ async function connectCluster(
   const { identity, level, clusterId } = topology;
   // The schedule retries this error, so the command can be deployed before a promotion.
   if (awaitsPromotion(topology))
-    throw new Error(`cluster '${clusterId}' is a standby, so its backups begin once it is promoted`);
+    throw new Error(
+      `cluster '${clusterId}' is a standby, so its backups begin once it is promoted`,
+    );
   if (pointEvery !== undefined && !hasFeature(decodeClusterLevel(level), 'restorePoints'))
     throw new UsageError(
       `restore points need cluster level ${featureTable.restorePoints.level}, and this cluster has level ` +

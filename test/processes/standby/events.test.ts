@@ -107,7 +107,10 @@ describe('a standby whose commands and files fail', function () {
     await askRedis(primary, ['SET key:1 changed', 'DEL key:2', 'SET added 1']);
     await restartPoints(argv`--every 2s --keep 1 --keep-daily 0`);
     const next = join(sites.location, pointPath(applied + 1));
-    await points.waitFor('the next point is pruned', () => /is complete/.test(points.output) && !existsSync(next));
+    await points.waitFor(
+      'the next point is pruned',
+      () => /is complete/.test(points.output) && !existsSync(next),
+    );
     await restartPoints();
     agent = follow(sites, standby, 1);
     await catchUpAndStop();
@@ -142,7 +145,9 @@ describe('a standby whose commands and files fail', function () {
     const [number, level] = [newest.number + 1, supportedClusterLevel + 1];
     await log.append({ ...newest, number, level, previousHash: hash });
     agent = follow(sites, standby, 1);
-    await agent.waitForOutput(/needs cluster level .* run quorate cluster upgrade; the agent keeps/);
+    await agent.waitForOutput(
+      /needs cluster level .* run quorate cluster upgrade; the agent keeps/,
+    );
     expect(await readAppliedPoint(standby)).to.equal(newest.number);
     await standby.quorate.expect(promote('--force'), 2, /needs cluster level/);
     await agent.stop();
@@ -158,7 +163,11 @@ describe('a standby whose commands and files fail', function () {
     await sites.waitForFreshPoint(points);
     await points.stop();
     rmSync(join(sites.location, pointPath(intact + 1)));
-    await standby.quorate.expect(promote(), 3, new RegExp(`last intact point is ${intact}, .*--point ${intact}`));
+    await standby.quorate.expect(
+      promote(),
+      3,
+      new RegExp(`last intact point is ${intact}, .*--point ${intact}`),
+    );
 
     // This is the state that a command leaves if it is killed after it has fixed the point.
     const targetId = (await standby.client.topology()).standby?.target?.id ?? 0;

@@ -6,7 +6,15 @@ import { bytes } from '../support/fixture.js';
 import { argv } from '../support/quorate-command.js';
 import { RecoverySites, type Site } from '../support/recovery-sites.js';
 import type { RunningCommand } from '../support/running-command.js';
-import { follow, get, moveLeader, put, waitMs, waitUntilApplied, waitUntilReady } from './standby-sites.js';
+import {
+  follow,
+  get,
+  moveLeader,
+  put,
+  waitMs,
+  waitUntilApplied,
+  waitUntilReady,
+} from './standby-sites.js';
 
 // Each test continues with the clusters that the previous one left.
 describe('the operation of a standby of three nodes', function () {
@@ -119,7 +127,11 @@ describe('the operation of a standby of three nodes', function () {
     await standby.quorate.expect('shard split 1 --wait --timeout 60s', 0, /shard 3/);
     await put(standby, 'abroad', '1');
     await waitUntilApplied(home, agent, 1);
-    await home.quorate.expect(argv`standby promote ${sites.location} --planned`, 0, /^promoted/);
+    await home.quorate.expect(
+      argv`standby promote ${sites.location} --planned --timeout 60s`,
+      0,
+      /^promoted/,
+    );
     await expectAllKeys(home);
     expect(await get(home, 'abroad')).to.equal('1');
   });

@@ -47,7 +47,10 @@ describe('a standby of real nodes', function () {
     await waitUntilApplied(standby, agent, await sites.waitForFreshPoint(points));
     await waitUntilReady(standby, 1);
     await standby.quorate.expect('cluster status', 0, /is a standby of prod\/.*\nIt has applied/);
-    await agent.waitFor('the node serves', async () => (await checkHealth(standby, '')) === 'SERVING');
+    await agent.waitFor(
+      'the node serves',
+      async () => (await checkHealth(standby, '')) === 'SERVING',
+    );
     expect(await checkHealth(standby, 'quorate.v1.KV')).to.equal('NOT_SERVING');
   });
 
@@ -83,7 +86,9 @@ describe('a standby of real nodes', function () {
     refused.push('SCAN 0', 'KEYS *', 'RANDOMKEY', 'DBSIZE', 'FLUSHALL', 'FLUSHDB');
     for (const port of ['redisPlainAddress', 'redisAddress'] as const) {
       for (const [n, reply] of (await askRedis(standby, refused, port)).entries())
-        expect(reply, refused[n]).to.match(/^-CLUSTERDOWN /).and.to.match(message);
+        expect(reply, refused[n])
+          .to.match(/^-CLUSTERDOWN /)
+          .and.to.match(message);
       const replies = await askRedis(standby, ['PING', 'INFO', 'MULTI', 'GET a', 'EXEC'], port);
       expect(replies.join()).to.match(/^PONG,# Server[^]*,OK,-CLUSTERDOWN .*,-EXECABORT/);
     }
@@ -95,7 +100,7 @@ describe('a standby of real nodes', function () {
     ({ lease } = await primary.client.grant({ key: bytes('lease'), ttlMs: 600_000 }));
     await primary.client.put({ key: bytes('leased'), value: bytes('1'), lease });
     await put(primary, 'last', 'write');
-    const promote = argv`standby promote ${sites.location} --planned`;
+    const promote = argv`standby promote ${sites.location} --planned --timeout 60s`;
     await standby.quorate.expect(promote, 0, /^promoted at point \d+, taken at /);
     const replies = await askRedis(standby, ['MGET early removed last leased', 'LRANGE list 0 -1']);
     expect(replies).to.eql([

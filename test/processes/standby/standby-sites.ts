@@ -17,7 +17,7 @@ export function follow(
   shards: number,
   flags: readonly string[] = [],
 ): RunningCommand {
-  const layout = argv`--shards ${shards} --replicas ${standby.cluster.ids.length}`;
+  const layout = argv`--shards ${shards} --replicas ${standby.cluster.ids.length} --timeout 60s`;
   return sites.run(standby, argv`standby follow ${sites.location} ${layout} ${flags}`);
 }
 
@@ -59,10 +59,15 @@ export async function askRedis(
 }
 
 /** Makes the replica on a server the leader of a shard, unless it is. */
-export async function moveLeader({ cluster, client }: Site, shard: number, server: number): Promise<void> {
+export async function moveLeader(
+  { cluster, client }: Site,
+  shard: number,
+  server: number,
+): Promise<void> {
   const own = (await cluster.status(server))?.groups.find(({ groupId }) => groupId === shard);
   if (own === undefined) throw new Error(`server ${server} has no replica of shard ${shard}`);
-  if (own.role !== 'leader') await client.transferLeader({ groupId: shard, toReplica: own.replicaId });
+  if (own.role !== 'leader')
+    await client.transferLeader({ groupId: shard, toReplica: own.replicaId });
 }
 
 export function waitUntilReady({ cluster }: Site, node: number): Promise<void> {
