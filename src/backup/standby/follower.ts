@@ -20,7 +20,7 @@ import { Unhealthy, UsageError } from '../../runtime/command-errors.js';
 import { UnreadablePoint, type PointHeader } from '../points/point-file.js';
 import { DivergenceCheck } from './divergence.js';
 import { LogReplaced, type Limit, type BaseBackup, type StandbySource } from './source.js';
-import type { TargetData } from './target-data.js';
+import type { TargetData } from './slot-updates.js';
 import { Superseded, TargetSteps } from './target-steps.js';
 
 export type StandbyClient = Pick<

@@ -12,7 +12,7 @@ import { pointPath, UnreadablePoint, type PointHeader } from '../points/point-fi
 import { countUp, createChainError, PointLog } from '../points/point-log.js';
 import { withScratch } from '../points/scratch.js';
 import type { BackupListing, BackupRepository } from '../repository.js';
-import { presentBackup, presentChanges, type TargetData } from './target-data.js';
+import { presentBackup, presentChanges, type TargetData } from './slot-updates.js';
 
 /** A standby that is behind merges up to this many points, and applies only their net changes. */
 const mergedPointsMax = 64;

@@ -27,7 +27,7 @@ import {
   sourceShardId,
 } from '../import-steps.js';
 import { forEachSlotBatch } from '../restore.js';
-import type { SlotUpdate, TargetData, UpdateReader } from './target-data.js';
+import type { SlotUpdate, TargetData, UpdateReader } from './slot-updates.js';
 
 /** Thrown if another command has moved the standby to a later target, or has promoted it. */
 export class Superseded extends Error {

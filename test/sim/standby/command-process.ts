@@ -7,7 +7,7 @@ import type { StandbyTarget } from '../../../proto/messages.js';
 import type { BackupRepository } from '../../../src/backup/repository.js';
 import type { FollowerOptions, StandbyClient } from '../../../src/backup/standby/follower.js';
 import { StandbySource } from '../../../src/backup/standby/source.js';
-import type { TargetData } from '../../../src/backup/standby/target-data.js';
+import type { TargetData } from '../../../src/backup/standby/slot-updates.js';
 import { sourceIdentity } from './standby-cluster.js';
 
 /** A call fails with this error if it times out, or if its process is killed. */
