@@ -26,7 +26,7 @@ const timePattern = /\d{4}-\d\d-\d\dT[\d:.]+Z/g;
 const varyingParts: readonly RegExp[] = [
   /(?<=point )\d+|^ \d+(?= +\d{4}-)/gm,
   timePattern,
-  /\d{8}-\d{6}-\d{3}-\w+|(?<=dev\/)\w+/g, // A backup's name, and a cluster's identity.
+  /\d{8}-\d{6}-\d{3}-\w+|(?<=local\/)\w+/g, // A backup's name, and a cluster's identity.
   /(?<=waited for |and is )[\d,.]+ \w+/g,
   /[\d.]+ (B|KiB)\b/g,
 ];
@@ -44,6 +44,8 @@ describe('docs/operate/disaster-recovery.md', function () {
   const running = new Map<string, Terminal>();
   /** The output of the last command that has ended. */
   let lastOutput = '';
+  /** A section runs to its end, so that one failure lists all outdated outputs of the page. */
+  const differences: string[] = [];
 
   before(async () => {
     reader = await Reader.create();
@@ -83,14 +85,15 @@ describe('docs/operate/disaster-recovery.md', function () {
     }
     if (command.includes(' promote ')) await losePrimary();
     const terminal = reader.start(command.replace(timePattern, findTimeBeforeDelete));
-    const [, service] = /quorate (dev|server|backup(?= run)|standby(?= follow))/.exec(command) ?? [];
+    const [, service] =
+      /quorate (dev|server|backup(?= run)|standby(?= follow))/.exec(command) ?? [];
     if (service !== undefined) {
       running.set(service, terminal);
       await terminal.read((printed) => matches(printed, `${output}...`));
       return;
     }
     lastOutput = await terminal.expectEnd('...');
-    expect(matches(lastOutput, output), `${command} printed:\n${lastOutput}`).to.equal(true);
+    if (!matches(lastOutput, output)) differences.push(`${command} printed:\n${lastOutput}`);
     // A reader types slowly enough for a point to separate the delete from the other writes.
     if (/quorate (put (user|order):2|del) /.test(command)) await waitForFreshPoint();
   }
@@ -99,6 +102,7 @@ describe('docs/operate/disaster-recovery.md', function () {
     const section = page.split(/^## /m).find((text) => text.startsWith(`${title}\n`));
     const blocks = parseBlocks(reader.replacePorts(section ?? expect.fail(title)));
     for (const { text } of blocks) for (const each of splitSession(text)) await runCommand(each);
+    if (differences.length > 0) expect.fail(differences.splice(0).join('\n'));
   }
 
   it('brings back a deleted prefix, and keeps the later writes', async () => {
