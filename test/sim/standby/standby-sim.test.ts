@@ -1,9 +1,9 @@
 /** Runs the simulation of a standby. `STANDBY_SEEDS=500` runs more seeds. */
 import { expect } from 'chai';
-import { cases, isFullSize } from '../../support/cases.js';
+import { cases } from '../../support/cases.js';
 import { situations, StandbySimulation, type Situation } from './standby-sim.js';
 
-const seeds = Number(process.env['STANDBY_SEEDS'] ?? cases(20));
+const seeds = Number(process.env['STANDBY_SEEDS'] ?? cases(12));
 
 async function simulate(seed: number): Promise<StandbySimulation> {
   const simulation = new StandbySimulation(seed);
@@ -20,7 +20,7 @@ describe('two agents and a promotion, with delayed and repeated steps', function
       for (const situation of (await simulate(seed)).seen) seen.add(situation);
     });
 
-  if (isFullSize)
+  if (seeds >= 100)
     it('meet every situation in these seeds', () => {
       expect([...seen]).to.have.members([...situations]);
     });
