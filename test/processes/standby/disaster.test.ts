@@ -50,7 +50,7 @@ describe('a standby whose primary is lost under load', function () {
   /** Splits a shard and kills its leaders. Node 1 stays up, because BullMQ is connected to it. */
   async function disturb(primary: Site): Promise<void> {
     const { cluster, quorate } = primary;
-    await quorate.expect('shard split 1 --wait --timeout 60s', 0, /shard 3/);
+    await quorate.expect('shard split 1 --wait --timeout 45s', 0, /shard 3/);
     for (const node of [2, 3]) {
       await moveLeader(primary, node - 1, node);
       await cluster.kill(node);
@@ -93,7 +93,7 @@ describe('a standby whose primary is lost under load', function () {
     // A point whose cut was complete may still be stored, which `promote` would take for a live source.
     await points.stop('SIGKILL');
 
-    const promote = argv`standby promote ${sites.location} --timeout 60s`;
+    const promote = argv`standby promote ${sites.location} --timeout 45s`;
     const { point } = (await standby.quorate.json(promote)) as { readonly point: number };
     expect(point).to.equal(await sites.findNewestPoint());
     expect(agent.output).not.to.match(/differ|do not match/);
@@ -104,7 +104,7 @@ describe('a standby whose primary is lost under load', function () {
   async function expectEqualToRestore(standby: Site, point: number): Promise<void> {
     const restored = await sites.startEmptyNodes('restored', { nodes: 1, redis: true });
     const restore = argv`backup restore ${sites.location} --point ${point} --shards 1 --replicas 1`;
-    await restored.quorate.expect([...restore, '--timeout', '60s'], 0, /cluster 'restored' has/);
+    await restored.quorate.expect([...restore, '--timeout', '45s'], 0, /cluster 'restored' has/);
     const promoted = await dumpKeys(standby);
     expect(promoted.size).to.be.above(backlog);
     expect(promoted).to.eql(await dumpKeys(restored));

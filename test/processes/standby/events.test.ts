@@ -19,7 +19,7 @@ describe('a standby whose commands and files fail', function () {
   let agent: RunningCommand;
 
   const promote = (...flags: readonly string[]): readonly string[] =>
-    argv`standby promote ${sites.location} --timeout 60s ${flags}`;
+    argv`standby promote ${sites.location} --timeout 45s ${flags}`;
   const listPacks = (): readonly string[] =>
     readdirSync(join(sites.location, logDirectory)).filter((name) => name.endsWith('.pack'));
 

@@ -98,7 +98,7 @@ describe('the operation of a standby of three nodes', function () {
       });
       await waitUntilHealthy();
       await catchUp();
-      await quorate.expect('cluster check --timeout 60s', 0, /shard 2/);
+      await quorate.expect('cluster check --timeout 45s', 0, /shard 2/);
     }));
 
   it('is promoted with the new node as a leader, and then expires keys and leases', async () => {
@@ -110,7 +110,7 @@ describe('the operation of a standby of three nodes', function () {
     await points.stop();
     await primary.cluster.kill(1);
     await moveLeader(standby, 1, 3);
-    await quorate.expect(argv`standby promote ${sites.location} --timeout 60s`, 0, /^promoted/);
+    await quorate.expect(argv`standby promote ${sites.location} --timeout 45s`, 0, /^promoted/);
     await expectAllKeys(standby);
     await cluster.waitFor('the expired keys are removed', waitMs, async () => {
       const figures = await Promise.all([1, 2].map((shardId) => client.shardFigures({ shardId })));
@@ -124,11 +124,11 @@ describe('the operation of a standby of three nodes', function () {
     points = await sites.takePoints(standby);
     const home = await sites.startEmptyNodes('home', { nodes: 1 });
     agent = follow(sites, home, 1);
-    await standby.quorate.expect('shard split 1 --wait --timeout 60s', 0, /shard 3/);
+    await standby.quorate.expect('shard split 1 --wait --timeout 45s', 0, /shard 3/);
     await put(standby, 'abroad', '1');
     await waitUntilApplied(home, agent, 1);
     await home.quorate.expect(
-      argv`standby promote ${sites.location} --planned --timeout 60s`,
+      argv`standby promote ${sites.location} --planned --timeout 45s`,
       0,
       /^promoted/,
     );

@@ -38,7 +38,7 @@ describe('the options of a standby', function () {
     });
     expect(await readAppliedPoint(standby)).to.equal(applied);
     await standby.quorate.expect('cluster status', 0, /its delay is /);
-    const promote = argv`standby promote ${sites.location} --at ${time} --force --timeout 60s`;
+    const promote = argv`standby promote ${sites.location} --at ${time} --force --timeout 45s`;
     await standby.quorate.expect(promote, 0, /^promoted at point/);
     expect(await askRedis(standby, ['DBSIZE', 'GET key:499'])).to.eql([500, '499']);
   });
@@ -68,7 +68,7 @@ describe('the options of a standby', function () {
       await primary.client.changeCluster({ kind: 'setSetting', name: 'repairsMax', value: 7 });
       const key = bytes('shop/a');
       await primary.client.put({ key, value: bytes('1') });
-      const promote = argv`standby promote ${sites.location} --planned --with-tokens --timeout 60s ${tls}`;
+      const promote = argv`standby promote ${sites.location} --planned --with-tokens --timeout 45s ${tls}`;
       await standby.quorate.expect(promote, 0, /restored tokens: 1/);
 
       const connection = { endpoints: standby.cluster.endpoints, tls: anonymous };

@@ -100,7 +100,7 @@ describe('a standby of real nodes', function () {
     ({ lease } = await primary.client.grant({ key: bytes('lease'), ttlMs: 600_000 }));
     await primary.client.put({ key: bytes('leased'), value: bytes('1'), lease });
     await put(primary, 'last', 'write');
-    const promote = argv`standby promote ${sites.location} --planned --timeout 60s`;
+    const promote = argv`standby promote ${sites.location} --planned --timeout 45s`;
     await standby.quorate.expect(promote, 0, /^promoted at point \d+, taken at /);
     const replies = await askRedis(standby, ['MGET early removed last leased', 'LRANGE list 0 -1']);
     expect(replies).to.eql([

@@ -17,7 +17,7 @@ export function follow(
   shards: number,
   flags: readonly string[] = [],
 ): RunningCommand {
-  const layout = argv`--shards ${shards} --replicas ${standby.cluster.ids.length} --timeout 60s`;
+  const layout = argv`--shards ${shards} --replicas ${standby.cluster.ids.length} --timeout 45s`;
   return sites.run(standby, argv`standby follow ${sites.location} ${layout} ${flags}`);
 }
 
