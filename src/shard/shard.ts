@@ -30,7 +30,7 @@ import { KeyCounter, type ShardKeys } from './reads/key-counter.js';
 import { LogTime } from './base/log-time.js';
 import { listStepSlots, type MigrationStep } from './migration/migration-step.js';
 import type { PinStep } from './migration/pin-step.js';
-import { BackupSnapshot } from './export/backup-snapshot.js';
+import { BackupSnapshot, startScanThread } from './export/backup-snapshot.js';
 import { ReadGate, type ReadLevel } from './reads/read-gate.js';
 import { notBootstrappedError, notLeadingError, readError } from './base/shard-errors.js';
 import type { ShardMachine } from './apply/shard-machine.js';
@@ -515,9 +515,14 @@ export class Shard {
     return { slots: machine.ownedSlots + pins.length, decisionRecords: machine.decisions.size };
   }
 
-  /** Stops heavy rounds until the next backup snapshot is open; see `Fences.drain`. */
-  drainForBackup(): Promise<boolean> {
-    return this.fences.drain(backupFence, () => true);
+  /**
+   * Stops heavy rounds until the next backup snapshot is open; see `Fences.drain`. The snapshot's thread
+   * starts now too, because the other shards of the cut would pause their writes while it starts later.
+   */
+  async drainForBackup(): Promise<boolean> {
+    const draining = this.fences.drain(backupFence, () => true);
+    const [isDrained] = await Promise.all([draining, startScanThread(this.machine)]);
+    return isDrained;
   }
 
   /** Lets heavy rounds resume, because no backup snapshot will follow the drain. */

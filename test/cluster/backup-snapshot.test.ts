@@ -120,6 +120,18 @@ describe('a backup snapshot of a shard and its write barrier', () => {
       expect(outcome).to.match(/cannot be held now/);
     }));
 
+  it('ends a drain only when a scan can be opened, and accepts writes meanwhile', () =>
+    withShardCluster({}, async (cluster) => {
+      const { engine, shard } = leaderOf(cluster);
+      delayScans(engine, cluster.clock, 500);
+      const startMs = cluster.clock.monotonicMs();
+      const drained = shard?.shard.drainForBackup().then(() => cluster.clock.monotonicMs());
+      const during = begin(cluster, 'during');
+      const drainedMs = await settled(cluster, drained ?? Promise.resolve(NaN));
+      expect(drainedMs - startMs).to.be.at.least(500);
+      expect(during.outcome).to.equal('applied');
+    }));
+
   it('rejects a second snapshot and a leadership transfer while the barrier is held', () =>
     withShardCluster({}, async (cluster) => {
       const moment = await open(cluster);

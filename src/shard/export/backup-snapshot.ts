@@ -123,8 +123,7 @@ export class BackupSnapshot {
    */
   static async open(source: BackupSource, barrierMs = barrierMsMax): Promise<BackupSnapshot> {
     const { group, machine } = source;
-    // A large scan needs a worker thread. Start it now, so that writes do not wait for that.
-    await (await openScan(machine)).close();
+    await startScanThread(machine);
     const { term } = group;
     const hold = new Hold(source, barrierMs);
     try {
@@ -217,6 +216,11 @@ export class BackupSnapshot {
 export function openScan({ engine, range, keyJournal, bytes }: ShardMachine): Promise<EngineScan> {
   const { end } = keyJournal?.range ?? range;
   return engine.openScan({ start: range.start, end }, { isLarge: bytes > MiB });
+}
+
+/** Starts the worker thread that a large scan needs, so that no write barrier has to wait for that. */
+export async function startScanThread(machine: ShardMachine): Promise<void> {
+  await (await openScan(machine)).close();
 }
 
 /** Runs a new ReadIndex round, without the read lease, and resolves with whether a quorum answered. */
