@@ -51,14 +51,14 @@ const scenarios: readonly Scenario[] = [
   },
   {
     during: 'leases and locks are in use',
-    firstSeed: 2,
+    firstSeed: 8,
     run: watchKind.run,
     flushes: false,
     required: [],
   },
   {
     during: 'transactions span shards',
-    firstSeed: 2,
+    firstSeed: 8,
     run: txnKind.run,
     flushes: false,
     required: [],
