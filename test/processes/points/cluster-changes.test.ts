@@ -42,7 +42,11 @@ describe('restore points of a changing cluster', function () {
   for (const store of ['a directory', 'SeaweedFS'])
     it(`are consistent cuts despite elections, migrations, pins and a flush, in ${store}`, async function () {
       if (store === 'SeaweedFS' && !isInstalled('weed')) this.skip();
-      const primary = await sites.startPrimary({ shards: 2, redis: true });
+      const primary = await sites.startPrimary({
+        shards: 2,
+        redis: true,
+        flags: { 'redis-flush': 'true' },
+      });
       const { client, quorate } = primary;
       if (store === 'SeaweedFS') {
         await server.start('weed', primary);
@@ -62,7 +66,7 @@ describe('restore points of a changing cluster', function () {
         );
         await killLeader(primary, 1);
         // Shard 3 gets only busy slots, so that its split and the merge move no thousands of empty ones.
-        await quorate.expect('shard create --timeout 45s', 0, /shard 3/);
+        await quorate.expect('shard create --replicas 3 --timeout 45s', 0, /shard 3/);
         await change(
           `migration start --slots ${ledgerSlots.filter((_, n) => n % 2 === 0).join()} --to 3`,
         );

@@ -81,8 +81,9 @@ describe('restore points after an outage', function () {
     const since = await withoutPoints(async () => {
       await writeNumbers();
       for (let batch = 0; batch < 40; batch++) {
-        const keys = Array.from({ length: 100 }, (_, n) =>
-          seededBytes(500, `${batch} ${n}`).toString('hex'),
+        const keys = Array.from(
+          { length: 100 },
+          (_, n) => `{${n % 16}}` + seededBytes(500, `${batch} ${n}`).toString('hex'),
         );
         await Promise.all(keys.map((key) => client.put({ key: bytes(key), value: bytes('x') })));
       }

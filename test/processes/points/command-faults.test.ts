@@ -47,6 +47,7 @@ describe('restore points of a disturbed command', function () {
     sites.location = 's3://bucket/prod';
     primary = await sites.startPrimary({ nodes: 1, shards: 2 });
     ledger = new LedgerWorkload(primary.client);
+    await ledger.runDuring(() => ledger.waitForNumbers(20));
     backupRun = await sites.takePoints(primary);
   });
 
@@ -102,6 +103,7 @@ describe('restore points of a disturbed command', function () {
   });
 
   it('finish a killed restore with the point that it began with, although newer ones exist', async () => {
+    await backupRun.stop();
     const begun = await sites.findNewestPoint();
     const expected = await readPoint(sites.openStore(), begun);
     const target = await sites.startEmptyNodes('new', { nodes: 1 });
