@@ -5,7 +5,7 @@ import { isInstalled } from '../deploy/deploy-files.js';
 import { leaderOf } from '../support/fixture.js';
 import { ledgerSlots, LedgerWorkload } from '../support/ledger-workload.js';
 import { readAllPoints } from '../support/point-contents.js';
-import { argv } from '../support/quorate-command.js';
+import { argv, QuorateCommand } from '../support/quorate-command.js';
 import { RecoverySites, type Site } from '../support/recovery-sites.js';
 import { S3Server } from '../support/s3-server.js';
 
@@ -47,13 +47,14 @@ describe('restore points of a changing cluster', function () {
         redis: true,
         flags: { 'redis-flush': 'true' },
       });
-      const { client, quorate } = primary;
       if (store === 'SeaweedFS') {
         await server.start('weed', primary);
         sites.location = 's3://bucket/prod';
       }
+      // A command copies the environment, which has the address of the S3 server only now.
+      const quorate = new QuorateCommand(primary.cluster.endpoints);
       const backupRun = await sites.takePoints(primary, argv`--every 20s --keep 1000`);
-      const ledger = new LedgerWorkload(client);
+      const ledger = new LedgerWorkload(primary.client);
       const change = async (line: string): Promise<number> => {
         await quorate.expect(`${line} --wait --timeout 45s`, 0, /./);
         return sites.waitForFreshPoint(backupRun);
