@@ -256,14 +256,16 @@ export class ClientPort {
         exposed_without_tls: () => Number(tls.isExposed),
         certificate_days_left: () => tls.daysLeft,
         cluster_identity_conflict: () => Number(infrastructure.clusterIdentity.conflict !== ''),
-        disk_size_bytes: () => {
-          const { blocks, bsize } = statfsSync(components.config.dataDirectory);
-          return blocks * bsize;
-        },
+        disk_size_bytes: () => measureDiskBytes(components.config.dataDirectory),
         disk_free_bytes: () => disk.freeBytes,
         disk_reserve_bytes: () => disk.reserveBytes,
       },
     });
     return new Metrics(source, infrastructure.meters);
   }
+}
+
+function measureDiskBytes(directory: string): number {
+  const { blocks, bsize } = statfsSync(directory);
+  return blocks * bsize;
 }
