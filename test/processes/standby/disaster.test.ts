@@ -50,7 +50,7 @@ describe('a standby whose primary is lost under load', function () {
   /** Splits a shard and kills its leaders. Node 1 stays up, because BullMQ is connected to it. */
   async function disturb(primary: Site): Promise<void> {
     const { cluster, quorate } = primary;
-    await quorate.expect('shard split 1 --wait --timeout 45s', 0, /shard 3/);
+    await quorate.expect('shard split 1 --wait --timeout 45s', 0, /all slots have moved/);
     for (const node of [2, 3]) {
       await moveLeader(primary, node - 1, node);
       await cluster.kill(node);

@@ -98,7 +98,7 @@ describe('the operation of a standby of three nodes', function () {
       });
       await waitUntilHealthy();
       await catchUp();
-      await quorate.expect('cluster check --timeout 45s', 0, /shard 2/);
+      await quorate.expect('cluster check --timeout 45s', 0, /^ok: 2 shards/m);
     }));
 
   it('is promoted with the new node as a leader, and then expires keys and leases', async () => {
@@ -124,7 +124,7 @@ describe('the operation of a standby of three nodes', function () {
     points = await sites.takePoints(standby);
     const home = await sites.startEmptyNodes('home', { nodes: 1 });
     agent = follow(sites, home, 1);
-    await standby.quorate.expect('shard split 1 --wait --timeout 45s', 0, /shard 3/);
+    await standby.quorate.expect('shard split 1 --wait --timeout 45s', 0, /all slots have moved/);
     await put(standby, 'abroad', '1');
     await waitUntilApplied(home, agent, 1);
     await home.quorate.expect(
