@@ -27,6 +27,7 @@ import { notificationMutants } from './notification-mutants.js';
 import { overloadMutants } from './overload-mutants.js';
 import { participantMutants } from './participant-mutants.js';
 import { plainPortMutants } from './plain-port-mutants.js';
+import { pointReadingMutants } from './point-reading-mutants.js';
 import { redisFlowMutants } from './redis-flow-mutants.js';
 import { quarantineMutants } from './quarantine-mutants.js';
 import { raftMutants } from './raft-mutants.js';
@@ -82,6 +83,7 @@ export const allMutants: readonly Mutant[] = [
   ...timeMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...dashboardMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...backupMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...pointReadingMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...standbyMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...largeValueMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...quarantineMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

@@ -1,6 +1,6 @@
 /** Checks that each mutant still fits the source. `npm run mutants` checks that tests catch it. */
 import { expect } from 'chai';
-import { existsSync } from 'node:fs';
+import { existsSync, readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { allMutants } from '../../scripts/mutants/all-mutants.js';
 import { readMutatedSource } from '../../scripts/mutants/mutant.js';
@@ -14,6 +14,14 @@ describe('the mutants', () => {
     expect(new Set(allMutants.map(({ name }) => name)).size).to.equal(allMutants.length);
     expect(new Set(allMutants.map(({ breaks }) => breaks)).size).to.equal(allMutants.length);
     for (const { name } of allMutants) expect(name).to.match(/^[a-z]+(-[a-z]+)*$/);
+  });
+
+  it('are all in the list that the runner uses', () => {
+    const directory = join(projectRoot, 'scripts/mutants');
+    const list = readFileSync(join(directory, 'all-mutants.ts'), 'utf8');
+    const files = readdirSync(directory).filter((file) => /^(?!all-).*-mutants\.ts$/.test(file));
+    expect(files).to.include('raft-mutants.ts');
+    expect(files.filter((file) => !list.includes(`./${file.slice(0, -2)}js`))).to.deep.equal([]);
   });
 
   it('match exactly one place in the source, and stay valid TypeScript', function () {
