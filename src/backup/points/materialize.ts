@@ -111,7 +111,14 @@ function buildManifest(base: Manifest, changes: MergedChanges): Manifest {
 
 /** Returns the slots at the point. Those with new records do not have their final totals yet. */
 function extendChains(base: Manifest, changes: MergedChanges): ManifestSlot[] {
-  const slots = new Map(base.slots.map((slot) => [slot.slot, slot]));
+  // The point does not name the shard of an unchanged slot, but every shard had reached this time.
+  const reachedMs = Math.min(...changes.point.shards.map(({ logTimeMs }) => logTimeMs));
+  const slots = new Map(
+    base.slots.map((slot) => [
+      slot.slot,
+      { ...slot, logTimeMs: Math.max(slot.logTimeMs, reachedMs) },
+    ]),
+  );
   for (const [number, { state, isWhole, places }] of changes.slots) {
     if (state === undefined || isWhole) slots.delete(number);
     if (state === undefined) continue;

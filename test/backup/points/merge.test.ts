@@ -30,6 +30,17 @@ const describeSlots = (slots: Manifest['slots']): unknown =>
   slots.map(({ slot, pin, change, keys, bytes, sum }) => [slot, pin, change, keys, bytes, sum]);
 
 describe('merging restore points', () => {
+  it('gives an unchanged slot the log time of the point, so that its expired keys stay expired', async () => {
+    const model = new PointModel();
+    const base = await model.put('a', '1').backup();
+    const logTimeMs = model.nowMs + 5000;
+    const { number } = await model.point({
+      shards: [{ shard: 1, index: 1, generation: 0, logTimeMs }],
+    });
+    const { manifest } = await readPoint(model, base, number);
+    expect(manifest.slots.map((slot) => slot.logTimeMs)).to.deep.equal([logTimeMs]);
+  });
+
   it('D692: every point has the content of the model, on any earlier backup', async () => {
     const action = fc.oneof(
       { weight: 4, arbitrary: fc.constantFrom('put', 'put', 'put', 'delete', 'endRun', 'point') },
