@@ -123,4 +123,12 @@ export const standbyMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: 'newest + 1',
     checks: [tests('backup/standby/protocol', 'D737')],
   },
+  {
+    name: 'promotion-ignores-key-count',
+    breaks: 'A standby that has lost keys is promoted (D738)',
+    file: 'src/backup/standby/follower.ts',
+    find: 'found === keys',
+    replace: 'found <= keys',
+    checks: [tests('backup/standby/protocol')],
+  },
 ];

@@ -16,6 +16,7 @@ import type {
 } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
 import { decodeClusterLevel } from '../../config/level.js';
+import { sumBy } from '../../runtime/collections.js';
 import { Unhealthy, UsageError } from '../../runtime/command-errors.js';
 import { UnreadablePoint, type PointHeader } from '../points/point-file.js';
 import { DivergenceCheck } from './divergence.js';
@@ -71,8 +72,34 @@ export class Follower {
     }
   }
 
+  /**
+   * Compares the number of keys with that of the applied target, which notices a shard that has lost
+   * data since (D738). Returns false if another command has moved the standby on. Rejects with Unhealthy
+   * if the numbers differ, and then makes the next command copy a backup.
+   */
+  async confirmKeyCount(applied: StandbyTarget, keys: number): Promise<boolean> {
+    let found: number;
+    try {
+      found = sumBy(await (await this.createSteps(applied)).readStates(), (state) => state.keys);
+    } catch (error) {
+      if (!(error instanceof Superseded)) throw error;
+      await this.requireProgress({ state: 'following', target: applied, divergence: '' });
+      return false;
+    }
+    if (found === keys) return true;
+    const divergence = `the standby has ${found} keys, and point ${applied.point} has ${keys}`;
+    await this.update({ targetId: applied.id, divergence });
+    throw new Unhealthy(
+      `${divergence}: repeat this command, which then repairs the standby from a backup`,
+    );
+  }
+
   /** Rejects unless another command has changed the record, because the caller would retry forever. */
-  private async requireProgress({ state, target, divergence }: StandbyInfo): Promise<void> {
+  private async requireProgress({
+    state,
+    target,
+    divergence,
+  }: Pick<StandbyInfo, 'state' | 'target' | 'divergence'>): Promise<void> {
     const now = await this.readRecord();
     if (now.state === state && now.target?.id === target?.id && now.divergence === divergence)
       throw new Error(
@@ -153,7 +180,11 @@ export class Follower {
   ): Promise<void> {
     const steps = await this.createSteps(target);
     await steps.applyChanges(data);
-    if (mayHaveBackup) this.check.remember(target, await steps.readChecksums());
+    if (mayHaveBackup)
+      this.check.remember(
+        target,
+        (await steps.readStates()).map(({ checksum }) => checksum),
+      );
     await this.complete(target);
   }
 

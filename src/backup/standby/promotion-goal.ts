@@ -1,5 +1,6 @@
 /** Chooses the point of a promotion from the operator's options, and reads what the promotion needs of it. */
 import type { StandbyInfo, StandbyTarget } from '../../../proto/messages.js';
+import { sumBy } from '../../runtime/collections.js';
 import { Unhealthy, UsageError } from '../../runtime/command-errors.js';
 import { messageOf } from '../../runtime/errors.js';
 import { pollUntil } from '../../runtime/retry.js';
@@ -114,12 +115,13 @@ export async function readPointDetails(
 }
 
 async function readFromPoint({ log }: StandbySource, target: StandbyTarget): Promise<PointDetails> {
-  const { hash, cutEndMs, shards, configuration, configurationPoint } = await log.read(
+  const { hash, cutEndMs, keys, shards, configuration, configurationPoint } = await log.read(
     target.point,
   );
   if (hash !== target.hash) throw createChainError(target.point);
   return {
     cutEndMs,
+    keys,
     logTimeMs: findLatestLogTime(shards),
     configuration: configuration ?? (await log.read(configurationPoint)).configuration,
   };
@@ -130,7 +132,8 @@ async function readFromBackup(
   { backup, takenMs }: StandbyTarget,
 ): Promise<PointDetails> {
   const { cutEndMs = takenMs, slots, configuration } = await repository.readListedManifest(backup);
-  return { cutEndMs, logTimeMs: findLatestLogTime(slots), configuration };
+  const keys = sumBy(slots, (slot) => slot.keys);
+  return { cutEndMs, keys, logTimeMs: findLatestLogTime(slots), configuration };
 }
 
 function findLatestLogTime(items: readonly { readonly logTimeMs: number }[]): number {

@@ -25,6 +25,8 @@ export interface PointDetails {
   /** The highest log time of the source's shards. Keys that had expired by then must stay expired. */
   readonly logTimeMs: number;
   readonly configuration: Configuration | undefined;
+  /** The number of keys in the whole cluster. It is absent if the location cannot be read. */
+  readonly keys?: number;
 }
 
 export interface PromotionOptions extends FollowerOptions {
@@ -50,7 +52,7 @@ export class Promotion {
       if (record.state === 'following' && (await this.catchUp(record, goal))) continue;
       const { applied, state } = record;
       assert(applied, 'a standby that has caught up has a point');
-      if (state === 'promoted' || (await this.promoteAt(applied, goal))) return applied;
+      if (state === 'promoted' || (await this.promoteAt(record, applied, goal))) return applied;
     }
   }
 
@@ -72,10 +74,16 @@ export class Promotion {
   }
 
   /** Promotes the standby at `target`. Returns false if an agent has stored a later target first. */
-  private async promoteAt(target: StandbyTarget, goal: Goal): Promise<boolean> {
+  private async promoteAt(
+    { state }: StandbyInfo,
+    target: StandbyTarget,
+    goal: Goal,
+  ): Promise<boolean> {
     const { client, readDetails, configure } = this.options;
-    const { cutEndMs, logTimeMs, configuration } = await readDetails(target);
+    const { cutEndMs, logTimeMs, configuration, keys } = await readDetails(target);
     if (cutEndMs > goal.timeMs) throw createPassedError(target);
+    const isUnchecked = state === 'following' && keys !== undefined;
+    if (isUnchecked && !(await this.follower.confirmKeyCount(target, keys))) return false;
     const { standby } = await client.promoteStandby({ targetId: target.id, finished: false });
     // No slot may be activated unless this very target has been fixed (D736).
     if (standby?.state !== 'promoting' || standby.target?.id !== target.id) return false;

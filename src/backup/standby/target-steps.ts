@@ -104,11 +104,11 @@ export class TargetSteps {
     return slots.sort((a, b) => a.slot - b.slot);
   }
 
-  /** Returns the checksums that all hash slots have at this target, which they must have reached. */
-  async readChecksums(): Promise<readonly number[]> {
-    const slots = await this.readSlots();
-    for (const { state } of slots) this.requireImport(state);
-    return slots.map(({ state }) => state.checksum);
+  /** Returns the states that all hash slots have at this target, which they must have reached. */
+  async readStates(): Promise<readonly SlotState[]> {
+    const states = (await this.readSlots()).map(({ state }) => state);
+    for (const state of states) this.requireImport(state);
+    return states;
   }
 
   /** Activates all slots. Each shard raises their change numbers, and its log time to `logTimeMs`. */

@@ -196,6 +196,16 @@ describe('the follower and the promotion of a standby', () => {
     expect((await choosing).point).to.equal(3);
   });
 
+  it('D738: refuses a promotion after a shard has lost keys unnoticed, and repairs it in the next one', async () => {
+    await site.put('{a}2', 'new').point();
+    await follow();
+    for (const shard of [1, 2]) await cluster.getShard(shard).loseCommands(1);
+    expect(await readFailure(promote(2))).to.include('the standby has 3 keys, and point 2 has 4');
+    expect(cluster.servingSlots).to.equal(0);
+    await promote(2);
+    await expectPoint(2);
+  });
+
   it('is promoted although a disk is nearly full', async () => {
     cluster.nodeWithFullDisk = 1;
     await promote(1);
