@@ -16,7 +16,7 @@ import { BackupRepository } from '../repository.js';
 import { SlotChainReader } from '../slot-chain-reader.js';
 import { ContentMismatch } from '../verify.js';
 import { mergeChanges, type MergedChanges, type MergeOptions } from './merge-changes.js';
-import type { PointId } from './point-file.js';
+import { ignoreUnreadable, type Point, type PointId } from './point-file.js';
 import { PointLog } from './point-log.js';
 import { findLogTimeMs } from './point-state.js';
 import type { Scratch } from './scratch.js';
@@ -61,14 +61,11 @@ export async function materializePoint(
   );
   if (number === after.number)
     return { repository, manifest: { ...base, id: formatPointName(after), slots } };
-  const changes = await mergeChanges(
-    new PointLog(repository.store),
-    after,
-    number,
-    scratch,
-    options,
-  );
-  const manifest = buildManifest({ ...base, slots }, changes);
+  const log = new PointLog(repository.store);
+  const changes = await mergeChanges(log, after, number, scratch, options);
+  const basePoint = await log.read(after.number).catch(ignoreUnreadable);
+  const advanced = advanceLogTimes(slots, basePoint, changes.point);
+  const manifest = buildManifest({ ...base, slots: advanced }, changes);
   await countChangedSlots(manifest, changes, options.signal);
   const requireKeys = (subject: string, found: number, recorded = found): void => {
     if (found !== recorded)
@@ -86,6 +83,27 @@ export async function materializePoint(
     );
   const { warn, clock } = repository;
   return { repository: new BackupRepository(changes.store, warn, clock), manifest };
+}
+
+/**
+ * Gives each slot of a backup the log time that its shard had at `point`, which decides what has expired.
+ * A manifest names no shards, but the backup's own point does. If that point is unreadable, the slots get
+ * the lowest log time of all shards.
+ */
+function advanceLogTimes(
+  slots: readonly ManifestSlot[],
+  basePoint: Point | undefined,
+  point: Point,
+): ManifestSlot[] {
+  const timesByShard = new Map(point.shards.map(({ shard, logTimeMs }) => [shard, logTimeMs]));
+  const timesBySlot = new Map(
+    basePoint?.slots.map(({ slot, shard }) => [slot, timesByShard.get(shard)]),
+  );
+  const lowestMs = Math.min(...timesByShard.values());
+  return slots.map((slot) => ({
+    ...slot,
+    logTimeMs: Math.max(slot.logTimeMs, timesBySlot.get(slot.slot) ?? lowestMs),
+  }));
 }
 
 function buildManifest(base: Manifest, changes: MergedChanges): Manifest {
@@ -109,16 +127,9 @@ function buildManifest(base: Manifest, changes: MergedChanges): Manifest {
   };
 }
 
-/** Returns the slots at the point. Those with new records do not have their final totals yet. */
+/** Returns the slots at the point. `countChangedSlots` later sets the totals of the slots that have new records. */
 function extendChains(base: Manifest, changes: MergedChanges): ManifestSlot[] {
-  // The point does not name the shard of an unchanged slot, but every shard had reached this time.
-  const reachedMs = Math.min(...changes.point.shards.map(({ logTimeMs }) => logTimeMs));
-  const slots = new Map(
-    base.slots.map((slot) => [
-      slot.slot,
-      { ...slot, logTimeMs: Math.max(slot.logTimeMs, reachedMs) },
-    ]),
-  );
+  const slots = new Map(base.slots.map((slot) => [slot.slot, slot]));
   for (const [number, { state, isWhole, places }] of changes.slots) {
     if (state === undefined || isWhole) slots.delete(number);
     if (state === undefined) continue;

@@ -26,9 +26,9 @@ const pointFormat = 1;
 const count = z.number().int().nonnegative();
 const sha256Schema = z.string().regex(/^[0-9a-f]{64}$/);
 const headerSchema = z.object({
-  /** Points are numbered consecutively from 1. Numbers order them, and times only label them. */
+  /** Points are numbered consecutively from 1. The number defines their order, because clocks can be wrong. */
   number: count,
-  /** The hash of the previous point. A point without it starts the log anew, and stores no records. */
+  /** The hash of the previous point. A point without this field restarts the log, and stores no records. */
   previousHash: sha256Schema.exactOptional(),
   /** The number of the latest checkpoint, which is a point that lists all slots and the configuration. */
   checkpoint: count,
@@ -70,7 +70,7 @@ const bodySchema = z.object({
   slots: slotTableSchema,
   /** The slots that the previous point had and this one lacks, such as a removed pin. */
   removedSlots: z.array(count).readonly(),
-  /** The slots that the point copies whole. Their records from earlier points no longer count. */
+  /** The slots that the point copies whole. Each copy replaces all earlier records of its slot. */
   copiedSlots: z.array(count).readonly(),
   /** The settings and permissions, if they have changed or if the point is a checkpoint. */
   configuration: configurationSchema.exactOptional(),
@@ -101,13 +101,18 @@ export class UnreadablePoint extends Unhealthy {
   }
 }
 
+/** Turns UnreadablePoint into undefined when passed to `catch`, and rethrows all other errors. */
+export function ignoreUnreadable(error: unknown): undefined {
+  if (!(error instanceof UnreadablePoint)) throw error;
+}
+
 const formatStem = (number: number): string =>
   `${logDirectory}/${String(number).padStart(12, '0')}`;
 export const pointPath = (number: number): string => `${formatStem(number)}.point`;
 export const pointPackPath = (number: number, sha256: string): string =>
   `${formatStem(number)}-${sha256}.pack`;
 
-/** Parses the name of a file in `log/`. Only a pack has `sha256`, and other files give undefined. */
+/** Parses the name of a file in `log/`. Only a pack has `sha256`. Returns undefined for an unrelated file. */
 export function parseLogFileName(
   name: string,
 ): { readonly number: number; readonly sha256: string | undefined } | undefined {

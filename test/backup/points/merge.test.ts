@@ -30,12 +30,15 @@ const describeSlots = (slots: Manifest['slots']): unknown =>
   slots.map(({ slot, pin, change, keys, bytes, sum }) => [slot, pin, change, keys, bytes, sum]);
 
 describe('merging restore points', () => {
-  it('gives an unchanged slot the log time of the point, so that its expired keys stay expired', async () => {
+  it('gives an unchanged slot the log time of its shard, so that its expired keys stay expired', async () => {
     const model = new PointModel();
     const base = await model.put('a', '1').backup();
     const logTimeMs = model.nowMs + 5000;
     const { number } = await model.point({
-      shards: [{ shard: 1, index: 1, generation: 0, logTimeMs }],
+      shards: [
+        { shard: 1, index: 1, generation: 0, logTimeMs },
+        { shard: 2, index: 1, generation: 0, logTimeMs: 0 },
+      ],
     });
     const { manifest } = await readPoint(model, base, number);
     expect(manifest.slots.map((slot) => slot.logTimeMs)).to.deep.equal([logTimeMs]);
