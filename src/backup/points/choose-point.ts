@@ -1,5 +1,5 @@
 /**
- * Chooses the restore point for a number, for a time, or as the newest state.
+ * Chooses a restore point by its number or by a time, or chooses the newest one.
  *
  * Invariant: if the requested point cannot be restored because of damage, the choice fails and names the
  * last intact point. Falling back to that point would lose writes without the user's consent (D694).
@@ -11,6 +11,7 @@ import { slotCount } from '../../slots/slot.js';
 import type { Manifest, ManifestSlot } from '../manifest.js';
 import { findBackupBefore } from '../point-in-time.js';
 import type { BackupRepository } from '../repository.js';
+import { ignoreUnreadable } from './point-file.js';
 import { PointLog } from './point-log.js';
 import {
   listRestorableRanges,
@@ -108,7 +109,8 @@ export class PointChooser {
 
   /**
    * A backup from `backup create` has no point, and may have been dated by another machine's clock. So this
-   * method compares the slots' change numbers, which every write raises, and the times only if it must.
+   * method compares the slots' change numbers, which every write raises. It compares the times only if
+   * those numbers are equal or unreadable.
    */
   private async isBackupNewer(
     backup: Manifest,
@@ -117,6 +119,16 @@ export class PointChooser {
     if (backup.point !== undefined) return backup.point.number > number;
     const isLater = backup.takenMs > (header?.takenMs ?? base?.cutEndMs ?? Infinity);
     if (base === undefined) return isLater;
+    const lead = await this.countChangesAhead(backup, base, number).catch(ignoreUnreadable);
+    return lead === undefined || lead === 0 ? isLater : lead > 0;
+  }
+
+  /** Returns by how much the change numbers of `backup` exceed those of point `number`, in total. */
+  private async countChangesAhead(
+    backup: Manifest,
+    base: PointBackup,
+    number: number,
+  ): Promise<number> {
     const changes = new Map<number, number>();
     const addSlots = (slots: readonly Pick<ManifestSlot, 'slot' | 'change'>[]): void => {
       for (const { slot, change } of slots) changes.set(slot, change);
@@ -124,11 +136,11 @@ export class PointChooser {
     addSlots((await this.repository.readListedManifest(base.name)).slots);
     for await (const { slots } of new PointLog(this.repository.store).walk(base, number))
       addSlots(slots);
-    // Pins are left out, because their slots come and go.
-    const lead =
+    // Pins are left out, because removing a pin would lower the sum.
+    return (
       sumBy(backup.slots, ({ slot, change }) => (slot < slotCount ? change : 0)) -
-      sumBy([...changes], ([slot, change]) => (slot < slotCount ? change : 0));
-    return lead === 0 ? isLater : lead > 0;
+      sumBy([...changes], ([slot, change]) => (slot < slotCount ? change : 0))
+    );
   }
 
   private survey(base?: PointBackup): Promise<readonly SurveyedPoint[]> {

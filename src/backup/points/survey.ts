@@ -1,7 +1,7 @@
 /**
  * Determines which restore points can be restored, from listings and headers alone. A point is
- * restorable if an undamaged backup has its cut, or if it is intact and continues a restorable point.
- * Damage inside a pack (a data file) shows only once a check has marked it, or when the point is read.
+ * restorable if an undamaged backup was taken from its cut, or if it is intact and continues a restorable point.
+ * Damage inside a pack (a data file) is reported here only after a verification has marked that point.
  */
 import { groupBy, sumBy } from '../../runtime/collections.js';
 import { describeMarkedPoint } from '../point-markers.js';
@@ -9,7 +9,7 @@ import type { BackupRepository } from '../repository.js';
 import { UnreadablePoint, type PointHeader, type PointId } from './point-file.js';
 import { createChainError, PointLog, type LogListing } from './point-log.js';
 
-/** A backup that has the cut of a point. */
+/** A backup that was taken from the same consistent cut as a point. */
 export interface PointBackup extends PointId {
   readonly name: string;
   readonly cutEndMs: number;
@@ -18,13 +18,13 @@ export interface PointBackup extends PointId {
   readonly isDetached: boolean;
 }
 
-/** The backups and the files from which a survey starts. */
+/** The listing of the log, together with the backups on which its points can be restored. */
 export interface PointCatalog extends LogListing {
   /** The backups that name a point, in the order of those points. */
   readonly backups: readonly PointBackup[];
 }
 
-/** A point with neither `base` nor `damage` is intact, but has no backup to build on, or none yet. */
+/** A point with neither `base` nor `damage` is intact, but has no complete backup to build on. */
 export interface SurveyedPoint {
   readonly number: number;
   /** The header is undefined if it cannot be read. */
@@ -72,14 +72,14 @@ export async function surveyPoints(
   const catalog = options.catalog ?? (await readCatalog(repository));
   const { markedPoints } = await repository.list();
   const backups = groupBy(catalog.backups, ({ number }) => number);
-  const packs = groupBy(catalog.packs, ({ number }) => number);
-  const findDamage = ({ number, packBytes }: PointHeader): string | undefined =>
-    sumBy(packs.get(number) ?? [], ({ bytes }) => bytes) < packBytes
-      ? `a data file of point ${number} is missing or incomplete`
-      : describeMarkedPoint(markedPoints, number);
+  const log = new PointLog(repository.store);
+  const { headers, lacksPacks } = await readListedPoints(log, catalog, options.from);
+  const findDamage = (header: PointHeader): string | undefined =>
+    lacksPacks(header)
+      ? `a data file of point ${header.number} is missing or incomplete`
+      : describeMarkedPoint(markedPoints, header.number);
   const points: SurveyedPoint[] = [];
-  const numbers = listExpectedNumbers(catalog, options.from);
-  for await (const found of new PointLog(repository.store).readHeaders(numbers)) {
+  for (const found of headers) {
     const [header, byChain] =
       found instanceof UnreadablePoint
         ? [undefined, { base: undefined, damage: found.problem }]
@@ -88,6 +88,41 @@ export async function surveyPoints(
     points.push({ number: found.number, header, ...verdict, isSuspect: false });
   }
   return markSuspects(points);
+}
+
+interface ListedPoints {
+  readonly headers: readonly (PointHeader | UnreadablePoint)[];
+  readonly lacksPacks: (header: PointHeader) => boolean;
+}
+
+/**
+ * Reads the headers of a catalog's points, and confirms any missing file with a second listing. A listing
+ * is not atomic, so it can include a new point without its packs, or an old point that is being pruned.
+ */
+async function readListedPoints(
+  log: PointLog,
+  catalog: PointCatalog,
+  from: number | undefined,
+): Promise<ListedPoints> {
+  const headers: (PointHeader | UnreadablePoint)[] = [];
+  for await (const found of log.readHeaders(listExpectedNumbers(catalog, from)))
+    headers.push(found);
+  const lacksPacks = createPackCheck(catalog);
+  if (!headers.some((found) => found instanceof UnreadablePoint || lacksPacks(found)))
+    return { headers, lacksPacks };
+  const listing = await log.list();
+  const [oldest = 0] = listing.numbers;
+  const wasPruned = oldest > (catalog.numbers[0] ?? 0);
+  return {
+    headers: wasPruned ? headers.filter(({ number }) => number >= oldest) : headers,
+    lacksPacks: createPackCheck(listing),
+  };
+}
+
+function createPackCheck(listing: LogListing): ListedPoints['lacksPacks'] {
+  const packs = groupBy(listing.packs, ({ number }) => number);
+  return ({ number, packBytes }) =>
+    sumBy(packs.get(number) ?? [], ({ bytes }) => bytes) < packBytes;
 }
 
 /** Lists the points that have a file or a backup, and the first point of each gap between them. */
@@ -113,7 +148,7 @@ function judgeByChain(
   return { base: undefined, damage: createChainError(number).problem };
 }
 
-/** Corrects the verdict on a point by the backups that name its number. */
+/** Takes a point's own backup into account, which makes the point restorable even if the hash chain is broken. */
 function judgeByBackups(
   backups: readonly PointBackup[],
   header: PointHeader | undefined,

@@ -30,7 +30,7 @@ export interface StateFlags {
 export interface StateRequest extends StateFlags {
   /** The name of a backup. */
   readonly name?: string | undefined;
-  /** A restore passes this function, which returns the manifest id with which it has begun, if any. */
+  /** Returns the manifest id from which the target cluster was created, if any. It is called if no option selects a state. */
   readonly findBegunRestore?: () => Promise<string | undefined>;
 }
 
@@ -50,8 +50,16 @@ export async function withChosenState<T>(
   const { name, at, point } = request;
   if (point !== undefined && (name ?? at) !== undefined)
     throw new UsageError('give either --point, or --at, or the name of a backup');
-  if (point === undefined && (name !== undefined || !(await hasPoints(repository))))
-    return use({ repository, ...(await chooseBackup(repository, name, at)) });
+  if (point === undefined && (name !== undefined || !(await hasPoints(repository)))) {
+    const backup = await chooseBackup(repository, name, at);
+    // Pruning always keeps the newest point, so an empty log means that files were lost or not copied.
+    if (name === undefined && backup.manifest.point !== undefined)
+      repository.warn(
+        `warning: backup ${backup.manifest.id} was taken with restore points, but ${repository.store.name} has no points in log/: ` +
+          'to get the writes after this backup, copy that directory too',
+      );
+    return use({ repository, ...backup });
+  }
   const choice = await choose(repository, request).catch(explainDamage);
   if (choice.kind === 'point') return withPoint(repository, choice.point, at, use);
   const { manifest } = choice;

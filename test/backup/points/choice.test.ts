@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import fc from 'fast-check';
 import { rejects } from 'node:assert/strict';
 import { parseLogFileName, pointPath } from '../../../src/backup/points/point-file.js';
-import { surveyPoints } from '../../../src/backup/points/survey.js';
+import { readCatalog, surveyPoints } from '../../../src/backup/points/survey.js';
 import { withChosenState, type StateRequest } from '../../../src/cli/backup/choose-state.js';
 import { Unhealthy, UsageError } from '../../../src/runtime/command-errors.js';
 import { MemoryStore } from '../support/memory-store.js';
@@ -154,6 +154,40 @@ describe('choosing a restore point', () => {
       await take('.');
       expect([await choose(), await choose(at('20:00'))]).to.deep.equal(['3', '3']);
     });
+
+  it('uses a newer manual backup, although a point before it is damaged', async () => {
+    await take('B..');
+    await model.put('n', 'manual').manualBackup();
+    flipBit(pointPath(2));
+    expect([await choose(), await choose(at('20:00'))]).to.deep.equal(['manual', 'manual']);
+    await take('.');
+    await rejects(choose(), /last intact point is 1,/);
+  });
+
+  it('warns if a copy of the location lacks the whole log', async () => {
+    await take('B..');
+    removePoints(1, 2, 3);
+    await choose({ name: 'latest' });
+    expect(model.warnings).to.deep.equal([]);
+    expect(await choose()).to.equal('1');
+    expect(model.warnings.join()).to.include('has no points in log/');
+  });
+
+  it('does not report a point as damaged that was stored during the listing', async () => {
+    await take('B..');
+    const listed = await readCatalog(model.repository);
+    const catalog = { ...listed, packs: listed.packs.filter(({ number }) => number !== 3) };
+    const points = await surveyPoints(model.repository, { catalog });
+    expect(points.map(({ base }) => base?.number)).to.deep.equal([1, 1, 1]);
+  });
+
+  it('does not report points as damaged that were pruned after the listing', async () => {
+    await take('...B.');
+    const catalog = await readCatalog(model.repository);
+    removePoints(1, 2);
+    const points = await surveyPoints(model.repository, { catalog });
+    expect(points.map(({ number, damage }) => damage ?? number)).to.deep.equal([3, 4, 5]);
+  });
 
   it('uses a daily backup whose points have been pruned', async () => {
     await take('B..B.');
