@@ -138,7 +138,7 @@ async function initCluster(
     const { version, clusterId, restoredFrom } = await client.topology();
     // No cluster exists, so the request itself was invalid, and the original error explains why.
     if (version === 0) throw error;
-    // An operator cannot know which point an earlier command has chosen for a time, or as the newest.
+    // The message names the point, because the operator may not know which one the first attempt chose.
     const point = parsePointName(restoredFrom ?? '');
     const source = point === undefined ? 'the same backup,' : `--point ${point} and the same`;
     throw new UsageError(

@@ -20,8 +20,8 @@ import { readRunBlocks, RunWriter, type SlotRecords } from './sorted-runs.js';
 
 const defaultFanIn = 64;
 /**
- * The result has a block for each changed slot, and compressing the small ones would take most of a
- * standby agent's CPU time. A slot has at most one small block, so they take up to about 64 MiB.
+ * The merge stores the small blocks of its result uncompressed, because compressing one for each slot would
+ * take most of a standby agent's CPU time. A slot has at most one small block, so these total about 64 MiB at most.
  */
 const resultPackSizes = { ...defaultPackSizes, storedBytesMax: 4 * KiB };
 
@@ -29,7 +29,7 @@ export interface MergeOptions {
   /** Limits the result to some hash slots and their pins. */
   readonly includesHashSlot?: ((slot: number) => boolean) | undefined;
   readonly signal?: AbortSignal | undefined;
-  /** The most runs that are merged at a time, which must be at least 2. */
+  /** The maximum number of runs in one merge. It must be at least 2. */
   readonly fanIn?: number;
 }
 
@@ -89,7 +89,7 @@ export async function mergeChanges(
 
 /** A sorted run in the temporary space. */
 interface LocalRun {
-  /** The run's own point or, for a merged run, the newest point that had been added by then. */
+  /** The number of the run's point. A merged run has the number of the newest point in its merge. */
   readonly number: number;
   readonly packs: readonly Pack[];
   readonly blocks: readonly Extent[];
@@ -121,7 +121,7 @@ class PointMerger {
     for (const state of slots)
       if (this.options.includesHashSlot?.(findHashSlot(state)) !== false)
         this.states.set(state.slot, state);
-      // The number of a removed pin can return as a pin of a hash slot that is not included.
+      // The slot number of a removed pin can be reused for a pin of an excluded hash slot.
       else if (state.pin !== undefined) this.states.set(state.slot, undefined);
     for (const blocks of runs) {
       this.runs.push({ number, packs, blocks, tier: 0, ownsPacks: blocks === runs.at(-1) });

@@ -46,7 +46,7 @@ function enqueue(queue: RunCursor[], cursor: RunCursor): void {
   queue.splice(low, 0, cursor);
 }
 
-/** Walks over the records of a run, at the cost of a promise for each block and not for each record. */
+/** Iterates over the records of a run. Only loading a block is asynchronous, which saves a promise for each record. */
 class RunCursor {
   slot = 0;
   record = new RecordCursor(noBytes);

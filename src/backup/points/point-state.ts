@@ -25,11 +25,11 @@ export interface PointCut
     Pick<Point, 'number' | 'clusterId' | 'identity' | 'takenMs' | 'cutEndMs' | 'intervalMs'>,
     Pick<Point, 'lastDamageMs' | 'checkedMs' | 'suspectSinceMs'>,
     Pick<Point, 'shards' | 'slots' | 'copiedSlots' | 'configuration'> {
-  /** True if the point must list all slots, which it must if a backup uses the same cut. */
+  /** True if the point lists all slots. This is required if a backup uses the same cut. */
   readonly isCheckpoint: boolean;
 }
 
-/** Builds the point that follows `previous`. Without `previous`, the point starts the log anew. */
+/** Builds the point that follows `previous`. Without `previous`, the point restarts the log. */
 export function buildPoint(
   previous: PointState | undefined,
   { isCheckpoint, configuration, ...cut }: PointCut,

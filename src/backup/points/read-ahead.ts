@@ -1,8 +1,8 @@
-/** Hides the latency of an object store from a loop that needs its files in order. */
+/** Implements read-ahead, which hides the latency of an object store from a loop that reads files in order. */
 
 /**
  * Yields `read(item)` for each item in order, with up to `concurrency` reads in flight. A failure is
- * thrown when its item's turn comes. No read is still running when the generator has ended.
+ * thrown after all earlier results have been yielded. No read is still running when the generator has ended.
  */
 export async function* readAhead<T, R>(
   items: Iterable<T>,
@@ -13,7 +13,7 @@ export async function* readAhead<T, R>(
   try {
     for (const item of items) {
       const result = read(item);
-      // This handler keeps a failure from counting as unhandled before its turn.
+      // This handler prevents an unhandled rejection while earlier reads are still awaited.
       result.catch(() => undefined);
       if (pending.push(result) >= concurrency) yield* pending.splice(0, 1);
     }

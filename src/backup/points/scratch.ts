@@ -121,7 +121,7 @@ function locate(
   return [Math.min(end - from, pageBytes - offset), page * pageBytes + offset];
 }
 
-/** Replaces an error of the temporary disk, which callers would mistake for one of the repository. */
+/** Wraps an I/O error of the temporary file, so that callers do not mistake it for an error of the repository. */
 async function explainFailure<T>(directory: string, operation: Promise<T>): Promise<T> {
   try {
     return await operation;
