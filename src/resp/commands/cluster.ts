@@ -112,7 +112,13 @@ function clusterInfo(cluster: ClusterTopology): Reply {
 }
 
 /** Yields the keys of a slot, page by page. */
-async function* scanSlotKeys(slot: Slot, { store }: CommandContext): AsyncGenerator<Uint8Array[]> {
+async function* scanSlotKeys(
+  slot: Slot,
+  { store, findRefusal }: CommandContext,
+): AsyncGenerator<Uint8Array[]> {
+  // A standby accepts CLUSTER, because clients need its other subcommands to connect.
+  const refusal = findRefusal();
+  if (refusal !== undefined) throw new CommandError(`CLUSTERDOWN ${refusal.message}`);
   let cursor: Uint8Array | undefined;
   for (let isDone = false; !isDone;) {
     const page = await store.scan({ prefix: noBytes, slot, cursor, lengthMax: keysPerPage });

@@ -19,6 +19,7 @@ import { Login } from '../../../src/resp/clients/login.js';
 import { Subscriptions } from '../../../src/resp/pubsub/subscriptions.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import { Transaction } from '../../../src/resp/connection/transaction.js';
+import { unavailableError, type KvError } from '../../../src/runtime/errors.js';
 import { toSlotOrPin } from '../../../src/slots/slot.js';
 import { ManualClock } from '../../support/manual-clock.js';
 import { createTestContext, createTestStore } from '../support/command-context.js';
@@ -60,7 +61,7 @@ class Stage {
   /** True once the client has disconnected. */
   isGone = false;
 
-  constructor() {
+  constructor(refusal?: KvError) {
     for (const node of [2, 3, 4])
       this.peers.set(node, {
         node,
@@ -93,6 +94,7 @@ class Stage {
     const context = createTestContext({
       store: createTestStore({ slotOf: (key) => view.findKeySlot(key) }),
       broker: messages,
+      findRefusal: () => refusal,
       cluster,
     });
     this.context = {
@@ -268,6 +270,12 @@ describe('the topology reported to Redis Cluster clients', () => {
     expect(id).to.match(/^[0-9a-f]{40}$/);
     for (const command of ['SLOTS', 'SHARDS', 'NODES'])
       expect(await stage.run(`CLUSTER ${command}`)).to.contain(id);
+  });
+
+  it('refuses to read the keys of a slot on a standby', async () => {
+    const stage = new Stage(unavailableError('standby'));
+    for (const line of ['CLUSTER COUNTKEYSINSLOT 1', 'CLUSTER GETKEYSINSLOT 1 1'])
+      expect(await stage.run(line).catch(String)).to.contain('CLUSTERDOWN standby');
   });
 
   it('rejects administrative subcommands that need the quorate CLI, and invalid arguments', async () => {
