@@ -150,7 +150,7 @@ export class NodeStatus {
       if (!isFounder || own <= infrastructure.host.removedFloor(record.id)) continue;
       const local = shards.get(record.id)?.shard;
       if (local === undefined) return `its replica of shard ${shard} is being created`;
-      // A standby is not meant to serve its slots, and must be ready for rolling restarts.
+      // A standby serves no slots, but its nodes must report readiness for rolling restarts.
       if (isStandby(view.topology)) continue;
       for (let slot = first; slot <= last; slot++)
         if (!hasEverServed(local.slotState(slot as Slot)))

@@ -97,7 +97,7 @@ export async function gatherOverview(
   ].map((shard) =>
     buildGroupOverview(shard, replicasByGroup.get(shard.shardId) ?? new Map(), silent),
   );
-  // A standby is not meant to serve its slots.
+  // The slots of a standby are unserved by design, so they are not reported as a problem.
   if (awaitsPromotion(topology)) return { topology, nodes, groups };
   return { topology, nodes, groups: markUnservedSlots(topology, groups) };
 }

@@ -61,7 +61,7 @@ export function summarizeStandby(overview: ClusterOverview): StandbySummary | nu
   return measureStandby(standby, findLeadingReply(overview)?.wallMs ?? standby.reportedMs);
 }
 
-/** Says what the standby follows and how far it is, or returns '' for any other cluster. */
+/** Describes the standby's source, applied point and lag, or returns '' for any other cluster. */
 export function describeStandby(overview: ClusterOverview): string {
   const summary = summarizeStandby(overview);
   if (summary === null) return '';

@@ -67,12 +67,12 @@ describe('the metadata commands of a standby', () => {
     it(`D722: need a backup that was chosen after the forced recovery of group ${group}`, () => {
       const members = [...(group === 0 ? empty.metadata : (empty.shards[0]?.replicas ?? []))];
       const recovered = after(copying, { kind: 'recoverGroup', group, generation: 1, members });
-      const diverged = after(recovered, update(1, { completed: true }));
+      const diverged = apply(recovered, update(1, { completed: true })).topology;
       expectIgnored(diverged, promote(1));
       const id = diverged.next.migration;
       const repaired = after(
         diverged,
-        update(1, { next: backup }),
+        update(diverged.standby?.target?.id ?? 0, { next: backup }),
         update(id, { completed: true }),
       );
       expect(after(repaired, promote(id)).standby?.state).to.equal('promoting');

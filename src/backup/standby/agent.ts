@@ -27,7 +27,7 @@ export interface AgentOptions extends FollowerOptions {
 }
 
 /**
- * Makes empty nodes a standby of the location, unless they are one. Rejects with UsageError, and
+ * Makes empty nodes a standby of the location, unless they already are. Rejects with UsageError, and
  * changes nothing, if they hold other data or the location has no points of their source.
  */
 export async function openStandby(
@@ -97,7 +97,7 @@ export class StandbyAgent {
     const { source, delayMs, signal, notify } = this.options;
     try {
       const record = await this.follower.readRecord();
-      // Without a delay the clock plays no part, so that a source whose clock is ahead causes no lag.
+      // Without a delay the times of the points are ignored, so that a source whose clock is ahead causes no lag.
       const timeMs = delayMs === 0 ? Infinity : source.repository.clock.wallMs() - delayMs;
       const isBusy =
         record.state === 'following' &&

@@ -9,7 +9,7 @@ import { hashBytes } from '../points/point-file.js';
 import { groupByHashSlot } from '../restore.js';
 import { noLimit, type StandbySource } from './source.js';
 
-/** The oldest digest is forgotten beyond this number, because a failed backup never claims its own. */
+/** At most this many digests are kept, because those of failed backups are never compared and removed. */
 const digestsMax = 1000;
 
 interface BackupDigest {
@@ -19,7 +19,7 @@ interface BackupDigest {
 
 export class DivergenceCheck {
   private readonly source: Pick<StandbySource, 'listBackups' | 'findBackup'>;
-  /** The standby's digests by point, each with the backup point from which the standby got there. */
+  /** The standby's digests by point, each with the point of the last backup that it had copied. */
   private readonly own = new Map<number, { readonly digest: string; readonly basePoint: number }>();
   /** The digests of the backups that have been read, by name. An unusable backup has none. */
   private readonly backups = new Map<string, BackupDigest | undefined>();
@@ -55,7 +55,8 @@ export class DivergenceCheck {
       const own = this.own.get(backup.point);
       if (own === undefined) continue;
       if (own.digest !== backup.digest) {
-        // If this backup is found damaged, it cannot repair the standby, and must not accuse it forever.
+        // The backup may be marked as damaged later. Its cached digest would then report a divergence
+        // that no copy can repair.
         this.backups.delete(name);
         return `the standby's checksums at point ${backup.point} differ from those of backup ${name}`;
       }

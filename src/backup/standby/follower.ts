@@ -18,6 +18,7 @@ import type { QuorateClient } from '../../client/index.js';
 import { decodeClusterLevel } from '../../config/level.js';
 import { sumBy } from '../../runtime/collections.js';
 import { Unhealthy, UsageError } from '../../runtime/command-errors.js';
+import { UnreadablePack } from '../packs.js';
 import { UnreadablePoint, type PointHeader } from '../points/point-file.js';
 import { DivergenceCheck } from './divergence.js';
 import { LogReplaced, type Limit, type BaseBackup, type StandbySource } from './source.js';
@@ -33,7 +34,7 @@ export interface FollowerOptions {
   readonly client: StandbyClient;
   readonly source: Pick<
     StandbySource,
-    'listBackups' | 'findBackup' | 'findNextPoints' | 'withChanges' | 'openBackup'
+    'listBackups' | 'findBackup' | 'avoidPack' | 'findNextPoints' | 'withChanges' | 'openBackup'
   >;
   readonly signal?: AbortSignal;
   /** The follower calls this with a line for the operator when it begins or ends lengthy work. */
@@ -73,8 +74,8 @@ export class Follower {
   }
 
   /**
-   * Compares the number of keys with that of the applied target, which notices a shard that has lost
-   * data since (D738). Returns false if another command has moved the standby on. Rejects with Unhealthy
+   * Compares the number of keys with that of the applied target, to detect a shard that has lost
+   * data (D738). Returns false if another command has advanced the standby. Rejects with Unhealthy
    * if the numbers differ, and then makes the next command copy a backup.
    */
   async confirmKeyCount(applied: StandbyTarget, keys: number): Promise<boolean> {
@@ -94,7 +95,7 @@ export class Follower {
     );
   }
 
-  /** Rejects unless another command has changed the record, because the caller would retry forever. */
+  /** Rejects unless another command has changed the record, because the caller would otherwise retry forever. */
   private async requireProgress({
     state,
     target,
@@ -192,8 +193,12 @@ export class Follower {
     const { source, notify } = this.options;
     notify(`copying backup ${target.backup}`);
     const steps = await this.createSteps(target);
-    const copied = await steps.applyBackup(await source.openBackup(target.backup));
-    notify(`slots copied: ${copied}`);
+    try {
+      notify(`slots copied: ${await steps.applyBackup(await source.openBackup(target.backup))}`);
+    } catch (error) {
+      if (error instanceof UnreadablePack) source.avoidPack(error.sha256, target.backup);
+      throw error;
+    }
     await this.complete(target);
   }
 
@@ -202,7 +207,7 @@ export class Follower {
     this.options.onApplied?.(target);
   }
 
-  /** Makes a backup the target if that gets the standby past `obstacle`, and otherwise throws it. */
+  /** Makes a backup the target if that gets the standby past `obstacle`, and otherwise throws that error. */
   private async recoverThroughBackup(
     record: StandbyInfo,
     limit: Limit,

@@ -27,7 +27,7 @@ export interface PromotionRequest {
 export async function chooseGoal(
   source: StandbySource,
   record: StandbyInfo,
-  { planned = false, force = false, point, atMs }: PromotionRequest,
+  { planned = false, force = false, dataOnly = false, point, atMs }: PromotionRequest,
 ): Promise<Goal> {
   const goal = {
     point: point ?? Infinity,
@@ -36,17 +36,24 @@ export async function chooseGoal(
   };
   rejectPassedGoal(record, goal);
   const isApplied = point !== undefined && point === record.applied?.point;
-  if (record.state !== 'following' || (isApplied && force))
-    return { ...goal, acceptsApplied: true };
+  if (record.state !== 'following') return goal;
+  if (isApplied && force) {
+    // If the location is unreachable, `readPointDetails` reports that together with the remedy.
+    const listing = dataOnly ? undefined : await source.listBackups().catch(() => undefined);
+    return { ...goal, acceptsApplied: listing === undefined };
+  }
   const newest = await source.requireSameCluster();
   if (point !== undefined && point > newest && !isApplied)
     throw new UsageError(
       `point ${point} does not exist: the standby can be promoted at points ${record.applied?.point ?? 1} to ${newest}`,
     );
   const intervalMs = source.intervalMs || record.intervalMs;
-  if (planned) return { ...goal, point: await waitForFinalPoint(source, newest, intervalMs) };
-  if (!force) await rejectLiveSource(source, newest, intervalMs);
-  return goal.isExact ? goal : { ...goal, point: newest };
+  if (!planned && !force) await rejectLiveSource(source, newest, intervalMs);
+  const last = planned ? await waitForFinalPoint(source, newest, intervalMs) : newest;
+  // The numbers of a lost or replaced log cannot limit the promotion, because the standby would
+  // seem to have passed them, and would ignore all newer data.
+  const isLogReplaced = newest < (record.applied?.point ?? 1);
+  return goal.isExact || isLogReplaced ? goal : { ...goal, point: last };
 }
 
 /**

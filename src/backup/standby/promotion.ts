@@ -12,9 +12,9 @@ import type { Limit } from './source.js';
 
 /** The point at which a standby is to be promoted. */
 export interface Goal extends Limit {
-  /** True if the operator has chosen the point. Otherwise a later one will do, which an agent has applied. */
+  /** True if the operator has chosen the point. Otherwise the promotion also accepts a later one that an agent has applied. */
   readonly isExact: boolean;
-  /** True if the standby may be promoted as it is, without a look at the location for known damage. */
+  /** True if the standby may be promoted at its applied point without checking the location for damage markers. */
   readonly acceptsApplied?: boolean;
 }
 

@@ -33,7 +33,7 @@ export const noLimit: Limit = { point: Infinity, timeMs: Infinity };
 /** A backup that was taken at a restore point, so that later points continue it. */
 export type BaseBackup = Manifest & Required<Pick<Manifest, 'point'>>;
 
-/** Thrown if the location ends before the applied point, as it does after it has been emptied. */
+/** Thrown if the point log ends before the applied point, as it does after the location has been emptied. */
 export class LogReplaced extends Unhealthy {}
 
 export class StandbySource {
@@ -49,6 +49,8 @@ export class StandbySource {
   private newest = 0;
   /** The time at which the log was last listed, or was seen to continue. */
   private newestSeenMs = -Infinity;
+  /** Maps the hash of each pack that could not be read to the backup whose copy needed it. */
+  private readonly unreadablePacks = new Map<string, string>();
 
   constructor(repository: BackupRepository, identity: string) {
     this.repository = repository;
@@ -63,6 +65,8 @@ export class StandbySource {
   async requireSameCluster(): Promise<number> {
     const { identity, clusterId } =
       (await this.listLog()) ?? (await findNewestBase(this.repository));
+    // The first search for points must list the log itself, or it would not notice a replaced one.
+    this.newestSeenMs = -Infinity;
     if (identity === this.identity) return this.newest;
     throw new UsageError(
       `${this.repository.store.name} holds another cluster ('${clusterId}', ${identity ?? ''}) than the standby follows ` +
@@ -84,11 +88,20 @@ export class StandbySource {
     for await (const backup of this.repository.readBackups(names)) {
       if (backup.kind !== 'original' || backup.damage !== undefined) continue;
       const { manifest } = backup;
-      const { point, identity, cutEndMs = Infinity } = manifest;
+      const { id, point, identity, packs, cutEndMs = Infinity } = manifest;
       if (point === undefined || identity !== this.identity) continue;
+      if (packs.some(({ sha256 }) => id <= (this.unreadablePacks.get(sha256) ?? ''))) continue;
       if (point.number <= limit.point && cutEndMs <= limit.timeMs) return { ...manifest, point };
     }
     return undefined;
+  }
+
+  /**
+   * Makes `findBackup` skip this backup, and the earlier ones that share the pack. A later backup may
+   * write the pack again. The damage is only remembered, because a standby cannot write a marker.
+   */
+  avoidPack(sha256: string, backup: string): void {
+    this.unreadablePacks.set(sha256, backup);
   }
 
   /**
@@ -141,7 +154,7 @@ export class StandbySource {
   }
 
   /**
-   * Returns whether any later point exists. If the next one stays away, only a listing can tell whether
+   * Returns whether any later point exists. If the next one is missing, only a listing can tell whether
    * it was never taken, or has been pruned or lost.
    */
   private async hasPointAfter(number: number): Promise<boolean> {

@@ -61,8 +61,8 @@ export class TargetSteps {
   async applyBackup(data: TargetData): Promise<number> {
     let copied = 0;
     await forEachSlotBatch(this.topology, data.updates, async (shardId, updates) => {
-      // Parts without records shut out the steps of earlier targets, so a slot that equals the
-      // backup stays equal (D731).
+      // A part without records makes its slot ignore the steps of earlier targets, so a slot that
+      // equals the backup stays equal (D731).
       const fences = updates.map(({ slot, change }) => ({ slot, change, offset: 0, records: [] }));
       const slots = await this.send(shardId, this.buildReplay(fences), updates);
       const differing = slots.filter(([update, state]) => !matches(update, state));

@@ -76,7 +76,7 @@ function prepareStandby(
     processClock,
     async () => {
       const record = await withClient(flags, open);
-      // A later start leaves the permissions alone, because the operator may have changed them.
+      // A restarted agent does not enable permissions, because the operator may have changed them.
       if (record.target) return { record };
       return {
         record,

@@ -71,7 +71,7 @@ const initCommandSchema = z.strictObject({
    * imported them.
    */
   restoring: stringSchema.exactOptional(),
-  /** If set, the cluster is a standby of this source, and its shards own no slots either. */
+  /** If set, the cluster is a standby of this source, and its shards start without slots. */
   standbyOf: standbySourceSchema.exactOptional(),
   /** If set, permissions are enabled, and this user has all of them. */
   admin: stringSchema.exactOptional(),

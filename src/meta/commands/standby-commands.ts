@@ -81,7 +81,17 @@ export function markStandbyRecovered(effect: CommandEffect, group: number): Comm
   if (effect.kind !== 'changed' || effect.topology.standby?.state !== 'following') return effect;
   const name = group === 0 ? 'the metadata group' : `shard ${group}`;
   const standby = withDivergence(effect.topology.standby, `${name} was recovered by force`);
-  return changed({ ...effect.topology, standby });
+  const { target, applied } = standby;
+  if (group !== 0 || target === undefined || target.backup === '' || target.id === applied?.id)
+    return changed({ ...effect.topology, standby });
+  // The slots may have applied targets that the metadata group has lost, and would then ignore the
+  // steps of the unfinished backup. A new id restarts its copy.
+  const { next } = effect.topology;
+  return changed({
+    ...effect.topology,
+    standby: { ...standby, target: { ...target, id: next.migration } },
+    next: { ...next, migration: next.migration + 1 },
+  });
 }
 
 /** These commands need slots that serve requests, or prepare for moving such slots. */

@@ -24,7 +24,7 @@ export function findStandbyRefusal(topology: Topology): KvError | undefined {
 
 /**
  * Makes the RPCs that access keys fail while `findRefusal` returns an error. A forwarded call passes,
- * because its first node has checked it, and may have learned of the promotion earlier.
+ * because the forwarding node has checked it, and may have learned of the promotion earlier.
  */
 export function guardKeyMethods(
   methods: UnaryMethods,

@@ -1,10 +1,15 @@
 /** Tests the follower and the promotion one situation at a time, on the real state machines. */
 import { expect } from 'chai';
 import type { StandbyTarget } from '../../../proto/messages.js';
+import { packDirectory } from '../../../src/backup/packs.js';
 import { pointPath } from '../../../src/backup/points/point-file.js';
 import { damageMarkerPath, manifestPath } from '../../../src/backup/repository.js';
 import { Follower, type StandbyClient } from '../../../src/backup/standby/follower.js';
-import { chooseGoal, readPointDetails } from '../../../src/backup/standby/promotion-goal.js';
+import {
+  chooseGoal,
+  readPointDetails,
+  type PromotionRequest,
+} from '../../../src/backup/standby/promotion-goal.js';
 import { Promotion } from '../../../src/backup/standby/promotion.js';
 import { noLimit, StandbySource, type Limit } from '../../../src/backup/standby/source.js';
 import { messageOf } from '../../../src/runtime/errors.js';
@@ -46,14 +51,25 @@ describe('the follower and the promotion of a standby', () => {
     overrides: Partial<StandbyClient> = {},
     isExact = true,
   ): Promise<StandbyTarget> {
+    return createPromotion(openSource(), overrides).run({ ...noLimit, point, isExact });
+  }
+
+  async function promoteWith(request: PromotionRequest): Promise<StandbyTarget> {
     const source = openSource();
+    return createPromotion(source).run(await chooseGoal(source, cluster.record, request));
+  }
+
+  function createPromotion(
+    source: StandbySource,
+    overrides: Partial<StandbyClient> = {},
+  ): Promotion {
     return new Promotion({
       client: { ...cluster.client, ...overrides },
       source,
       notify,
       readDetails: (target) => readPointDetails(source, target, {}),
       configure: () => Promise.resolve(),
-    }).run({ ...noLimit, point, isExact });
+    });
   }
 
   async function expectPoint(point: number): Promise<void> {
@@ -204,6 +220,44 @@ describe('the follower and the promotion of a standby', () => {
     expect(cluster.servingSlots).to.equal(0);
     await promote(2);
     await expectPoint(2);
+  });
+
+  it('refuses a forced promotion at an applied point that is marked as wrong', async () => {
+    await site.put('{a}1', 'missed').forgetChanges().point();
+    await follow();
+    await site.repository.markPoints({ first: 2, last: 2, kind: 'mismatched' });
+    expect(await readFailure(promoteWith({ point: 2, force: true }))).to.include('use --point 1');
+    await expectPoint(1);
+  });
+
+  for (const request of [{ force: true }, { force: true, atMs: Number.MAX_SAFE_INTEGER }])
+    it(`copies a newer backup, and asks for consent, if the log is lost (${Object.keys(request).join()})`, async () => {
+      await site.put('{a}1', '2').backup();
+      await site.put('{a}1', '3').point();
+      for (const path of site.listLogFiles()) site.store.files.delete(path);
+      expect(await readFailure(promoteWith(request))).to.include('use --point 2');
+      await promoteWith({ point: 2, force: true });
+      await expectPoint(2);
+    });
+
+  it('D732: starts from an earlier backup if it finds a pack of the newest one damaged', async () => {
+    const { packs } = await site.put('{a}1', '2').backup();
+    await site.put('{b}1', '3').point();
+    site.store.files.get(`${packDirectory}/${packs.at(-1)?.sha256 ?? ''}`)?.fill(0);
+    cluster = new StandbyCluster();
+    await promote(3);
+    await expectPoint(3);
+  });
+
+  it('D722: is repaired after a forced recovery has returned its metadata to an unfinished copy', async () => {
+    await site.put('{a}1', '2').restart().backup();
+    await interruptTarget();
+    const outdated = cluster.topology;
+    await site.put('{a}1', '3').point();
+    await follow();
+    cluster.recoverMetadata(outdated);
+    await promote(3);
+    await expectPoint(3);
   });
 
   it('is promoted although a disk is nearly full', async () => {

@@ -19,7 +19,7 @@ export interface PendingCall {
   /** Executes the request, and returns a function that delivers the reply. It can be called repeatedly. */
   readonly execute: () => Promise<() => void>;
   readonly fail: () => void;
-  /** It is set while the reply is on its way. */
+  /** This function is set from the execution of the request until its reply is delivered. */
   deliverReply?: (() => void) | undefined;
 }
 

@@ -11,6 +11,7 @@ import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/leve
 import { applyCommand } from '../../../src/meta/commands/apply-command.js';
 import { parseMetaCommand } from '../../../src/meta/commands/schema.js';
 import type { StandbyRecord } from '../../../src/meta/topology/standby.js';
+import type { Topology } from '../../../src/meta/topology/topology.js';
 import { createStandbyHandlers } from '../../../src/api/services/standby-service.js';
 import { applyStepsAtTarget } from '../../../src/router/admin/migration-steps.js';
 import {
@@ -132,6 +133,12 @@ export class StandbyCluster {
     await this.getShard(group).loseCommands(lostCommands);
     const { replicas, generation = 0 } = this.topology.shards[group - 1] ?? {};
     this.submit({ kind: 'recoverGroup', group, generation: generation + 1, members: replicas });
+  }
+
+  /** Recovers the metadata group by force, from a replica that has only this topology. */
+  recoverMetadata(topology: Topology): void {
+    this.topology = topology;
+    this.submit({ kind: 'recoverGroup', group: 0, generation: 1, members: topology.metadata });
   }
 
   /** Reads the keys of all slots, and checks that their counters and indexes are exact. */
