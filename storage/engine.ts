@@ -185,8 +185,8 @@ export interface EngineScan {
 export interface ScanOptions {
   /** If true, a bad block fails only the scan, with `ScanCorrupt`, and does not break the engine (D634). */
   readonly toleratesCorruption?: boolean;
-  /** If true, the engine saves the milliseconds in which it would test whether the range is small. */
-  readonly isLarge?: boolean;
+  /** If true, the scan runs in a worker thread, and the engine does not first try to copy the range into memory. */
+  readonly usesThread?: boolean;
 }
 
 export interface Engine {

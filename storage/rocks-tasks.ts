@@ -88,7 +88,7 @@ export class RocksTasks {
 
   async openScan(range: KeyRange, options: ScanOptions): Promise<EngineScan> {
     this.host.assertUsable();
-    if (options.isLarge === true) return this.openThreadScan(range, options);
+    if (options.usesThread === true) return this.openThreadScan(range, options);
     const pairs = this.unwrap(
       catchBindingError(() => this.readIfSmall(range)),
       options,

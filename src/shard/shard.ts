@@ -516,8 +516,8 @@ export class Shard {
   }
 
   /**
-   * Stops heavy rounds until the next backup snapshot is open; see `Fences.drain`. The snapshot's thread
-   * starts now too, because the other shards of the cut would pause their writes while it starts later.
+   * Stops heavy rounds until the next backup snapshot is open; see `Fences.drain`. It also starts the
+   * snapshot's worker thread, because no shard of the cut has paused its writes yet.
    */
   async drainForBackup(): Promise<boolean> {
     const draining = this.fences.drain(backupFence, () => true);
@@ -531,8 +531,10 @@ export class Shard {
   }
 
   /** Opens a snapshot for a backup; see `BackupSnapshot.open`. */
-  openBackupSnapshot(barrierMs?: number): Promise<BackupSnapshot> {
+  async openBackupSnapshot(barrierMs?: number): Promise<BackupSnapshot> {
     const { group, machine, clock, reservations } = this;
+    const isDrained = this.fences.renew(backupFence);
+    if (!isDrained) await startScanThread(machine);
     return BackupSnapshot.open({ group, machine, clock, reservations }, barrierMs).finally(() => {
       this.fences.end(backupFence);
     });

@@ -132,6 +132,16 @@ describe('a backup snapshot of a shard and its write barrier', () => {
       expect(during.outcome).to.equal('applied');
     }));
 
+  it('opens only one scan after a drain, because the other shards of the cut pause their writes meanwhile', () =>
+    withShardCluster({}, async (cluster) => {
+      const { engine, shard } = leaderOf(cluster);
+      await settled(cluster, shard?.shard.drainForBackup() ?? expect.fail('there is no shard'));
+      delayScans(engine, cluster.clock, 500);
+      const startMs = cluster.clock.monotonicMs();
+      await (await open(cluster)).close();
+      expect(cluster.clock.monotonicMs() - startMs).to.be.within(500, 999);
+    }));
+
   it('rejects a second snapshot and a leadership transfer while the barrier is held', () =>
     withShardCluster({}, async (cluster) => {
       const moment = await open(cluster);

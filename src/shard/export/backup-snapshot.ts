@@ -123,7 +123,6 @@ export class BackupSnapshot {
    */
   static async open(source: BackupSource, barrierMs = barrierMsMax): Promise<BackupSnapshot> {
     const { group, machine } = source;
-    await startScanThread(machine);
     const { term } = group;
     const hold = new Hold(source, barrierMs);
     try {
@@ -215,10 +214,13 @@ export class BackupSnapshot {
 /** Opens one scan of a shard's state and its key journal, so that trimming cannot affect a reader. */
 export function openScan({ engine, range, keyJournal, bytes }: ShardMachine): Promise<EngineScan> {
   const { end } = keyJournal?.range ?? range;
-  return engine.openScan({ start: range.start, end }, { isLarge: bytes > MiB });
+  // The engine copies a small range on the event loop, in up to 8 ms. Restore points cannot afford that,
+  // because they are frequent, and all shards of a node must open their scans within one short barrier.
+  const usesThread = bytes > MiB || keyJournal?.isEnabled === true;
+  return engine.openScan({ start: range.start, end }, { usesThread });
 }
 
-/** Starts the worker thread that a large scan needs, so that no write barrier has to wait for that. */
+/** Starts the worker thread that a scan may need, so that no write barrier has to wait for that. */
 export async function startScanThread(machine: ShardMachine): Promise<void> {
   await (await openScan(machine)).close();
 }

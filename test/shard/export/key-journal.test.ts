@@ -124,6 +124,21 @@ describe('the key journal', () => {
     expect([await countEngineKeys(), shard.clock.timersSet]).to.deep.equal([0, 0]);
   });
 
+  it('keeps the scans of a small shard off the event loop, but only while restore points are on', async () => {
+    const { engine } = shard.replica;
+    const openScan = engine.openScan.bind(engine);
+    const usesThread: unknown[] = [];
+    engine.openScan = (range, options) => {
+      usesThread.push(options?.usesThread);
+      return openScan(range, options);
+    };
+    await shard.openSnapshot();
+    shard.setPolicy({ isWanted: false });
+    await shard.pass(1000);
+    await shard.openSnapshot();
+    expect(usesThread).to.deep.equal([true, false]);
+  });
+
   it('keeps all changes since the newest point through an outage, and few before it', async () => {
     for (let round = 0; round < 200; round++) {
       shard.setPolicy({ newestPointMs: shard.clock.wallMs() });
