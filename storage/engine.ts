@@ -137,7 +137,7 @@ export interface RangeReader {
   read(range: KeyRange): Iterable<Pair>;
   /**
    * Looks up values that may be newer than the reader's point in time. Unlike `read`, a lookup stops at
-   * the first level that has the key. `null` marks a key that was not read, because the values are large.
+   * the first LSM level that has the key. `null` marks a key that was skipped to limit the result's size.
    */
   lookUpLatest?(keys: readonly Uint8Array[]): readonly (Uint8Array | undefined | null)[];
 }

@@ -1,4 +1,4 @@
-/** Derives from the topology whether this node keeps key journals, and how much of them. */
+/** Derives from the topology whether this node keeps key journals, and their size and age limits. */
 import { isReaderNode } from '../meta/topology/readers.js';
 import { getSetting } from '../meta/topology/settings.js';
 import type { Topology } from '../meta/topology/topology.js';
@@ -11,7 +11,7 @@ export function getJournalPolicy(topology: Topology, node: number): JournalPolic
     // A read replica never leads a shard, so nobody would read its journal.
     isWanted: pointIntervalMs !== undefined && !isReaderNode(topology, node),
     bytesMax: getSetting(topology.settings, 'backupJournalMib') * MiB,
-    // The command's clock may be ahead, but a point is never newer than its report to the cluster.
+    // The clock of `backup run` may be ahead, so a point's time is capped at the time of its report.
     newestPointMs: Math.min(pointTakenMs, pointSinceMs),
   };
 }

@@ -28,12 +28,12 @@ import type { AdminMethods } from '../grpc/method-table.js';
 interface ViewLimits {
   /** A view is closed after being idle for this long, because it keeps obsolete files on disk. */
   readonly idleMsMax: number;
-  /** A shard has at most this many views of one kind. Another closes the least recently used one. */
+  /** A shard has at most this many views of one kind. Opening another closes the least recently used one. */
   readonly perShardMax: number;
 }
 
 const backupViewLimits: ViewLimits = { idleMsMax: 3_600_000, perShardMax: 3 };
-/** The views of restore points are counted apart, so that they never displace a backup's view (D683). */
+/** The views of restore points have their own limit, so that they never displace a backup's view (D683). */
 const pointViewLimits: ViewLimits = { idleMsMax: 30_000, perShardMax: 3 };
 const idleCheckIntervalMs = 10_000;
 

@@ -106,7 +106,7 @@ export const scanJournal: ScanTask<ScanRequest, PackedPage | BrokenChain> = {
   },
 };
 
-/** Packs the number, instance and change number of each slot, because objects cross threads slowly. */
+/** Packs the number, instance and change number of each slot, because an array is cheaper to send to a thread than objects. */
 export function packSlots(
   slots: Iterable<Slot>,
   states: ReadonlyMap<Slot, SlotState>,
@@ -217,7 +217,7 @@ function* readRecords(
   }
 }
 
-/** Returns the latest value of a record if the journal's entry describes it, and else that of the snapshot. */
+/** Returns a record's latest value if it matches the journal entry, and otherwise reads the snapshot. */
 function chooseValue(
   reader: RangeReader,
   record: ChangedRecord,
@@ -229,9 +229,9 @@ function chooseValue(
 }
 
 /**
- * Returns whether `latest` is the value that the journal's entry describes. Digests can collide, so the
- * change number decides: a write after the snapshot has a higher one than the slot had. The digest
- * guards against a record that has moved here from a pin, which numbers its changes by itself.
+ * Returns whether `latest` is the value that the journal's entry describes. A write after the snapshot
+ * has a higher change number than the slot had in the snapshot. That does not hold for a record that
+ * has moved here from a pin, which has its own counter, so the digests are compared too.
  */
 function isUnchanged(
   { kind, key, digest, slotChange }: ChangedRecord,

@@ -95,12 +95,12 @@ export interface PackedChunk {
   readonly records: Uint8Array;
 }
 
-/** Consecutive changes that a restore point makes to one slot of a standby. */
+/** Holds consecutive changes that a restore point makes to one slot of a standby. */
 export interface ReplayPart {
   readonly slot: Slot;
-  /** The number of the point's records for this slot that precede `records`. */
+  /** This many of the point's records for the slot precede `records`. */
   readonly offset: number;
-  /** The slot's change number at the point. */
+  /** The slot has this change number at the restore point. */
   readonly change: number;
   readonly records: readonly MigrationRecord[];
 }
@@ -139,7 +139,7 @@ const stepCodes = {
   activate: 9,
   /** The target discards its copy. Sent only after the source has ended the export. */
   endImport: 10,
-  /** A standby discards any older copy, and creates an empty instance. The arg is the change. */
+  /** A standby discards any older copy, and creates an empty instance. The arg is the change number. */
   reimport: 16,
   /** A standby starts serving its copy. The args are epoch, change, key count and log time. */
   promote: 17,
@@ -194,7 +194,7 @@ export function carriesRecords(
   return step.kind === 'chunk' || step.kind === 'packedChunk' || step.kind === 'replay';
 }
 
-/** The steps that only the shards of a standby cluster apply. */
+/** Only the shards of a standby cluster apply these steps. */
 export const standbySteps: ReadonlySet<MigrationStep['kind']> = new Set<MigrationStep['kind']>([
   'reimport',
   'replay',

@@ -60,14 +60,14 @@ export interface SlotMigration {
   readonly hasTombstones: boolean;
   /** On the target, the position where the scan continues. Empty at the start. */
   readonly cursor: Uint8Array;
-  /** On a standby, the position of the last `replay` step. It is absent before the first. */
+  /** On a standby, this cursor marks the end of the last `replay` step, if there was one. */
   readonly replay?: ReplayCursor;
 }
 
 export interface ReplayCursor {
-  /** The id of the standby's target, which is the restore point that the step belongs to. */
+  /** This id identifies the restore point or backup to which the last `replay` step belongs. */
   readonly id: number;
-  /** The number of that target's records that the slot has applied. */
+  /** The slot has applied this many records of the `replay` steps with this id. */
   readonly offset: number;
 }
 

@@ -227,7 +227,7 @@ function advanceScan(
   migration: SlotMigration,
   { after, next, end }: ScanProgress,
 ): boolean {
-  // A later target of a standby has seen this copy as incomplete, so it must stay incomplete.
+  // On a standby, a replay step of a later point or backup fences off the delayed chunks of this import.
   if (migration.replay !== undefined) return false;
   if (migration.copied || Buffer.compare(migration.cursor, after) !== 0) return false;
   // Copy the cursor, so that the state does not retain the whole log entry.
@@ -251,7 +251,7 @@ function importRecord({ state, slot }: StepContext, record: MigrationRecord): vo
   replaceRecord(state, slot, record);
 }
 
-/** Writes or removes a record of an importing slot, and keeps its indexes exact (D725). */
+/** Writes or removes a record of an importing slot, and updates the slot's indexes (D725). */
 export function replaceRecord(
   state: WorkingState,
   slot: Slot,

@@ -52,7 +52,7 @@ function restartImport(context: StepContext, args: SlotStepArgs): void {
 /**
  * Applies the records of a part that follow the slot's replay cursor. Each record is thus applied
  * once and in order, so a removal needs no tombstone (D724). A part without records still moves
- * the cursor to its target, which shuts out the steps of earlier targets.
+ * the cursor to its target, which fences off the steps of earlier targets.
  */
 function* replayPart(
   context: StepContext,
@@ -77,7 +77,7 @@ function* replayPart(
 
 /**
  * Seals and activates a complete copy that has the expected number of keys. The change number
- * jumps, because the source may have issued more revisions and fencing tokens after the point (D726).
+ * jumps, because the primary may have issued more revisions and fencing tokens after the point (D726).
  */
 function promoteSlot(context: StepContext, args: SlotStepArgs): void {
   const { state, slot, id } = context;

@@ -154,7 +154,7 @@ export class WorkingState {
   readonly repairedSlots: Slot[] = [];
   /** Collects the batch's events for watchers. Undefined if this node has no use for them. */
   readonly events: EventBatch | undefined;
-  /** Collects the batch's entries for the key journal. Undefined while restore points are off. */
+  /** Collects the batch's entries for the key journal. It is undefined while restore points are off. */
   readonly journalBatch: JournalBatch | undefined;
   /** The keys that this batch added to a slot. */
   readonly insertedKeys: InsertedKey[] = [];
@@ -488,8 +488,8 @@ export class WorkingState {
   }
 
   /**
-   * Adds a write, or without a checksum a deletion, to the key journal. Backups contain no sessions,
-   * and an imported slot is marked as replaced when it is activated, so both are left out.
+   * Adds a write to the key journal, or a deletion if `checksum` is undefined. Sessions are skipped,
+   * because backups omit them. Importing slots are skipped, because activation marks them as replaced.
    */
   private recordInJournal(
     slot: Slot,

@@ -1,6 +1,6 @@
 /**
- * Encodes the contents of the key journal. The entries of an apply batch take the place of the events
- * in one record of a chain (history-codec.ts).
+ * Encodes the contents of the key journal. Each apply batch writes one record in the format of the
+ * watch history (history-codec.ts), which holds journal entries instead of watch events.
  *
  *   entry          = digest u32, length of the name u32, name
  *   name           = slot u16, kind u8, key
@@ -17,7 +17,7 @@ export const deletionDigest = 0;
 const entryHeaderBytes = 8;
 const nameHeaderBytes = 3;
 
-/** Shortens a record's checksum to a positive number that V8 stores without an allocation. */
+/** Truncates a record's checksum to a nonzero 30-bit digest, which V8 stores without a heap allocation. */
 export function toDigest(checksum: number): number {
   return (checksum >>> 2) | 1;
 }
@@ -27,7 +27,7 @@ export class JournalBatch {
   readonly entries = new ByteWriter();
   readonly replacedSlots: Slot[] = [];
 
-  /** Notes that a record was written with this checksum, or deleted if that is undefined. */
+  /** Adds an entry for a written record, or for a deleted one if `checksum` is undefined. */
   add(slot: Slot, kind: RecordKind, key: Uint8Array, checksum: number | undefined): void {
     const { entries } = this;
     entries.u32(checksum === undefined ? deletionDigest : toDigest(checksum));
@@ -37,7 +37,7 @@ export class JournalBatch {
     entries.raw(key);
   }
 
-  /** Notes that the entries do not describe how a slot has changed, so that it must be copied whole. */
+  /** Marks a slot that has changed without journal entries. The next restore point copies it whole. */
   markReplaced(slot: Slot): void {
     this.replacedSlots.push(slot);
   }

@@ -1,6 +1,7 @@
 /**
  * Opens the key journals of a node's replicas, and deletes the records that restore points no longer
- * need or that exceed `backupJournalMib`. Deleting too much is safe, because it raises a journal's floor.
+ * need or that exceed `backupJournalMib`. Deleting too much is safe: the next restore point detects the
+ * gap, and copies the changed slots whole.
  */
 import type { RetentionRule } from '../../../config/watch-retain.js';
 import { noBytes } from '../../../runtime/bytes.js';
@@ -11,7 +12,7 @@ import {
 } from '../stored/chain-retention.js';
 import { KeyJournal } from './key-journal.js';
 
-/** Records are kept from this long before the newest restore point, because clocks may differ. */
+/** A journal reaches back this far before the newest restore point, to allow for clock skew. */
 const marginMs = 300_000;
 
 const messages: RetentionMessages = {
@@ -54,7 +55,7 @@ export class JournalRetention extends ChainRetention<KeyJournal> {
     const onRecording = (): void => {
       if (this.stores.size > 0) this.checks.start();
     };
-    // Only the timer ends a suspension, and it has stopped if the node had no replica left.
+    // The periodic check resumes recording when disk space returns, but it stops with the node's last replica.
     if (this.takeSample().isDiskLow) this.checks.start();
     return this.openStore(
       group,

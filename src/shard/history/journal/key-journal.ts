@@ -1,6 +1,7 @@
 /**
  * The key journal lists the records that a replica has changed, so that a restore point need not scan
- * the shard for them. It is a single chain (chain-store.ts), and holds no values.
+ * the shard for them. It is stored as one chain of linked records (chain-store.ts), and holds no values.
+ * Its *floor* is the log index after which it is complete.
  *
  * Invariant (D680): if a log entry after the floor changes a record that backups contain, the journal
  * either names that record or marks its slot as replaced. For example, a put adds an entry, a flush
@@ -23,7 +24,7 @@ interface JournalHost extends ChainHost {
 /** Describes a journal at one log index. Later batches do not change this object. */
 export interface JournalView {
   readonly position: JournalInView;
-  /** Maps each replaced slot to the log index after which the journal describes it again. */
+  /** Maps each replaced slot to the last log index of the apply batch that replaced it. */
   readonly replacedIndexes: ReadonlyMap<number, LogIndex>;
   readonly chainKey: Uint8Array;
   /** The journal has no entries after this log index. */
@@ -77,7 +78,7 @@ export class KeyJournal extends ChainStore<JournalHost> {
       if (entries.size > 0)
         this.appendRecord(chain, [{ index, events: entries.view(), activations: [] }], batch);
       for (const slot of replacedSlots) this.replacedIndexes.set(slot, index);
-      // A new chain stores even an empty list, so that `load` can take a missing list for damage.
+      // A new chain stores even an empty list, so that `load` can treat a missing list as damage.
       if (isFirstBatch || replacedSlots.length > 0) this.putReplacedSlots(chain, batch);
       if (isFirstBatch) this.host.onRecording();
     });
@@ -89,10 +90,10 @@ export class KeyJournal extends ChainStore<JournalHost> {
     batch.put(this.replacedSlotsKey, encodeReplacedSlots(this.replacedIndexes));
   }
 
-  /** Describes the journal for a scan of `range`. No command may have been applied since that was opened. */
+  /** Returns the journal's state for an open scan. No command may have been applied since the scan was opened. */
   openView(): JournalView {
     const { appliedIndex, generation, isEnabled: recording } = this;
-    // Without a chain, an empty one describes the journal: its floor is the applied index.
+    // A journal that has recorded nothing is reported as empty, with the applied index as its floor.
     const [chain = this.createChain(noBytes)] = this.chains;
     return {
       position: { appliedIndex, generation, floor: chain.floor, recording },

@@ -21,7 +21,7 @@ export interface QueuedJob {
   readonly job: RoundJob;
   readonly executor: RoundExecutor<RoundJob>;
   /**
-   * The time of the job's arrival, which is its priority. It comes from the shard's estimate of
+   * A job's arrival time is its priority. The time comes from the shard's estimate of
    * wall-clock time, because a node whose own clock is ahead would lose every conflict.
    */
   readonly arrivedAtMs: number;
