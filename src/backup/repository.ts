@@ -297,7 +297,7 @@ export class BackupRepository {
       [logDirectory]: (name) => parseLogFileName(name) !== undefined,
     };
     for (const [directory, accepts] of Object.entries(isOwn)) {
-      const names = [...(await this.store.list(directory)).keys()];
+      const names = [...(await this.store.list(directory)).keys()].sort();
       const other = names.find((name) => !accepts(stripTemporarySuffix(name)));
       if (other !== undefined)
         throw new UsageError(

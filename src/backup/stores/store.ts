@@ -16,6 +16,7 @@ import {
   type FileHandle,
 } from 'node:fs/promises';
 import { dirname, join, resolve } from 'node:path';
+import { runWorkers } from '../../runtime/parallel.js';
 
 /**
  * Calls that overlap take effect in any order. A write or removal is durable once it resolves, and may
@@ -77,6 +78,11 @@ export async function createAndReadBack(
 const fileMode = 0o600;
 /** Only the owner may list, add or delete the files of a repository. */
 const directoryMode = 0o700;
+/**
+ * A listing has this many `stat` calls in flight. `log/` can hold over 100,000 files, and one call for each
+ * would take hundreds of MiB, and delay the writes of restore points in the thread pool.
+ */
+const concurrentStats = 16;
 /** File systems without hard links, such as exFAT and many SMB shares, fail `link` with these codes. */
 const noHardLinkCodes: readonly string[] = [
   'EPERM',
@@ -108,15 +114,20 @@ export class DirectoryStore implements BackupStore {
 
   async list(directory: string): Promise<ReadonlyMap<string, number>> {
     const path = join(this.name, directory);
+    const sizes = new Map<string, number>();
+    // A location from before restore points may hold an operator's own file with the name `log`.
+    if (directory !== '' && (await ignoreNotFound(stat(path)))?.isFile() === true) return sizes;
     const names = (await ignoreNotFound(readdir(path))) ?? [];
-    const sizes = names.map(async (name): Promise<readonly [string, number][]> => {
-      const file = join(path, name);
-      // A dangling symbolic link is listed too, because it may point to a manifest on a disk that
-      // is not mounted.
-      const found = (await ignoreNotFound(stat(file))) ?? (await ignoreNotFound(lstat(file)));
-      return found === undefined ? [] : [[found.isDirectory() ? `${name}/` : name, found.size]];
+    await runWorkers(concurrentStats, names, async (ownNames) => {
+      for (const name of ownNames) {
+        const file = join(path, name);
+        // A dangling symbolic link is listed too, because it may point to a manifest on a disk that
+        // is not mounted.
+        const found = (await ignoreNotFound(stat(file))) ?? (await ignoreNotFound(lstat(file)));
+        if (found !== undefined) sizes.set(found.isDirectory() ? `${name}/` : name, found.size);
+      }
     });
-    return new Map((await Promise.all(sizes)).flat());
+    return sizes;
   }
 
   async read(
