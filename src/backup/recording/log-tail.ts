@@ -3,12 +3,13 @@
  * optimistic concurrency control. Another process may append too, so `refresh` precedes each cut, and
  * `append` fails if the point's number is taken. The log is listed only at the start and after damage.
  * The caller must not let two calls overlap.
+ *
+ * A point *restarts* the log if it has no predecessor. It stores no records, so it needs a backup of its cut.
  */
 import { sumBy } from '../../runtime/collections.js';
 import {
   pointPackPath,
   pointPath,
-  UnreadablePoint,
   type NewPoint,
   type Point,
   type PointHeader,
@@ -16,6 +17,7 @@ import {
 import { PointLog } from '../points/point-log.js';
 import { applyPoint, type PointState } from '../points/point-state.js';
 import type { BackupRepository } from '../repository.js';
+import { ignoreUnreadable } from '../retention/prune-points.js';
 import { copiedBytesMax, removePacks } from './point-records.js';
 
 export class LogTail {
@@ -40,7 +42,7 @@ export class LogTail {
     return this.state !== undefined && this.state.point.hash === this.restorable?.hash;
   }
 
-  /** Keeps new points above a number that a backup names. */
+  /** Ensures that all new points get a higher number than this one. */
   reserveNumber(number: number): void {
     this.lastNumber = Math.max(this.lastNumber, number);
   }
@@ -49,7 +51,7 @@ export class LogTail {
   async refresh(repository: BackupRepository): Promise<void> {
     if (this.unconfirmed !== undefined) await this.append(repository, this.unconfirmed);
     const log = new PointLog(repository.store);
-    if ((await unlessUnreadable(this.readNewPoints(log))) !== true) await this.load(log);
+    if ((await this.readNewPoints(log).catch(ignoreUnreadable)) !== true) await this.load(log);
   }
 
   /** Reads the points of other processes. Returns false if the log does not continue from `state`. */
@@ -68,12 +70,14 @@ export class LogTail {
   private async load(log: PointLog): Promise<void> {
     const { numbers, packs } = await log.list();
     this.reserveNumber(numbers.at(-1) ?? 0);
-    // A process that is killed in every attempt at a large point leaves ever more packs. `prune` may
-    // delete them only when their number is taken, which a restart of the log achieves at once.
+    // A process that is killed in every attempt at a large point leaves more packs each time. `prune` may
+    // delete them only once a point with their number exists, and restarting the log creates that point.
     const orphans = packs.filter(({ number }) => number === this.nextNumber);
     const mustRestart =
       numbers.length === 0 || sumBy(orphans, ({ bytes }) => bytes) > copiedBytesMax;
-    this.state = mustRestart ? undefined : await unlessUnreadable(log.readState(this.lastNumber));
+    this.state = mustRestart
+      ? undefined
+      : await log.readState(this.lastNumber).catch(ignoreUnreadable);
   }
 
   /** Commits a point. If another process has used its number, deletes its packs and returns undefined. */
@@ -107,18 +111,8 @@ async function commitPoint(log: PointLog, draft: NewPoint): Promise<Point | unde
   const point = await log.append(draft);
   if (point === undefined || (await log.has(number - 1))) return point;
   if ((await log.list()).numbers.every((each) => each <= number)) return point;
-  const next = await unlessUnreadable(log.readHeader(number + 1));
+  const next = await log.readHeader(number + 1).catch(ignoreUnreadable);
   if (next?.previousHash === point.hash) return point;
   await log.store.remove(pointPath(number));
   return undefined;
-}
-
-/** Resolves with undefined if a read finds a point missing or damaged. Other failures pass through. */
-async function unlessUnreadable<T>(read: Promise<T>): Promise<T | undefined> {
-  try {
-    return await read;
-  } catch (error) {
-    if (error instanceof UnreadablePoint) return undefined;
-    throw error;
-  }
 }

@@ -16,7 +16,7 @@ import { toManifestEntry } from '../write-backup.js';
 
 export type CutSlot = ChosenSlot<OpenSnapshot>;
 
-/** Both lists are in ascending slot order. A slot that is in neither has not changed. */
+/** A plan lists the slots that a point stores, in ascending order. All other slots are unchanged. */
 export interface PointPlan {
   readonly journaled: readonly CutSlot[];
   readonly copied: readonly CutSlot[];
@@ -35,7 +35,7 @@ export function planPoint(
   const present = new Set(slots.map(({ state }) => state.slot));
   const removed = [...previous.values()].filter(({ slot }) => !present.has(slot));
   const unlisted = changed.filter((each) => !isInJournal(each, previous, journalStarts));
-  // A hash slot and its pins are always copied together, because keys move between them.
+  // A hash slot and its pins (separate slots for hot keys) are copied together, because keys move between them.
   const hashSlots = new Set([...removed, ...unlisted.map(toPointSlot)].map(findHashSlot));
   const isCopied = (each: CutSlot): boolean => hashSlots.has(findHashSlot(toPointSlot(each)));
   return { journaled: changed.filter((each) => !isCopied(each)), copied: slots.filter(isCopied) };

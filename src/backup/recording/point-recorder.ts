@@ -31,6 +31,7 @@ const longBarrierMs = 1000;
 const longBarrierPeriodMs = 60_000;
 /** Points count as failing after this many failures in a row, so that an election raises no alert. */
 const toleratedFailures = 3;
+/** While points keep failing, the warning is repeated this often. */
 const warningPeriodMs = 60_000;
 
 export type PointReport = Pick<
@@ -68,11 +69,12 @@ export class PointRecorder {
 
   /** True if no further point can become restorable without a new backup. */
   get needsBackup(): boolean {
-    if (this.restartNumber === this.tail.nextNumber) return true;
-    return this.hasSurveyed && !this.tail.isRestorable && !this.isBackingUp;
+    const { nextNumber, state, isRestorable } = this.tail;
+    if (this.restartNumber === nextNumber) return true;
+    return this.hasSurveyed && (state === undefined || (!isRestorable && !this.isBackingUp));
   }
 
-  /** A value that changes whenever the cluster needs a new report. */
+  /** This key changes whenever the cluster needs a new report. */
   get reportKey(): string {
     return `${this.tail.restorable?.hash ?? ''} ${this.failure}`;
   }
@@ -91,16 +93,19 @@ export class PointRecorder {
 
   /** Takes the next point, unless points wait for a backup. The caller passes a rejection to `recordFailure`. */
   async takePoint(cluster: PointCluster, repository: BackupRepository): Promise<void> {
+    const { tail } = this;
     const { warn } = this.options;
     if (!this.hasSurveyed) await this.survey(repository);
     await this.tailMutex.run(async () => {
+      // A log that has become unreadable may return, for example when its disk is mounted again.
+      if (tail.state === undefined && tail.restorable !== undefined) await tail.refresh(repository);
       if (this.needsBackup) return;
       const outcome = await takePoint(
         this.createContext(cluster, repository),
         this.chooseBarrierMs(),
       );
       if (outcome.kind === 'restartNeeded') {
-        this.restartNumber = this.tail.nextNumber;
+        if (tail.state !== undefined) this.restartNumber = tail.nextNumber;
         warn(`warning: restore points wait for a new backup, because ${outcome.reason}`);
       } else if (this.failure !== '') warn('restore points have resumed');
       this.failures = 0;
@@ -124,13 +129,15 @@ export class PointRecorder {
   beginBackup(cluster: PointCluster, repository: BackupRepository): Promise<BackupPoint> {
     const { access } = cluster;
     const pause = async (ms: number): Promise<void> => {
-      // The random length keeps the retries from meeting another process's points every time.
+      // Jitter keeps the retries from colliding with the points of another process every time.
       await access.sleep(ms * access.random());
       this.options.signal.throwIfAborted();
     };
     return retryCut(access, { retryForMs: scheduledRetryMs, pause }, () =>
       this.tailMutex.run(async () => {
-        const point = await takeBackupPoint(this.createContext(cluster, repository));
+        const point = await takeBackupPoint(this.createContext(cluster, repository), {
+          arePointsFailing: this.failure !== '',
+        });
         this.isBackingUp = true;
         return point;
       }),

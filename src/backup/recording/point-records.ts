@@ -33,7 +33,7 @@ const copiedShareMax = 0.25;
  * copy the same slots again, which would fill the repository.
  */
 const unjournaledBytesMax = 16 * MiB;
-/** Each journal that is being read holds several MiB on its node. */
+/** A point reads only this many shards at a time, because each read takes several MiB of a node's memory. */
 const concurrentShards = 4;
 
 export interface PointRecords {

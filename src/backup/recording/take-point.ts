@@ -4,7 +4,7 @@
  * Invariant: a point's cut begins after the previous point was stored, even if another process has
  * stored it (D703). A cut whose number is taken is therefore discarded, and never renumbered.
  */
-import { UsageError } from '../../runtime/command-errors.js';
+import { Unhealthy, UsageError } from '../../runtime/command-errors.js';
 import type { Configuration } from '../configuration.js';
 import {
   takeClusterSnapshot,
@@ -74,20 +74,28 @@ export async function takePoint(context: PointContext, barrierMs: number): Promi
  * Takes the point whose cut a backup will copy. Only such a point restarts the log, because nothing
  * after a restart is restorable without a backup. The caller must close the cut.
  */
-export async function takeBackupPoint(context: PointContext): Promise<BackupPoint> {
+export async function takeBackupPoint(
+  context: PointContext,
+  { arePointsFailing }: { readonly arePointsFailing: boolean },
+): Promise<BackupPoint> {
   const { cluster, repository, tail } = context;
   await tail.refresh(repository);
   const cut = await takeClusterSnapshot(cluster.access);
   try {
     const description = { ...(await describeCut(context, cut)), isCheckpoint: true };
     if (tail.state === undefined) await requireOwnRepository(repository, cut);
-    const point = await appendPoint(context, description, await copyChanges(context, cut));
+    const changes = await copyChanges(context, cut).catch((error: unknown): RestartNeeded => {
+      if (!arePointsFailing || !(error instanceof Unhealthy)) throw error;
+      // Every later point would need the same changes, which the nodes keep failing to deliver.
+      return { kind: 'restartNeeded', reason: error.message };
+    });
+    const point = await appendPoint(context, description, changes);
     if (point === undefined)
       throw new TransientCutFailure(`another process has stored point ${description.number} first`);
     const options = {
       point: { number: point.number, sha256: point.hash },
       configuration: description.configuration,
-      // The previous backup may hold wrong records too, so it cannot be the base of this one.
+      // The backup must be a full one after a replica was damaged, because the previous one may hold wrong records.
       ...(point.suspectSinceMs !== undefined && { since: undefined }),
     };
     return { cut, options };

@@ -89,6 +89,31 @@ describe('a backup schedule with restore points', function () {
           .and.not.include(4);
       });
 
+  it('resumes without a backup when a location that was unmounted returns', async () => {
+    const runner = await site.start();
+    const mounted = new Map(site.store.files);
+    site.store.files.clear();
+    await site.writePoints(runner, 3);
+    expect(site.store.files.size).to.equal(0);
+    for (const [path, bytes] of mounted) site.store.files.set(path, bytes);
+    await site.writePoints(runner, 1);
+    expect(await site.verifyPoints()).to.eql([1, 2]);
+    expect(runner.points.needsBackup).to.equal(false);
+  });
+
+  it('restarts the log with the next backup if a journal stays unreadable', async () => {
+    const runner = await site.start();
+    const { callNode, index } = site.access;
+    site.access.callNode = (address, method, request, options) =>
+      (request as { afterIndex?: number }).afterIndex === index
+        ? Promise.reject(new Error('unreadable'))
+        : callNode(address, method, request, options);
+    await site.writePoints(runner, 3);
+    await takeNextBackup(runner);
+    await site.writePoints(runner, 1);
+    expect(await site.verifyPoints()).to.eql([1, 2, 3]);
+  });
+
   it('D706: takes the scheduled backups, and piles up no packs, while no point can be committed', async () => {
     const runner = await site.start();
     site.beforeOperation = (operation) =>
@@ -232,6 +257,7 @@ describe('a backup schedule with restore points', function () {
       let finishUpload: ((value?: unknown) => void) | undefined;
       site.interruptAt(/\.json$/, () => new Promise((resolve) => (finishUpload = resolve)));
       site.access.checks = { lastDamageMs: 1, checkedMs: undefined };
+      await advanceUntil(() => finishUpload !== undefined);
       await advanceByPoints(5);
       const reported = site.lastReport?.pointNumber ?? 0;
       expect((await site.verifyPoints()).at(-1)).to.equal(reported);
