@@ -15,7 +15,7 @@ import type { BackupRepository, RepositoryHealth } from './repository.js';
 import type { PointRecorder } from './recording/point-recorder.js';
 import type { PointCluster } from './recording/take-point.js';
 import { crossCheck } from './retention/cross-check.js';
-import { assessPoints } from './retention/point-health.js';
+import { findPointDamage } from './retention/point-health.js';
 import type { Cut } from './slot-source.js';
 import { scrubRepository, type ScrubResult } from './scrub.js';
 import type { WriteOptions, WrittenBackup } from './write-backup.js';
@@ -158,12 +158,15 @@ export class BackupScheduler {
     await this.surveyPoints(repository);
   }
 
-  /** A failed survey is only a warning, because backups must go on while the points cannot be read. */
+  /**
+   * Looks for damaged points, and for the newest restorable one. A failure only prints a warning, because
+   * backups must continue while the points cannot be read.
+   */
   private async surveyPoints(repository: BackupRepository): Promise<void> {
     const { points } = this.options;
     if (points === undefined) return;
     try {
-      this.pointDamage = (await assessPoints(repository)).damage;
+      this.pointDamage = await findPointDamage(repository);
       await points.survey(repository);
     } catch (error) {
       this.warnOrRethrow('the restore points cannot be checked', error);
@@ -231,7 +234,10 @@ export class BackupScheduler {
     if (manifest.point !== undefined) await this.crossCheck(repository, manifest);
   }
 
-  /** A cross-check that cannot be completed is reported until the next one, but delays no prune. */
+  /**
+   * Compares a new backup with the points before it. If the comparison cannot be completed, the reports
+   * say so until a later one succeeds, and pruning continues.
+   */
   private async crossCheck(repository: BackupRepository, manifest: Manifest): Promise<void> {
     try {
       await crossCheck(repository, manifest, this.options.signal);

@@ -12,7 +12,7 @@ import { readAhead } from '../points/read-ahead.js';
 import { pointMarkerPath, type BackupRepository } from '../repository.js';
 import { isPruned, readSegments, type Segment } from './segments.js';
 
-/** Each point that is being read holds one pack in memory. */
+/** The checker reads this many points at a time, and holds one pack (data file) of each in memory. */
 const concurrentPointReads = 4;
 
 export interface CheckOptions {
@@ -60,16 +60,17 @@ export class PointChecker {
     }
   }
 
-  /** Returns undefined if the segment has been pruned meanwhile. */
+  /** Checks one segment and updates its markers. Returns undefined if it has been pruned meanwhile. */
   private async checkSegment(segment: Segment): Promise<CheckedSegment | undefined> {
     const { repository } = this;
     let lastIntact = segment.base.number;
     try {
       for await (const number of this.findIntactPoints(segment)) {
         lastIntact = number;
-        const marker = this.findMarker(number);
-        if (marker !== undefined) await repository.clearMarker(pointMarkerPath(marker));
+        await this.clearMarker(number);
       }
+      // The check ends early at a point that restarts the log, and has then read that point's header.
+      if (lastIntact < segment.last) await this.clearMarker(lastIntact + 1);
       return { ...segment, lastIntact, damage: undefined };
     } catch (error) {
       if (!(error instanceof UnreadablePoint)) throw error;
@@ -81,7 +82,7 @@ export class PointChecker {
     }
   }
 
-  /** Yields the number of each point that passes, and throws UnreadablePoint at the first other one. */
+  /** Yields the number of each point that passes, and throws UnreadablePoint at the first that fails. */
   private async *findIntactPoints({ base, last }: Segment): AsyncGenerator<number, void> {
     const headers: PointHeader[] = [];
     let failure: UnreadablePoint | undefined;
@@ -101,7 +102,10 @@ export class PointChecker {
     if (failure !== undefined) throw failure;
   }
 
-  /** A wrong total size proves no damage, because failed attempts leave additional packs. */
+  /**
+   * Returns true if a point's files must be read whole. An unexpected total size of its packs does not
+   * prove damage by itself, because failed attempts leave additional packs.
+   */
   private mustRead(header: PointHeader): boolean {
     const listedBytes = sumBy(this.packsByPoint.get(header.number) ?? [], ({ bytes }) => bytes);
     const isMarked = this.findMarker(header.number) !== undefined;
@@ -115,6 +119,11 @@ export class PointChecker {
       await this.log.readPack(number, pack);
     }
     this.filesRead += 1 + packs.length;
+  }
+
+  private async clearMarker(number: number): Promise<void> {
+    const marker = this.findMarker(number);
+    if (marker !== undefined) await this.repository.clearMarker(pointMarkerPath(marker));
   }
 
   private findMarker(number: number): PointMarker | undefined {

@@ -18,7 +18,7 @@ import { ContentMismatch } from '../verify.js';
 import { PointChecker } from './check-points.js';
 import { isPruned, type Segment } from './segments.js';
 
-/** A cross-check covers one of this many samples of the hash slots. */
+/** The hash slots are divided into this many samples, and each cross-check compares one of them. */
 const sampleCount = 16;
 /** A sample consists of ranges of this many slots, so it spans the shards with few range requests. */
 const slotsPerRange = 64;

@@ -143,6 +143,7 @@ async function listLogFiles({ store }: BackupRepository): Promise<readonly LogFi
   return files.sort((a, b) => a.number - b.number);
 }
 
+/** Handles a failed read: a missing or damaged point gives undefined, and other errors are rethrown. */
 export function ignoreUnreadable(error: unknown): undefined {
   if (!(error instanceof UnreadablePoint)) throw error;
 }

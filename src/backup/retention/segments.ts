@@ -27,12 +27,14 @@ export async function* readSegments(
   const [oldest] = numbers;
   if (oldest === undefined) return;
   const log = new PointLog(repository.store);
+  const latest = (await repository.listCompleteBackups()).at(-1);
   let next: number | undefined;
   for await (const backup of repository.readBackups()) {
     if (backup.kind === 'unreadable' || backup.damage !== undefined) continue;
     const { point } = backup.manifest;
-    if (point === undefined || point.number < oldest || point.number >= (next ?? Infinity))
-      continue;
+    if (point === undefined || point.number >= (next ?? Infinity)) continue;
+    // Pruning never deletes the points after the latest backup, so their absence is damage.
+    if (point.number < oldest && backup.name !== latest) continue;
     // The backup may belong to an earlier log, which an operator has deleted.
     const header = await log.readHeader(point.number).catch(ignoreUnreadable);
     if (header !== undefined && header.hash !== point.sha256) continue;
@@ -42,11 +44,12 @@ export async function* readSegments(
   }
 }
 
-/** Returns true if a prune has begun to delete a segment, whose missing files are then no damage. */
+/** Returns true if a prune has begun to delete a segment, so that missing files are expected. */
 export async function isPruned(
   repository: BackupRepository,
   { backup, base }: Segment,
 ): Promise<boolean> {
   const [oldest = Infinity] = (await new PointLog(repository.store).list()).numbers;
+  if (backup === (await repository.listCompleteBackups()).at(-1)) return false;
   return oldest > base.number || !(await repository.list()).manifests.includes(backup);
 }

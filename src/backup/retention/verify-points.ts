@@ -40,7 +40,7 @@ export async function verifyPoints(
         result.matched += last - base.number;
       } else {
         await requireNoKnownDamage(repository, segment);
-        if (isNewest) await mergeSegment(repository, { ...segment, last: lastIntact });
+        if (isNewest) await mergeAndMark(repository, segment);
       }
     } catch (error) {
       if (!(error instanceof Unhealthy)) throw error;
@@ -49,6 +49,21 @@ export async function verifyPoints(
     isNewest = false;
   }
   return result;
+}
+
+/**
+ * Builds the last intact point of a segment, and marks it if its key counts are wrong. The earlier points
+ * stay available, because no later backup could replace them in a disaster.
+ */
+async function mergeAndMark(repository: BackupRepository, segment: CheckedSegment): Promise<void> {
+  const last = segment.lastIntact;
+  try {
+    await mergeSegment(repository, { ...segment, last });
+  } catch (error) {
+    if (error instanceof ContentMismatch)
+      await tryMarkPoints(repository, { first: last, last, kind: 'mismatched' });
+    throw error;
+  }
 }
 
 async function compareAndMark(
@@ -63,7 +78,8 @@ async function compareAndMark(
       await tryMarkPoints(repository, createMismatchMarker(segment));
     throw error;
   }
-  // Only the same comparison refutes a marker, because later writes can hide a wrong value.
+  // Only the marker of exactly these points is cleared. In a longer range of points, a later write can
+  // overwrite the wrong value, so that the comparison passes.
   const path = pointMarkerPath(createMismatchMarker(segment));
   if ((await repository.list()).markedPoints.map(pointMarkerPath).includes(path))
     await repository.clearMarker(path);

@@ -4,13 +4,12 @@ import type { Manifest } from '../../../src/backup/manifest.js';
 import { encodePoint, pointPath } from '../../../src/backup/points/point-file.js';
 import { pruneBackups } from '../../../src/backup/prune.js';
 import { crossCheck } from '../../../src/backup/retention/cross-check.js';
-import { assessPoints } from '../../../src/backup/retention/point-health.js';
+import { findPointDamage } from '../../../src/backup/retention/point-health.js';
 import { verifyPoints, type VerifiedPoints } from '../../../src/backup/retention/verify-points.js';
 import { scrubPeriodMs, scrubRepository } from '../../../src/backup/scrub.js';
 import { PointSite } from './point-site.js';
 
 const { signal } = new AbortController();
-const healthy = { damage: undefined, isNewestBroken: false };
 
 describe('checking restore points', function () {
   this.timeout(120_000);
@@ -67,26 +66,39 @@ describe('checking restore points', function () {
         await inject();
         expect((await check()).join(), name).to.include('point 3 cannot be read');
         expect(await site.restoreAll(), name).to.deep.equal([1, 2, 4, 5, 6]);
-        expect(await assessPoints(site.repository)).to.deep.equal({
-          damage: 'a file of point 3 has failed a check',
-          isNewestBroken: false,
-        });
+        expect(await findPointDamage(site.repository)).to.equal(
+          'a file of point 3 has failed a check',
+        );
         for (const [path, bytes] of intact) site.store.files.set(path, bytes);
         // The marker must be cleared even with credentials that may not delete.
         site.store.remove = () => Promise.reject(new Error('denied'));
         await check();
-        expect(await assessPoints(site.repository), name).to.deep.equal(healthy);
+        expect(await findPointDamage(site.repository), name).to.equal(undefined);
       }
     });
 
-  it('asks for a backup if a point since the newest one is damaged, or if the log is gone', async () => {
+  it('finds that the first points after the latest backup are missing, although no older point is left', async () => {
     await site.runRounds(1);
-    site.store.files.delete(await site.findPack(2));
-    expect(await assessPoints(site.repository)).to.include({ isNewestBroken: true });
-    await site.backup();
-    expect(await assessPoints(site.repository)).to.include({ isNewestBroken: false });
-    for (const path of site.listLogFiles()) site.store.files.delete(path);
-    expect(await assessPoints(site.repository)).to.include({ isNewestBroken: true });
+    for (const number of [1, 2]) site.store.files.delete(pointPath(number));
+    expect((await verify()).problems.join()).to.include('point 2 cannot be read');
+  });
+
+  it('D714: clears the marker of a repaired point that restarts the log', async () => {
+    await site.runRounds(1);
+    await site.restart().backup();
+    site.store.copy(pointPath(4), 'saved');
+    site.store.files.delete(pointPath(4));
+    expect((await verify()).problems).to.have.length(1);
+    site.store.copy('saved', pointPath(4));
+    await verify();
+    expect((await site.repository.list()).markedPoints).to.deep.equal([]);
+  });
+
+  it('marks only the newest point if its key count is wrong', async () => {
+    await site.runRounds(1);
+    await site.put('new', 'b').forgetChanges().point();
+    expect((await verify()).problems.join()).to.include('should have');
+    expect(await site.restoreAll()).to.deep.equal([1, 2, 3]);
   });
 
   it('D714: takes neither a failed request nor a concurrent prune for damage', async () => {
@@ -99,7 +111,7 @@ describe('checking restore points', function () {
     await rejects(checks.crossCheck(), /denied/);
     expect(await scrub()).to.include({ hasNewFailure: false });
     expect(site.warnings.join()).to.include('could not be checked: denied');
-    expect(await assessPoints(repository)).to.deep.equal(healthy);
+    expect(await findPointDamage(repository)).to.equal(undefined);
     store.read = async (path, part) => {
       if (path === pack) await pruneBackups(repository, 1);
       return read(path, part);
@@ -136,9 +148,9 @@ describe('checking restore points', function () {
     await scrub();
     expect((await verify()).problems.join()).to.include('points 2 to 3 do not match');
     expect(await site.restoreAll()).to.deep.equal([1, 3, 4, 5]);
-    expect((await assessPoints(repository)).damage).to.include('points 2 to 3 do not match');
+    expect(await findPointDamage(repository)).to.include('points 2 to 3 do not match');
     await pruneBackups(repository, 2);
-    expect(await assessPoints(repository)).to.deep.equal(healthy);
+    expect(await findPointDamage(repository)).to.equal(undefined);
   });
 
   it('D715: finds a single missed write of any kind when it compares all slots', async () => {

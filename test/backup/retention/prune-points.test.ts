@@ -4,7 +4,7 @@ import { pointPath } from '../../../src/backup/points/point-file.js';
 import { countUp } from '../../../src/backup/points/point-log.js';
 import { pruneBackups, sweepLeftovers } from '../../../src/backup/prune.js';
 import { manifestPath } from '../../../src/backup/repository.js';
-import { assessPoints } from '../../../src/backup/retention/point-health.js';
+import { findPointDamage } from '../../../src/backup/retention/point-health.js';
 import { dayMs } from '../../../src/backup/retention/policy.js';
 import { verifyPoints } from '../../../src/backup/retention/verify-points.js';
 import { MemoryStore } from '../support/memory-store.js';
@@ -24,10 +24,7 @@ describe('pruning restore points', function () {
     expect((await verifyPoints(repository, await repository.read(), 'all')).problems).to.deep.equal(
       [],
     );
-    expect(await assessPoints(repository)).to.deep.equal({
-      damage: undefined,
-      isNewestBroken: false,
-    });
+    expect(await findPointDamage(repository)).to.equal(undefined);
   }
 
   it('D711: keeps the points back to the oldest recent backup, and none for daily ones or copies', async () => {
