@@ -195,9 +195,9 @@ async function drainShards(
 }
 
 /**
- * Lets large transactions resume after a failed drain. A shard would otherwise stop them for five more
+ * Lets large transactions resume after a failed drain. A shard would otherwise block them for five more
  * seconds, so frequent restore points that keep failing on one shard would starve them on all others.
- * Failures are ignored, because the stop then ends by itself.
+ * Failures are ignored, because a shard then unblocks them after that timeout.
  */
 async function cancelDrains(
   cluster: ClusterAccess,

@@ -9,7 +9,7 @@ import type { ChosenSlot, ShardSnapshot } from './cut-slots.js';
 import type { Cut, SlotSource } from './slot-source.js';
 import { SnapshotReader } from './snapshot-reader.js';
 
-/** What the comparisons of replicas have found. Both times are in Unix milliseconds. */
+/** Summarizes the consistency checks between replicas. Both times are in Unix milliseconds. */
 export interface ReplicaChecks {
   /** The last time at which a replica was known to be damaged, or 0. */
   readonly lastDamageMs: number;

@@ -28,7 +28,7 @@ export interface PackSizes {
    * records.
    */
   readonly blockBytes: number;
-  /** Blocks up to this size, which must be below 64 KiB, are not compressed. By default all are. */
+  /** Blocks up to this size, which must be below 64 KiB, are not compressed. By default, every block is compressed. */
   readonly storedBytesMax?: number;
 }
 

@@ -86,7 +86,7 @@ export async function pruneBackups(
   }
   const result = { backups, ...(await removeUnusedFiles(repository, first, kept, unused)) };
 
-  // The previous prune has swept the leftovers up to the second newest backup.
+  // The previous prune has already deleted the packs of failed points up to the second newest backup.
   const removal =
     havePointsExpired && result.running === undefined
       ? pointPruner?.removeAll()

@@ -11,7 +11,7 @@ import { PointRecorder } from './recording/point-recorder.js';
 import type { PointCluster } from './recording/take-point.js';
 import { BackupScheduler, type SchedulerOptions } from './scheduler.js';
 
-/** The point loop connects anew after this time or a failure, which picks up renewed certificates and tokens. */
+/** The point loop reconnects after this time or a failure, which picks up renewed certificates and tokens. */
 const connectionMsMax = 5 * 60_000;
 /** Reports of points are at least this far apart, because each one changes the cluster's topology. */
 const reportPauseMs = 5000;

@@ -1,5 +1,5 @@
 /**
- * Tells progress reports from other changes of the topology. Restore points and a standby raise the
+ * Distinguishes progress reports from other changes of the topology. Restore points and a standby raise the
  * map version every few seconds, although no node acts on the change. `Topology.stableVersion` then
  * keeps the version of the last other change.
  *

@@ -36,7 +36,7 @@ export const backupScheduleSchema = z.strictObject({
 
 export type BackupSchedule = Readonly<z.output<typeof backupScheduleSchema>>;
 
-/** Returns true if restore points are on, and the report has no news except about those points. */
+/** Returns true if restore points are on, and the report changes only the state of those points. */
 export function isPointProgress(
   schedule: BackupSchedule | undefined,
   report: RecordBackupRequest,
