@@ -76,7 +76,7 @@ export async function takePoint(context: PointContext, barrierMs: number): Promi
  */
 export async function takeBackupPoint(
   context: PointContext,
-  { arePointsFailing }: { readonly arePointsFailing: boolean },
+  { arePointsFailing = false } = {},
 ): Promise<BackupPoint> {
   const { cluster, repository, tail } = context;
   await tail.refresh(repository);
