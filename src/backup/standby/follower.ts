@@ -132,7 +132,7 @@ export class Follower {
     }
     const last = await this.chooseLastPoint(await source.findNextPoints(applied, limit));
     if (last === undefined) return false;
-    const { number: point, takenMs, hash } = last;
+    const { number: point, cutEndMs: takenMs, hash } = last;
     const next = { id: 0, point, basePoint: applied.basePoint, backup: '', takenMs, hash };
     try {
       // The target is stored only after its files are verified, so that a damaged file leaves the
@@ -219,7 +219,7 @@ export class Follower {
     const {
       id,
       point: { number: point, sha256: hash },
-      takenMs,
+      cutEndMs: takenMs = backup.takenMs,
     } = backup;
     const next = { id: 0, point, basePoint: point, backup: id, takenMs, hash };
     await this.update({ targetId: record.target?.id ?? 0, next });

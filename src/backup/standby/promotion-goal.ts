@@ -97,7 +97,7 @@ async function waitForPoint(
 }
 
 /**
- * Reads the times and the configuration of an applied point. With `dataOnly`, a failure is only a
+ * Reads the log time, the key count and the configuration of an applied point. With `dataOnly`, a failure is only a
  * warning, so that a standby can be promoted even if the location is lost.
  */
 export async function readPointDetails(
@@ -117,17 +117,14 @@ export async function readPointDetails(
         { cause: error },
       );
     source.repository.warn(`warning: ${messageOf(error)}`);
-    return { cutEndMs: target.takenMs, logTimeMs: target.takenMs, configuration: undefined };
+    return { logTimeMs: target.takenMs, configuration: undefined };
   }
 }
 
 async function readFromPoint({ log }: StandbySource, target: StandbyTarget): Promise<PointDetails> {
-  const { hash, cutEndMs, keys, shards, configuration, configurationPoint } = await log.read(
-    target.point,
-  );
+  const { hash, keys, shards, configuration, configurationPoint } = await log.read(target.point);
   if (hash !== target.hash) throw createChainError(target.point);
   return {
-    cutEndMs,
     keys,
     logTimeMs: findLatestLogTime(shards),
     configuration: configuration ?? (await log.read(configurationPoint)).configuration,
@@ -136,11 +133,11 @@ async function readFromPoint({ log }: StandbySource, target: StandbyTarget): Pro
 
 async function readFromBackup(
   { repository }: StandbySource,
-  { backup, takenMs }: StandbyTarget,
+  { backup }: StandbyTarget,
 ): Promise<PointDetails> {
-  const { cutEndMs = takenMs, slots, configuration } = await repository.readListedManifest(backup);
+  const { slots, configuration } = await repository.readListedManifest(backup);
   const keys = sumBy(slots, (slot) => slot.keys);
-  return { cutEndMs, keys, logTimeMs: findLatestLogTime(slots), configuration };
+  return { keys, logTimeMs: findLatestLogTime(slots), configuration };
 }
 
 function findLatestLogTime(items: readonly { readonly logTimeMs: number }[]): number {

@@ -20,8 +20,6 @@ export interface Goal extends Limit {
 
 /** What a promotion needs to know about its point, apart from the records. */
 export interface PointDetails {
-  /** The point has no write that was sent after this time, in Unix milliseconds. */
-  readonly cutEndMs: number;
   /** The highest log time of the source's shards. Keys that had expired by then must stay expired. */
   readonly logTimeMs: number;
   readonly configuration: Configuration | undefined;
@@ -38,6 +36,11 @@ export interface PromotionOptions extends FollowerOptions {
 export class Promotion {
   private readonly follower: Follower;
   private readonly options: PromotionOptions;
+  /**
+   * The promotion counts the keys only once. A count can take longer than the interval between
+   * points, so an agent could otherwise overtake every attempt.
+   */
+  private hasCountedKeys = false;
 
   constructor(options: PromotionOptions) {
     this.options = options;
@@ -52,7 +55,7 @@ export class Promotion {
       if (record.state === 'following' && (await this.catchUp(record, goal))) continue;
       const { applied, state } = record;
       assert(applied, 'a standby that has caught up has a point');
-      if (state === 'promoted' || (await this.promoteAt(record, applied, goal))) return applied;
+      if (state === 'promoted' || (await this.promoteAt(record, applied))) return applied;
     }
   }
 
@@ -74,16 +77,13 @@ export class Promotion {
   }
 
   /** Promotes the standby at `target`. Returns false if an agent has stored a later target first. */
-  private async promoteAt(
-    { state }: StandbyInfo,
-    target: StandbyTarget,
-    goal: Goal,
-  ): Promise<boolean> {
+  private async promoteAt({ state }: StandbyInfo, target: StandbyTarget): Promise<boolean> {
     const { client, readDetails, configure } = this.options;
-    const { cutEndMs, logTimeMs, configuration, keys } = await readDetails(target);
-    if (cutEndMs > goal.timeMs) throw createPassedError(target);
-    const isUnchecked = state === 'following' && keys !== undefined;
-    if (isUnchecked && !(await this.follower.confirmKeyCount(target, keys))) return false;
+    const { logTimeMs, configuration, keys } = await readDetails(target);
+    if (state === 'following' && keys !== undefined) {
+      this.hasCountedKeys ||= await this.follower.confirmKeyCount(target, keys);
+      if (!this.hasCountedKeys) return false;
+    }
     const { standby } = await client.promoteStandby({ targetId: target.id, finished: false });
     // No slot may be activated unless this very target has been fixed (D736).
     if (standby?.state !== 'promoting' || standby.target?.id !== target.id) return false;
@@ -99,13 +99,10 @@ export class Promotion {
 
 /** Throws UsageError if the standby can no longer be promoted at the point that the operator chose. */
 export function rejectPassedGoal({ applied }: StandbyInfo, goal: Goal): void {
-  if (goal.isExact && applied && exceeds(applied, goal)) throw createPassedError(applied);
-}
-
-function createPassedError(applied: StandbyTarget): UsageError {
-  return new UsageError(
-    `the standby has applied point ${describePoint(applied)}, and cannot go back: use quorate backup restore for an earlier point`,
-  );
+  if (goal.isExact && applied && exceeds(applied, goal))
+    throw new UsageError(
+      `the standby has applied point ${describePoint(applied)}, and cannot go back: use quorate backup restore for an earlier point`,
+    );
 }
 
 /** Returns a text such as "48211, taken at 2027-01-05T14:03:20.000Z". */

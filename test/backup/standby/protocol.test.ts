@@ -222,6 +222,35 @@ describe('the follower and the promotion of a standby', () => {
     await expectPoint(2);
   });
 
+  it('labels each target with the time at which --at selects it', async () => {
+    const point = await site.put('{a}1', '2').point();
+    await follow();
+    expect(cluster.record.applied?.takenMs).to.equal(point.cutEndMs);
+    const backup = await site.put('{a}1', '3').restart().backup();
+    await follow();
+    expect(cluster.record.applied?.takenMs).to.equal(backup.cutEndMs);
+  });
+
+  it('promotes although an agent applies a point during every count of the keys', async () => {
+    let isCounting = false;
+    let points = 1;
+    const stepMigration: StandbyClient['stepMigration'] = (request) => {
+      isCounting = cluster.record.state === 'following';
+      return cluster.client.stepMigration(request);
+    };
+    const promoteStandby: StandbyClient['promoteStandby'] = async (request) => {
+      if (isCounting) {
+        isCounting = false;
+        expect(++points, 'the points that overtook the promotion').to.be.below(5);
+        await site.put('{a}1', String(points)).point();
+        await follow();
+      }
+      return cluster.client.promoteStandby(request);
+    };
+    await promote(1, { stepMigration, promoteStandby }, false);
+    await expectPoint(2);
+  });
+
   it('refuses a forced promotion at an applied point that is marked as wrong', async () => {
     await site.put('{a}1', 'missed').forgetChanges().point();
     await follow();
