@@ -4,6 +4,8 @@ import { slotCount, type Slot } from '../../slots/slot.js';
 import { formatSpans, iterateSlots, toSortedSpans } from '../../slots/slot-spans.js';
 import type { ClientFlags } from '../options.js';
 import { formatCount, printJson, Unhealthy } from '../output.js';
+import { awaitsPromotion } from '../../overview/overview.js';
+import { UsageError } from '../../runtime/command-errors.js';
 import { processClock } from '../../runtime/clock.js';
 import { pollUntil } from '../../runtime/retry.js';
 
@@ -18,6 +20,8 @@ export async function runAdvance(
   flags: Pick<ClientFlags, 'output'>,
   waitMs: number,
 ): Promise<void> {
+  if (awaitsPromotion(await client.topology()))
+    throw new UsageError('a standby needs no advance, because its promotion raises the revisions');
   const advanced = new Set<Slot>();
   let left: Slot[] = [];
   await pollUntil(processClock, { intervalMs: pollIntervalMs, timeoutMs: waitMs }, async () => {

@@ -67,6 +67,7 @@ describe('the operation of a standby of three nodes', function () {
     await quorate.expect(argv`backup create ${path}`, 2, /is a standby/);
     await quorate.expect(argv`backup create ${path} --per-shard`, 2, /is a standby/);
     await quorate.expect('kv big --timeout 5s', 3, /is a standby/);
+    await quorate.expect('recover advance', 2, /a standby needs no advance/);
     const restore = argv`backup restore ${sites.location} --shards 2`;
     await quorate.expect(restore, 2, /was not created by this restore/);
   });
