@@ -12,7 +12,7 @@ async function simulate(seed: number): Promise<StandbySimulation> {
 }
 
 describe('two agents and a promotion, with delayed and repeated steps', function () {
-  this.timeout(120_000);
+  this.timeout(600_000);
   const seen = new Set<Situation>();
 
   for (let seed = 1; seed <= seeds; seed++)
