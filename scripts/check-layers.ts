@@ -116,10 +116,12 @@ const importRules: readonly ImportRule[] = [
       'src/cli',
       'src/client',
       'src/config',
+      'src/overview',
       'src/slots',
       'src/wire',
     ],
   },
+  { from: 'src/cli/standby', may: ['src/runtime', 'src/backup', 'src/cli', 'src/client', 'proto'] },
   {
     from: 'src/cli/redis/export',
     may: [

@@ -9,7 +9,7 @@ import { DenialLog } from '../auth/denial-log.js';
 import { measureIdleMs } from '../runtime/clock.js';
 import { createUnsafeRetryReporter } from '../observe/unsafe-retries.js';
 import { AdmissionQueue } from '../router/admission/admission-queue.js';
-import { findStandbyRefusal, guardKeyMethods } from '../router/admission/standby-guard.js';
+import { findStandbyRefusal, guardKeyMethods } from '../router/calls/standby-guard.js';
 import { CallMemory } from '../router/memory/call-memory.js';
 import { ReplyMemory } from '../router/memory/reply-memory.js';
 import { Deadlines } from '../router/calls/deadlines.js';

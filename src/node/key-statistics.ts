@@ -3,7 +3,7 @@ import type { BigKeysReply, BigKeysRequest, HotKeysReply } from '../../proto/mes
 import { groupId } from '../../raft/index.js';
 import { allPermissions, type UserPermissions } from '../auth/access.js';
 import { KeySampler } from '../observe/key-sampler.js';
-import { findStandbyRefusal } from '../router/admission/standby-guard.js';
+import { findStandbyRefusal } from '../router/calls/standby-guard.js';
 import { MiB, noBytes, startsWith } from '../runtime/bytes.js';
 import { createStopwatch } from '../runtime/clock.js';
 import { invalid, overloadedError, unavailableError } from '../runtime/errors.js';

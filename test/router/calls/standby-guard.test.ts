@@ -1,10 +1,7 @@
 import { expect } from 'chai';
 import { createStandbyRecord, type StandbyRecord } from '../../../src/meta/topology/standby.js';
 import { emptyTopology } from '../../../src/meta/topology/topology.js';
-import {
-  findStandbyRefusal,
-  guardKeyMethods,
-} from '../../../src/router/admission/standby-guard.js';
+import { findStandbyRefusal, guardKeyMethods } from '../../../src/router/calls/standby-guard.js';
 import type { UnaryMethod } from '../../../src/router/calls/unary.js';
 import { noBytes } from '../../../src/runtime/bytes.js';
 import { Call } from '../../../src/shard/base/call.js';

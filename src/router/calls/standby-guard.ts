@@ -7,7 +7,7 @@ import { isStandby } from '../../meta/topology/standby.js';
 import type { Topology } from '../../meta/topology/topology.js';
 import { unavailableError, type KvError } from '../../runtime/errors.js';
 import { rpcsByPath } from '../../wire/rpc.js';
-import type { UnaryMethod, UnaryMethods } from '../calls/unary.js';
+import type { UnaryMethod, UnaryMethods } from './unary.js';
 
 /** Clients retry the refusal, and so continue by themselves once the standby is promoted. */
 const retryAfterMs = 500;
