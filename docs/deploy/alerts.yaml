@@ -59,7 +59,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: The backups of {{ $labels.job }} are failing or overdue
+          summary: The backups of {{ $labels.job }} are failing, overdue or damaged
           description: Run `quorate cluster status` for the cause. If you stopped them on purpose, run `quorate backup unschedule`.
 
       - alert: QuorateRestorePointsFailing

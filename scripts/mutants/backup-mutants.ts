@@ -68,8 +68,8 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'report-restarts-the-wait',
     breaks: 'A backup process that keeps restarting hides a missed backup (D360)',
     file: 'src/meta/commands/backup-command.ts',
-    find: 'failure, sinceMs };',
-    replace: 'failure, sinceMs: Math.max(sinceMs, command.nowMs) };',
+    find: 'failure, sinceMs, ',
+    replace: 'failure, sinceMs: Math.max(sinceMs, command.nowMs), ',
     checks: [tests('overview/backups', 'D360')],
   },
   {

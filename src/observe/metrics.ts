@@ -134,7 +134,8 @@ export const nodeGaugeHelp = {
   key_index_builds:
     'Replicas on this node whose key index is incomplete, which makes their ranges slow',
   key_index_sweeps: 'Replicas on this node whose key index has stale entries that wait for a sweep',
-  slots_in_migration: 'Slots that are migrating to or from replicas on this node',
+  slots_in_migration:
+    'Slots that are migrating to or from replicas on this node, or that they import as a standby',
   watch_history_bytes: 'Memory that holds recent changes for watches, up to --watch-history-mib',
   memory_limit_bytes: 'Resident memory within which the node stays (--memory-mib)',
   plain_connections: 'Open plaintext connections to a node that runs with --tls-mode prefer',

@@ -8,6 +8,7 @@
  */
 import { sumBy } from '../../runtime/collections.js';
 import {
+  ignoreUnreadable,
   pointPackPath,
   pointPath,
   type NewPoint,
@@ -17,7 +18,6 @@ import {
 import { PointLog } from '../points/point-log.js';
 import { applyPoint, type PointState } from '../points/point-state.js';
 import type { BackupRepository } from '../repository.js';
-import { ignoreUnreadable } from '../retention/prune-points.js';
 import { copiedBytesMax, removePacks } from './point-records.js';
 
 export class LogTail {

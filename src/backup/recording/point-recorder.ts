@@ -86,7 +86,7 @@ export class PointRecorder {
     return {
       pointIntervalMs: this.intervalMs,
       pointNumber: restorable?.number ?? 0,
-      pointTakenMs: restorable?.takenMs ?? 0,
+      pointTakenMs: restorable?.cutEndMs ?? 0,
       pointFailure: this.failure,
     };
   }

@@ -14,6 +14,7 @@ import {
   parseLogFileName,
   pointPackPath,
   pointPath,
+  ignoreUnreadable,
   UnreadablePoint,
   type PointHeader,
 } from '../points/point-file.js';
@@ -141,9 +142,4 @@ async function listLogFiles({ store }: BackupRepository): Promise<readonly LogFi
     files.push({ path, number, bytes, isPoint: path === pointPath(number) });
   }
   return files.sort((a, b) => a.number - b.number);
-}
-
-/** Handles a failed read: a missing or damaged point gives undefined, and other errors are rethrown. */
-export function ignoreUnreadable(error: unknown): undefined {
-  if (!(error instanceof UnreadablePoint)) throw error;
 }

@@ -65,8 +65,7 @@ function printResult(
   }
   const subject = point === undefined ? `backup ${backup}` : `point ${point}`;
   console.log(`${subject} is complete: ${formatCount(keys)} keys, ${formatBytes(bytes)}`);
+  const comparison = matched > 0 ? `, and ${formatCount(matched)} of them match this backup` : '';
   if (intact > 0)
-    console.log(
-      `${formatCount(intact)} restore points have intact files, and ${formatCount(matched)} of them were found to match this backup`,
-    );
+    console.log(`${formatCount(intact)} restore points have intact files${comparison}`);
 }
