@@ -89,20 +89,12 @@ export interface NodeComponents {
 export async function openComponents(options: SecuredOptions): Promise<NodeComponents> {
   const { config, clock, log, onFatal } = options;
   const infrastructure = await openInfrastructure(options);
-  const { node: own, host, raftLog, transport, initialNodes } = infrastructure;
+  const { node: own, raftLog, transport, initialNodes } = infrastructure;
   const disk = await openDiskSpace(options, infrastructure);
   const view = new ClusterView(own);
   const topologyCache = createTopologyCacheWriter(options, infrastructure);
   const permissions = createPermissionCache(options, infrastructure, view);
-  // Use twice the disk reserve as the threshold, so that the Raft host reacts to low disk space
-  // before client writes are rejected.
-  host.isNearDiskReserve = () => disk.freeBytes < 2 * disk.reserveBytes;
-  // The metadata group is exempt, because it is small, and every repair needs it.
-  host.refusesBulkData = (node, group) =>
-    group !== metadataGroup && (node === own ? disk.full : transport.isDiskFullAt(node));
-  transport.isReadReplica = (node) =>
-    view.topology.nodes.some(({ id, role }) => role === 'reader' && id === node);
-  host.getKnownGeneration = (group) => getGroupGeneration(view.topology, group);
+  installRaftHooks(infrastructure, { disk, view });
   const onTopology = (topology: Topology, local?: Permissions): void => {
     const mismatch = infrastructure.clusterIdentity.adopt(topology);
     if (mismatch !== undefined) return onFatal(mismatch);
@@ -165,6 +157,22 @@ export async function openComponents(options: SecuredOptions): Promise<NodeCompo
     listClientAddresses: addressesOf,
     findClientAddress: addressOf,
   };
+}
+
+/** Lets the Raft host and the transport read the free disk space and the current topology. */
+function installRaftHooks(
+  { node: own, host, transport }: NodeInfrastructure,
+  { disk, view }: Pick<NodeComponents, 'disk' | 'view'>,
+): void {
+  // Use twice the disk reserve as the threshold, so that the Raft host reacts to low disk space
+  // before client writes are rejected.
+  host.isNearDiskReserve = () => disk.freeBytes < 2 * disk.reserveBytes;
+  // The metadata group is exempt, because it is small, and every repair needs it.
+  host.refusesBulkData = (node, group) =>
+    group !== metadataGroup && (node === own ? disk.full : transport.isDiskFullAt(node));
+  transport.isReadReplica = (node) =>
+    view.topology.nodes.some(({ id, role }) => role === 'reader' && id === node);
+  host.getKnownGeneration = (group) => getGroupGeneration(view.topology, group);
 }
 
 /**

@@ -58,11 +58,7 @@ import {
   applySetMetadata,
 } from './shard-commands.js';
 import { applyMergeShard, applyRemoveShard, applySplitShard } from './merge-split-commands.js';
-import {
-  applyStandbyCommand,
-  checkAllowedOnStandby,
-  markStandbyRecovered,
-} from './standby-commands.js';
+import { applyStandbyCommand, checkAllowedOnStandby } from './standby-commands.js';
 import type { Topology } from '../topology/topology.js';
 
 type TopologyCommand = Exclude<MetaCommand, PermissionCommand>;
@@ -221,10 +217,7 @@ function applyTopologyCommand(
     case 'setMetadata':
       return applySetMetadata(topology, command);
     case 'recoverGroup':
-      return markStandbyRecovered(
-        applyRecoverGroup(topology, command, encodedVersion),
-        command.group,
-      );
+      return applyRecoverGroup(topology, command, encodedVersion);
     case 'startMigrations':
     case 'setMigration':
     case 'throttleMigration':
@@ -239,13 +232,10 @@ function applyTopologyCommand(
     case 'splitShard':
       return applySplitShard(topology, command);
     case 'pinKeys':
-      return applyPinKeys(topology, command);
     case 'unpinKeys':
-      return applyUnpinKeys(topology, command);
     case 'pinFilled':
-      return applyPinFilled(topology, command);
     case 'pinGone':
-      return applyPinGone(topology, command);
+      return applyPinCommand(topology, command);
     case 'recordCheck':
     case 'requestRepair':
       return validateCheckCommand(topology, command);
@@ -256,6 +246,22 @@ function applyTopologyCommand(
       return applyStandbyCommand(topology, command);
     case 'setLevel':
       return applySetLevel(topology, command.level);
+  }
+}
+
+function applyPinCommand(
+  topology: Topology,
+  command: CommandOf<'pinKeys' | 'unpinKeys' | 'pinFilled' | 'pinGone'>,
+): CommandEffect {
+  switch (command.kind) {
+    case 'pinKeys':
+      return applyPinKeys(topology, command);
+    case 'unpinKeys':
+      return applyUnpinKeys(topology, command);
+    case 'pinFilled':
+      return applyPinFilled(topology, command);
+    case 'pinGone':
+      return applyPinGone(topology, command);
   }
 }
 

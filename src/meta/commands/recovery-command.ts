@@ -16,6 +16,7 @@
  */
 import { groupId, nodeId, replicaId } from '../../../raft/index.js';
 import type { CommandOf } from './schema.js';
+import { markStandbyRecovered } from './standby-commands.js';
 import {
   changed,
   isRejection,
@@ -54,6 +55,14 @@ const recoveryPinIdGap = pinsMax;
  * version (D16).
  */
 export function applyRecoverGroup(
+  topology: Topology,
+  command: CommandOf<'recoverGroup'>,
+  encodedVersion: number,
+): CommandEffect {
+  return markStandbyRecovered(recordRecovery(topology, command, encodedVersion), command.group);
+}
+
+function recordRecovery(
   topology: Topology,
   command: CommandOf<'recoverGroup'>,
   encodedVersion: number,
