@@ -60,7 +60,12 @@ describe('the operation of a standby of three nodes', function () {
   it('refuses to split, merge or pin its slots, and to be backed up, searched or restored into', async () => {
     const { quorate, client } = standby;
     const { slots } = await client.topology();
-    for (const line of ['shard split 1', 'shard merge 2', 'shard create', 'slot pin a --shard 1'])
+    for (const line of [
+      'shard split 1',
+      'shard merge 2 --into 1',
+      'shard create',
+      'slot pin a --shard 1',
+    ])
       await quorate.expect(line, 1, /is a standby, whose shards and slots are fixed/);
     expect((await client.topology()).slots).to.eql(slots);
     const path = join(sites.directory, 'copy');
