@@ -63,7 +63,7 @@ describe('the operation of a standby of three nodes', function () {
     for (const line of [
       'shard split 1',
       'shard merge 2 --into 1',
-      'shard create',
+      'shard create --replicas 1',
       'slot pin a --shard 1',
     ])
       await quorate.expect(line, 1, /is a standby, whose shards and slots are fixed/);
