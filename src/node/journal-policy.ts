@@ -1,4 +1,7 @@
-/** Derives from the topology whether this node keeps key journals, and their size and age limits. */
+/**
+ * Returns whether this node must record changed keys for restore points, and the size and age
+ * limits of that journal.
+ */
 import { isReaderNode } from '../meta/topology/readers.js';
 import { getSetting } from '../meta/topology/settings.js';
 import type { Topology } from '../meta/topology/topology.js';

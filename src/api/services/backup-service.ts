@@ -28,7 +28,10 @@ import type { AdminMethods } from '../grpc/method-table.js';
 interface ViewLimits {
   /** A view is closed after being idle for this long, because it keeps obsolete files on disk. */
   readonly idleMsMax: number;
-  /** A shard has at most this many views of one kind. Opening another closes the least recently used one. */
+  /**
+   * A shard keeps at most this many snapshots (views) open, counted separately for backups and for
+   * restore points. Opening another closes the least recently used one.
+   */
   readonly perShardMax: number;
 }
 

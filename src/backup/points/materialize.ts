@@ -127,7 +127,10 @@ function buildManifest(base: Manifest, changes: MergedChanges): Manifest {
   };
 }
 
-/** Returns the slots at the point. `countChangedSlots` later sets the totals of the slots that have new records. */
+/**
+ * Adds the merged changes to the backup's list of slots. The key counts and checksums of the
+ * changed slots are not valid until `countChangedSlots` has computed them.
+ */
 function extendChains(base: Manifest, changes: MergedChanges): ManifestSlot[] {
   const slots = new Map(base.slots.map((slot) => [slot.slot, slot]));
   for (const [number, { state, isWhole, places }] of changes.slots) {

@@ -28,7 +28,10 @@ const sha256Schema = z.string().regex(/^[0-9a-f]{64}$/);
 const headerSchema = z.object({
   /** Points are numbered consecutively from 1. The number defines their order, because clocks can be wrong. */
   number: count,
-  /** The hash of the previous point. A point without this field restarts the log, and stores no records. */
+  /**
+   * This hash links a restore point to the previous one. A point without it begins a new hash
+   * chain, and its data is in a backup of the same moment.
+   */
   previousHash: sha256Schema.exactOptional(),
   /** The number of the latest checkpoint, which is a point that lists all slots and the configuration. */
   checkpoint: count,
@@ -70,7 +73,7 @@ const bodySchema = z.object({
   slots: slotTableSchema,
   /** The slots that the previous point had and this one lacks, such as a removed pin. */
   removedSlots: z.array(count).readonly(),
-  /** The slots that the point copies whole. Each copy replaces all earlier records of its slot. */
+  /** The restore point stores these slots in full, so a restore discards their earlier records. */
   copiedSlots: z.array(count).readonly(),
   /** The settings and permissions, if they have changed or if the point is a checkpoint. */
   configuration: configurationSchema.exactOptional(),

@@ -42,7 +42,7 @@ export class LogTail {
     return this.state !== undefined && this.state.point.hash === this.restorable?.hash;
   }
 
-  /** Ensures that all new points get a higher number than this one. */
+  /** Ensures that all new restore points are numbered above `number`. */
   reserveNumber(number: number): void {
     this.lastNumber = Math.max(this.lastNumber, number);
   }

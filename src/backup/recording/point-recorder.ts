@@ -74,7 +74,7 @@ export class PointRecorder {
     return this.hasSurveyed && (state === undefined || (!isRestorable && !this.isBackingUp));
   }
 
-  /** This key changes whenever the cluster needs a new report. */
+  /** This text changes with the newest restorable point or the failure, which must then be reported. */
   get reportKey(): string {
     return `${this.tail.restorable?.hash ?? ''} ${this.failure}`;
   }

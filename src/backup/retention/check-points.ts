@@ -60,7 +60,10 @@ export class PointChecker {
     }
   }
 
-  /** Checks one segment and updates its markers. Returns undefined if it has been pruned meanwhile. */
+  /**
+   * Checks the restore points that build on one backup, and updates the files that mark them as
+   * damaged. Returns undefined if those points have been pruned meanwhile.
+   */
   private async checkSegment(segment: Segment): Promise<CheckedSegment | undefined> {
     const { repository } = this;
     let lastIntact = segment.base.number;

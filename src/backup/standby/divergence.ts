@@ -19,7 +19,10 @@ interface BackupDigest {
 
 export class DivergenceCheck {
   private readonly source: Pick<StandbySource, 'listBackups' | 'findBackup'>;
-  /** The standby's digests by point, each with the point of the last backup that it had copied. */
+  /**
+   * Maps the number of a restore point to the digest of the standby's data at that point.
+   * `basePoint` identifies the last backup that the standby had copied by then.
+   */
   private readonly own = new Map<number, { readonly digest: string; readonly basePoint: number }>();
   /** The digests of the backups that have been read, by name. An unusable backup has none. */
   private readonly backups = new Map<string, BackupDigest | undefined>();

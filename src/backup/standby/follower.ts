@@ -207,7 +207,7 @@ export class Follower {
     this.options.onApplied?.(target);
   }
 
-  /** Makes a backup the target if that gets the standby past `obstacle`, and otherwise throws that error. */
+  /** Makes the standby copy a backup if that avoids the error `obstacle`, and otherwise throws it. */
   private async recoverThroughBackup(
     record: StandbyInfo,
     limit: Limit,

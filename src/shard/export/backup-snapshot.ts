@@ -220,7 +220,7 @@ export function openScan({ engine, range, keyJournal, bytes }: ShardMachine): Pr
   return engine.openScan({ start: range.start, end }, { usesThread });
 }
 
-/** Starts the worker thread that a scan may need, so that no write barrier has to wait for that. */
+/** Starts the worker thread for snapshot scans early, so that writes are not paused while it starts. */
 export async function startScanThread(machine: ShardMachine): Promise<void> {
   await (await openScan(machine)).close();
 }

@@ -139,7 +139,7 @@ const stepCodes = {
   activate: 9,
   /** The target discards its copy. Sent only after the source has ended the export. */
   endImport: 10,
-  /** A standby discards any older copy, and creates an empty instance. The arg is the change number. */
+  /** A standby discards its copy of a slot, and begins an empty one with the given change number. */
   reimport: 16,
   /** A standby starts serving its copy. The args are epoch, change, key count and log time. */
   promote: 17,

@@ -60,7 +60,7 @@ export interface SlotMigration {
   readonly hasTombstones: boolean;
   /** On the target, the position where the scan continues. Empty at the start. */
   readonly cursor: Uint8Array;
-  /** On a standby, this cursor marks the end of the last `replay` step, if there was one. */
+  /** On a standby cluster, this cursor records how much of a restore point the slot has applied. */
   readonly replay?: ReplayCursor;
 }
 
