@@ -7,7 +7,7 @@ import { readContent } from './point-model.js';
 
 describe('recorded restore points of format 1', () => {
   const repository = new BackupRepository(
-    new DirectoryStore('test/data/backups/points-1'),
+    new DirectoryStore('test/data/points-1'),
     () => undefined,
   );
   const points = [
