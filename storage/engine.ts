@@ -205,6 +205,8 @@ export interface Engine {
     bytesMax: number,
     isUrgent?: boolean,
   ): Promise<readonly (Uint8Array | undefined | null)[]>;
+  /** This count rises while a slow disk delivers the keys of urgent reads. An engine without a disk omits it. */
+  readonly urgentKeysLoaded?: number;
   /**
    * On a slow disk, loads a page into the block cache in a worker thread, so that an engine snapshot can then
    * read it without waiting. Otherwise returns undefined and does not call `locatePage`. An engine without a disk omits this method.

@@ -189,6 +189,10 @@ export class RocksEngine implements Engine {
     );
   }
 
+  get urgentKeysLoaded(): number {
+    return this.reads.urgentKeysLoaded;
+  }
+
   prefetchPage(locatePage: () => SnapshotPageOptions): Promise<void> | undefined {
     if (!this.reads.monitor.isDiskSlow) return undefined;
     const trimmed = this.emptyRanges.trimRange(locatePage());

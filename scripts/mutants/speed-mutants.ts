@@ -48,7 +48,7 @@ export const speedMutants: readonly Mutant[] = [
     file: 'storage/reads/rocks-reads.ts',
     find: 'return this.runAfterPrefetch(this.loadUncachedKeys(keys, bytesMax, isUrgent), () => {\n      const values: LookupResult[] = [];',
     replace:
-      'const values = keys.slice(0, 1).map((key) => this.readCache(key));\n    return this.runAfterPrefetch(this.loadUncachedKeys(keys, bytesMax, isUrgent), () => {',
+      'const values = keys.slice(0, 1).map((key) => this.readFromMemory(key));\n    return this.runAfterPrefetch(this.loadUncachedKeys(keys, bytesMax, isUrgent), () => {',
     checks: [tests('storage/engine/slow-disk', 'D80')],
   },
   {

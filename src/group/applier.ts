@@ -44,6 +44,7 @@ export class Applier<R> {
   /** The number of entries applied since the node started. */
   appliedEntries = 0;
   private batchInFlight: Promise<void> | undefined;
+  private urgentKeysAtLastTick = 0;
   private appliedBytes = 0;
   private appliedBytesAtCheckpoint = 0;
   /** The applied index that was last synced to disk, or 0 before the first checkpoint. */
@@ -100,6 +101,16 @@ export class Applier<R> {
     } finally {
       cancel();
     }
+  }
+
+  /**
+   * Reports progress to the Raft core while a slow disk delivers the old values that batches need.
+   * All groups share the disk, so one batch can wait for seconds although nothing hangs.
+   */
+  tick(): void {
+    const { urgentKeysLoaded = 0 } = this.driver.dependencies.engine;
+    if (urgentKeysLoaded !== this.urgentKeysAtLastTick) this.driver.node.reportApplyProgress();
+    this.urgentKeysAtLastTick = urgentKeysLoaded;
   }
 
   private trackBatch(batch: Promise<void>): void {

@@ -361,6 +361,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
 
   tick(isLeaderStalling: boolean): void {
     if (this.isQuarantined) this.quarantineState.updateCore();
+    this.applier.tick();
     this.ticker.tick(isLeaderStalling);
     this.proposals.tick(this.ticker.ticks);
     this.reads.tick(this.ticker.ticks);

@@ -60,6 +60,7 @@ export interface RocksReadsOptions {
 
 export class RocksReads {
   readonly monitor = new DiskMonitor();
+  urgentKeysLoaded = 0;
   private readonly db: RocksLevel;
   private readonly cache: RecordCache | undefined;
   private readonly options: RocksReadsOptions;
@@ -224,6 +225,7 @@ export class RocksReads {
     });
     try {
       const result = await load();
+      if (isUrgent) this.urgentKeysLoaded += keyCount;
       while (!isUrgent && this.isSliceUsedUp()) await nextTick();
       return result;
     } finally {

@@ -12,19 +12,20 @@ export interface WaitingRound {
 }
 
 export class RoundQueue {
+  private readonly urgent: WaitingRound[] = [];
   /** The groups that have rounds, in the order of their next turn. */
   private readonly groups: WaitingRound[][] = [];
   private groupOfTick: WaitingRound[] | undefined;
 
   /** The round that `shift` would remove. */
   get next(): WaitingRound | undefined {
-    return this.groups[0]?.[0];
+    return this.urgent[0] ?? this.groups[0]?.[0];
   }
 
-  /** Adds a round. An urgent one goes before all others. */
+  /** Adds a round. Urgent rounds go before all others, in the order of their arrival. */
   add(round: WaitingRound, isUrgent: boolean): void {
     if (isUrgent) {
-      this.groups.unshift([round]);
+      this.urgent.push(round);
       return;
     }
     if (this.groupOfTick === undefined) {
@@ -37,6 +38,7 @@ export class RoundQueue {
   }
 
   shift(): void {
+    if (this.urgent.shift() !== undefined) return;
     const group = this.groups.shift();
     group?.shift();
     if (group !== undefined && group.length > 0) this.groups.push(group);

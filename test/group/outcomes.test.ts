@@ -1,5 +1,6 @@
 import { expect } from 'chai';
 import type { ProposeOutcome } from '../../src/group/group.js';
+import { sleep } from '../../src/runtime/waits.js';
 import {
   propose,
   quickRaft,
@@ -289,6 +290,21 @@ describe('a Raft proposal', () => {
       expect(outcome.kind).to.equal('applied');
       expect(leader.group().isLeader).to.equal(true);
       expect(leader.group().term).to.equal(term);
+    }));
+
+  it('that waits for a slow disk deposes the leader only when the reads stop', () =>
+    withCluster({}, async (cluster) => {
+      const leader = await cluster.leader();
+      const { term } = leader.group();
+      const engine = Object.assign(leader.engine, { urgentKeysLoaded: 0 });
+      const stopReads = cluster.clock.every(tickMs, () => engine.urgentKeysLoaded++);
+      leader.ledger().onApply = () => sleep(cluster.clock, 2 * quickRaft.stalledTicksMax * tickMs);
+      await cluster.outcome(propose(leader, 'slow'));
+      stopReads();
+      expect([leader.group().isLeader, leader.group().term]).to.eql([true, term]);
+      await cluster.outcome(propose(leader, 'hung'));
+      expect(leader.group().isLeader).to.equal(false);
+      await expectTexts(cluster, ['slow', 'hung']);
     }));
 
   it("is applied exactly once if the leader's disk hangs and another node takes over", () =>

@@ -10,6 +10,7 @@ import {
   isDiskWait,
   type ThreadProbe,
 } from '../../../storage/reads/disk-monitor.js';
+import { RoundQueue } from '../../../storage/reads/round-queue.js';
 import type { ThreadCounters } from '../../../storage/reads/thread-counters.js';
 import type { WorkerPool } from '../../../storage/worker-pool.js';
 import { bytes, everything, get, put } from './engine-contract.js';
@@ -174,6 +175,21 @@ describe('the RocksDB engine on a slow disk', () => {
     const finishedBefore = finished;
     await Promise.all(backlog);
     expect(finishedBefore).to.be.below(backlog.length - 128);
+  });
+
+  it('counts the keys that it has loaded for urgent reads, and no others', async () => {
+    await slowDown();
+    const absent = Array.from({ length: 200 }, (_, n) => bytes(`urgent${n}`));
+    await Promise.all([read(names), engine.getManyWithinBytes(absent, manyBytes, true)]);
+    expect(engine.urgentKeysLoaded).to.equal(absent.length);
+  });
+
+  it('starts urgent rounds in the order of their arrival, so that none starves', () => {
+    const queue = new RoundQueue();
+    for (const keyCount of [1, 2, 3]) queue.add({ keyCount, start: () => undefined }, keyCount > 1);
+    const order: number[] = [];
+    for (; queue.next !== undefined; queue.shift()) order.push(queue.next.keyCount);
+    expect(order).to.eql([2, 3, 1]);
   });
 
   it('lets a later read take turns with the reads of a large request', async () => {
