@@ -264,7 +264,14 @@ function buildHostLimits({ logKeptMib }: Config): HostOptions['limits'] {
   };
 }
 
-function buildRaftSettings(config: Config): RaftSettings {
+/**
+ * A disk or apply loop counts as hung only after this long without progress. A memtable flush can delay
+ * a sync of the Raft log by over a second. An election would not help then, because all replicas get
+ * the same writes, and so flush at about the same time.
+ */
+const stalledMsMin = 3000;
+
+export function buildRaftSettings(config: Config): RaftSettings {
   const { electionTicks, heartbeatTicks } = config;
   return {
     electionTicks,
@@ -283,8 +290,7 @@ function buildRaftSettings(config: Config): RaftSettings {
     inflightBytesMax: 16 * MiB,
     uncommittedBytesMax: config.uncommittedMib * MiB,
     windowBytesMax: 16 * MiB,
-    // A disk or apply loop counts as hung after two election timeouts without progress.
-    stalledTicksMax: electionTicks * 2,
+    stalledTicksMax: Math.max(electionTicks * 2, Math.ceil(stalledMsMin / config.tickMs)),
     quietTicks: Math.ceil(config.quietAfterMs / config.tickMs),
     promoteLagMax: 64,
     promoteRoundTicksMax: electionTicks,

@@ -1,5 +1,7 @@
 import { expect } from 'chai';
+import { loadConfig } from '../../src/config/config.js';
 import type { ProposeOutcome } from '../../src/group/group.js';
+import { buildRaftSettings } from '../../src/node/infrastructure.js';
 import { sleep } from '../../src/runtime/waits.js';
 import {
   propose,
@@ -306,6 +308,20 @@ describe('a Raft proposal', () => {
       expect(leader.group().isLeader).to.equal(false);
       await expectTexts(cluster, ['slow', 'hung']);
     }));
+
+  it('succeeds with the default settings if all disks pause for two seconds', () => {
+    const flags = { 'node-id': '1', 'data-directory': 'unused', bootstrap: 'true' };
+    const config = loadConfig({ flags, environment: {}, file: undefined });
+    return withCluster({ raft: buildRaftSettings(config) }, async (cluster) => {
+      await cluster.write('before');
+      const leader = await cluster.leader();
+      const { term } = leader.group();
+      const pause = sleep(cluster.clock, (2000 / config.tickMs) * tickMs);
+      for (const { disk } of cluster.nodes) disk.hook = () => pause;
+      const { kind } = await cluster.outcome(propose(leader, 'delayed'));
+      expect([kind, leader.group().isLeader, leader.group().term]).to.eql(['applied', true, term]);
+    });
+  });
 
   it("is applied exactly once if the leader's disk hangs and another node takes over", () =>
     withCluster({}, async (cluster) => {
