@@ -21,7 +21,7 @@ import { decodeRecords } from './records.js';
  */
 export const sourceShardId = 0;
 export const chunkBytesMax = 512 * KiB;
-export const chunkRecordsMax = 2048;
+const chunkRecordsMax = 2048;
 
 export interface CopyProgress {
   /** True if the shard has received all records of the slot. */

@@ -6,7 +6,9 @@
 import type { Clock } from '../runtime/clock.js';
 import { UsageError } from '../runtime/command-errors.js';
 import { messageOf } from '../runtime/errors.js';
+import { retry } from '../runtime/retry.js';
 import { sleep } from '../runtime/waits.js';
+import { TransientCutFailure } from './cut.js';
 import { PointRecorder } from './recording/point-recorder.js';
 import type { PointCluster } from './recording/take-point.js';
 import { BackupScheduler, type SchedulerOptions } from './scheduler.js';
@@ -17,6 +19,9 @@ const connectionMsMax = 5 * 60_000;
 const reportPauseMs = 5000;
 /** The loops for backups and reports look at the state of the points this often. */
 const pollMs = 500;
+/** A busy leader can miss the short write barrier, so a point gets several attempts within its interval. */
+const cutAttemptsMax = 3;
+const cutRetryMs = 1000;
 
 export interface ScheduleOptions extends Omit<SchedulerOptions, 'points' | 'wallMs'> {
   /** The time between two restore points, or undefined if they are off. */
@@ -82,7 +87,17 @@ async function takePoints(
   const endMs = clock.monotonicMs() + connectionMsMax;
   while (!signal.aborted && clock.monotonicMs() < endMs) {
     const nextMs = clock.monotonicMs() + points.intervalMs;
-    await points.takePoint(cluster, repository);
+    await retry(
+      clock,
+      () => points.takePoint(cluster, repository),
+      (error, failures) => {
+        const hasTime = !signal.aborted && clock.monotonicMs() + cutRetryMs < nextMs;
+        // Every attempt pauses writes, so points that keep failing get only one.
+        const mayRetry = hasTime && failures < cutAttemptsMax && !points.isFailing;
+        if (mayRetry && error instanceof TransientCutFailure) return cutRetryMs;
+        throw error;
+      },
+    );
     await sleep(clock, Math.max(0, nextMs - clock.monotonicMs()), signal);
   }
 }

@@ -74,6 +74,10 @@ export class PointRecorder {
     return this.hasSurveyed && (state === undefined || (!isRestorable && !this.isBackingUp));
   }
 
+  get isFailing(): boolean {
+    return this.failure !== '';
+  }
+
   /** This text changes with the newest restorable point or the failure, which must then be reported. */
   get reportKey(): string {
     return `${this.tail.restorable?.hash ?? ''} ${this.failure}`;
@@ -107,7 +111,7 @@ export class PointRecorder {
       if (outcome.kind === 'restartNeeded') {
         if (tail.state !== undefined) this.restartNumber = tail.nextNumber;
         warn(`warning: restore points wait for a new backup, because ${outcome.reason}`);
-      } else if (this.failure !== '') warn('restore points have resumed');
+      } else if (this.isFailing) warn('restore points have resumed');
       this.failures = 0;
       this.failure = '';
     });
@@ -116,7 +120,7 @@ export class PointRecorder {
   recordFailure(error: unknown): void {
     const { clock, warn } = this.options;
     if (++this.failures < toleratedFailures) return;
-    const isNew = this.failure === '';
+    const isNew = !this.isFailing;
     this.failure = toReportLine(
       error instanceof TransientCutFailure ? error.problem : messageOf(error),
     );
@@ -136,7 +140,7 @@ export class PointRecorder {
     return retryCut(access, { retryForMs: scheduledRetryMs, pause }, () =>
       this.tailMutex.run(async () => {
         const point = await takeBackupPoint(this.createContext(cluster, repository), {
-          arePointsFailing: this.failure !== '',
+          arePointsFailing: this.isFailing,
         });
         this.isBackingUp = true;
         return point;

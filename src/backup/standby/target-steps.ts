@@ -21,13 +21,15 @@ import { slotCount, type Slot } from '../../slots/slot.js';
 import {
   buildScanSteps,
   chunkBytesMax,
-  chunkRecordsMax,
   readCopyProgress,
   sendSteps,
   sourceShardId,
 } from '../import-steps.js';
 import { forEachSlotBatch } from '../restore.js';
 import type { SlotUpdate, TargetData, UpdateReader } from './slot-updates.js';
+
+/** A shard reads the old value of each replayed record, so a larger step could time out on a slow disk. */
+const replayRecordsMax = 512;
 
 /** Thrown if another command has moved the standby to a later target, or has promoted it. */
 export class Superseded extends Error {
@@ -234,7 +236,7 @@ async function* splitChanges(
         const record = decodeRecord(reader);
         records.push(record);
         bytes += record.key.length + (record.stored?.length ?? 0);
-        if (++count < chunkRecordsMax && bytes < chunkBytesMax) continue;
+        if (++count < replayRecordsMax && bytes < chunkBytesMax) continue;
         batch.parts.push({ slot, change, offset, records });
         yield batch;
         [batch, count, bytes] = [{ parts: [], ends: [] }, 0, 0];

@@ -268,6 +268,19 @@ describe('a backup schedule with restore points', function () {
       expect(site.access.views.size + site.clock.timersSet).to.equal(0);
     });
 
+    it('gives a point three attempts, but only one while points keep failing', async () => {
+      const { barriersMs } = site.access;
+      site.interruptAt(/point$/, () => {
+        site.access.neededBarrierMs = Infinity;
+        barriersMs.length = 0;
+        return Promise.resolve();
+      });
+      await advanceUntil(() => site.warnings.length > 0);
+      expect(barriersMs.splice(0)).to.eql(Array<number>(9).fill(200));
+      await advanceUntil(() => barriersMs.lastIndexOf(1000) > 0);
+      expect(barriersMs).to.eql([1000, 200, 200, 200, 200, 200, 1000]);
+    });
+
     it('ends all loops when the nodes have become another cluster', async () => {
       site.access.identity = 'model/2';
       await Promise.all([
