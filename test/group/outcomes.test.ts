@@ -310,7 +310,7 @@ describe('a Raft proposal', () => {
     }));
 
   it('succeeds with the default settings if all disks pause for two seconds', () => {
-    const flags = { 'node-id': '1', 'data-directory': 'unused', bootstrap: 'true' };
+    const flags = { clusterId: 'test', dataDirectory: 'unused', seeds: 'q0' };
     const config = loadConfig({ flags, environment: {}, file: undefined });
     return withCluster({ raft: buildRaftSettings(config) }, async (cluster) => {
       await cluster.write('before');
