@@ -21,7 +21,7 @@ const reportPauseMs = 5000;
 const pollMs = 500;
 /** A busy leader can miss the short write barrier, so a point gets several attempts within its interval. */
 const cutAttemptsMax = 3;
-const cutRetryMs = 1000;
+const cutRetryMsMax = 1000;
 
 export interface ScheduleOptions extends Omit<SchedulerOptions, 'points' | 'wallMs'> {
   /** The time between two restore points, or undefined if they are off. */
@@ -89,13 +89,16 @@ async function takePoints(
     const nextMs = clock.monotonicMs() + points.intervalMs;
     await retry(
       clock,
-      () => points.takePoint(cluster, repository),
+      async () => {
+        if (!signal.aborted) await points.takePoint(cluster, repository);
+      },
       (error, failures) => {
-        const hasTime = !signal.aborted && clock.monotonicMs() + cutRetryMs < nextMs;
+        const hasTime = !signal.aborted && clock.monotonicMs() + cutRetryMsMax < nextMs;
         // Every attempt pauses writes, so points that keep failing get only one.
         const mayRetry = hasTime && failures < cutAttemptsMax && !points.isFailing;
-        if (mayRetry && error instanceof TransientCutFailure) return cutRetryMs;
-        throw error;
+        if (!mayRetry || !(error instanceof TransientCutFailure)) throw error;
+        // Jitter keeps the retries from colliding with those of another process.
+        return (cutRetryMsMax * (1 + cluster.access.random())) / 2;
       },
     );
     await sleep(clock, Math.max(0, nextMs - clock.monotonicMs()), signal);

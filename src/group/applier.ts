@@ -23,6 +23,8 @@ import type { StateHashes } from './state-hashes.js';
 
 /** Applying counts as stalled once it has waited this long for a worker thread. */
 const threadStartMsMax = 5000;
+/** The reads of all groups count as a batch's progress for at most this long, because it may be stuck elsewhere. */
+const slowReadsMsMax = 30_000;
 
 /** The log position of a synced applied index. The log is compacted only at checkpoints. */
 interface Checkpoint {
@@ -45,6 +47,7 @@ export class Applier<R> {
   appliedEntries = 0;
   private batchInFlight: Promise<void> | undefined;
   private urgentKeysAtLastTick = 0;
+  private ticksSinceProgress = 0;
   private appliedBytes = 0;
   private appliedBytesAtCheckpoint = 0;
   /** The applied index that was last synced to disk, or 0 before the first checkpoint. */
@@ -108,8 +111,11 @@ export class Applier<R> {
    * All groups share the disk, so one batch can wait for seconds although nothing hangs.
    */
   tick(): void {
-    const { urgentKeysLoaded = 0 } = this.driver.dependencies.engine;
-    if (urgentKeysLoaded !== this.urgentKeysAtLastTick) this.driver.node.reportApplyProgress();
+    const { engine, tickMs } = this.driver.dependencies;
+    const { urgentKeysLoaded = 0 } = engine;
+    const mayWait = ++this.ticksSinceProgress * tickMs < slowReadsMsMax;
+    if (mayWait && urgentKeysLoaded !== this.urgentKeysAtLastTick)
+      this.driver.node.reportApplyProgress();
     this.urgentKeysAtLastTick = urgentKeysLoaded;
   }
 
@@ -173,6 +179,7 @@ export class Applier<R> {
     const { engine } = dependencies;
     const last = entries[entries.length - 1];
     if (last === undefined) return;
+    this.ticksSinceProgress = 0;
     const bytes = entries.reduce((sum, { data }) => sum + data.length, 0);
     if (dependencies.throttle.isThrottling('apply')) await this.waitForCompaction(bytes);
     if (bytes > smallBatchBytesMax) await dependencies.applyTurns.wait(bytes, this.awaitNextTick);
@@ -234,6 +241,7 @@ export class Applier<R> {
     // Aborting is safe: the batch is not in the engine yet, and the next start replays it from the
     // log.
     if (this.driver.closed) throw new Error(`group ${this.driver.id}: closed while it applied`);
+    this.ticksSinceProgress = 0;
     this.driver.node.reportApplyProgress();
   }
 

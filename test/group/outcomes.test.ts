@@ -294,7 +294,7 @@ describe('a Raft proposal', () => {
       expect(leader.group().term).to.equal(term);
     }));
 
-  it('that waits for a slow disk deposes the leader only when the reads stop', () =>
+  it('that waits for a slow disk keeps its leader until the reads stop', () =>
     withCluster({}, async (cluster) => {
       const leader = await cluster.leader();
       const { term } = leader.group();
@@ -307,6 +307,21 @@ describe('a Raft proposal', () => {
       await cluster.outcome(propose(leader, 'hung'));
       expect(leader.group().isLeader).to.equal(false);
       await expectTexts(cluster, ['slow', 'hung']);
+    }));
+
+  it('that hangs deposes the leader in the end, although other groups keep reading', () =>
+    withCluster({}, async (cluster) => {
+      const leader = await cluster.leader();
+      const engine = Object.assign(leader.engine, { urgentKeysLoaded: 0 });
+      const stopReads = cluster.clock.every(tickMs, () => engine.urgentKeysLoaded++);
+      leader.ledger().onApply = () => sleep(cluster.clock, 32_000);
+      const outcome = propose(leader, 'hung');
+      for (let seconds = 0; seconds < 32; seconds++)
+        await cluster.outcome(sleep(cluster.clock, 1000));
+      await cluster.outcome(outcome);
+      stopReads();
+      expect(leader.group().isLeader).to.equal(false);
+      await expectTexts(cluster, ['hung']);
     }));
 
   it('succeeds with the default settings if all disks pause for two seconds', () => {

@@ -268,13 +268,28 @@ describe('a backup schedule with restore points', function () {
       expect(site.access.views.size + site.clock.timersSet).to.equal(0);
     });
 
-    it('gives a point three attempts, but only one while points keep failing', async () => {
-      const { barriersMs } = site.access;
+    /** Makes all cuts after the next point fail, and returns their barriers once the first has begun. */
+    async function failCuts(): Promise<number[]> {
+      const { access: cluster } = site;
+      const { barriersMs } = cluster;
       site.interruptAt(/point$/, () => {
-        site.access.neededBarrierMs = Infinity;
+        cluster.neededBarrierMs = Infinity;
         barriersMs.length = 0;
         return Promise.resolve();
       });
+      await advanceUntil(() => cluster.neededBarrierMs === Infinity && barriersMs.length > 0);
+      return barriersMs;
+    }
+
+    it('repeats no cut once it has been stopped', async () => {
+      const barriersMs = await failCuts();
+      site.stop.abort();
+      await Promise.all([ended, nextTurn().then(() => site.clock.jump(1000))]);
+      expect(barriersMs).to.eql([200]);
+    });
+
+    it('gives a point three attempts, but only one while points keep failing', async () => {
+      const barriersMs = await failCuts();
       await advanceUntil(() => site.warnings.length > 0);
       expect(barriersMs.splice(0)).to.eql(Array<number>(9).fill(200));
       await advanceUntil(() => barriersMs.lastIndexOf(1000) > 0);
