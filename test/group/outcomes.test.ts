@@ -314,7 +314,8 @@ describe('a Raft proposal', () => {
       const leader = await cluster.leader();
       const engine = Object.assign(leader.engine, { urgentKeysLoaded: 0 });
       const stopReads = cluster.clock.every(tickMs, () => engine.urgentKeysLoaded++);
-      leader.ledger().onApply = () => sleep(cluster.clock, 32_000);
+      const hang = sleep(cluster.clock, 32_000);
+      leader.ledger().onApply = () => hang;
       const outcome = propose(leader, 'hung');
       for (let seconds = 0; seconds < 32; seconds++)
         await cluster.outcome(sleep(cluster.clock, 1000));
