@@ -62,8 +62,8 @@ describe('the options of a standby', function () {
       expect(agent.output).not.to.contain('qt-');
 
       // These changes follow the backup, so only a point has them.
-      await primary.quorate.expect(argv`auth role set shop --read shop/ ${tls}`, 0, /shop/);
-      await primary.quorate.expect(argv`auth user add ann --role shop ${tls}`, 0, /ann/);
+      await primary.quorate.expect(argv`auth role set shop --read shop/ ${tls}`, 0, /^ok/);
+      await primary.quorate.expect(argv`auth user add ann --role shop ${tls}`, 0, /^ok/);
       const { out } = await primary.quorate.expect(argv`auth token add ann ${tls}`, 0, /qt-/);
       await primary.client.changeCluster({ kind: 'setSetting', name: 'repairsMax', value: 7 });
       const key = bytes('shop/a');
