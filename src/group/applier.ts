@@ -241,8 +241,8 @@ export class Applier<R> {
     // Aborting is safe: the batch is not in the engine yet, and the next start replays it from the
     // log.
     if (this.driver.closed) throw new Error(`group ${this.driver.id}: closed while it applied`);
-    this.ticksSinceProgress = 0;
     this.driver.node.reportApplyProgress();
+    this.ticksSinceProgress = 0;
   }
 
   private advanceApplied(entries: readonly Entry[], lastIndex: LogIndex): void {
