@@ -205,7 +205,10 @@ export interface Engine {
     bytesMax: number,
     isUrgent?: boolean,
   ): Promise<readonly (Uint8Array | undefined | null)[]>;
-  /** This count rises while a slow disk delivers the keys of urgent reads. An engine without a disk omits it. */
+  /**
+   * Counts the keys that reader threads have loaded for calls with `isUrgent`. A rising count shows that
+   * the disk is slow rather than hung. An engine without a disk omits it.
+   */
   readonly urgentKeysLoaded?: number;
   /**
    * On a slow disk, loads a page into the block cache in a worker thread, so that an engine snapshot can then

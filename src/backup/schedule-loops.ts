@@ -19,7 +19,7 @@ const connectionMsMax = 5 * 60_000;
 const reportPauseMs = 5000;
 /** The loops for backups and reports look at the state of the points this often. */
 const pollMs = 500;
-/** A busy leader can miss the short write barrier, so a point gets several attempts within its interval. */
+/** A restore point fails if a busy shard cannot open its snapshot during the brief write pause, so it is retried. */
 const cutAttemptsMax = 3;
 const cutRetryMsMax = 1000;
 

@@ -23,7 +23,7 @@ import type { StateHashes } from './state-hashes.js';
 
 /** Applying counts as stalled once it has waited this long for a worker thread. */
 const threadStartMsMax = 5000;
-/** The reads of all groups count as a batch's progress for at most this long, because it may be stuck elsewhere. */
+/** After this long without progress, an apply batch counts as hung even if the disk still answers reads. */
 const slowReadsMsMax = 30_000;
 
 /** The log position of a synced applied index. The log is compacted only at checkpoints. */

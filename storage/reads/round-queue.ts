@@ -22,7 +22,7 @@ export class RoundQueue {
     return this.urgent[0] ?? this.groups[0]?.[0];
   }
 
-  /** Adds a round. Urgent rounds go before all others, in the order of their arrival. */
+  /** Queues a batch of disk reads. Urgent ones, which Raft's apply loop waits for, go first, in FIFO order. */
   add(round: WaitingRound, isUrgent: boolean): void {
     if (isUrgent) {
       this.urgent.push(round);

@@ -78,7 +78,7 @@ export class PointRecorder {
     return this.failure !== '';
   }
 
-  /** This text changes with the newest restorable point or the failure, which must then be reported. */
+  /** Identifies the newest restorable point and the current error. The cluster gets a report whenever it changes. */
   get reportKey(): string {
     return `${this.tail.restorable?.hash ?? ''} ${this.failure}`;
   }
