@@ -2,10 +2,9 @@
 import { rpc } from '../../../src/wire/rpc.js';
 import { alternate, RatioTable, scaleCount, type RoundOptions } from '../compare/rounds.js';
 import { limitDuration } from '../load/key-space.js';
-import { runUnaryLoad } from '../load/unary-load.js';
 import { readRssMiB, waitUntilIdle } from '../process-figures.js';
 import { withSystem, type ComparedStore } from '../stores/compared-store.js';
-import { startQuorate } from '../stores/quorate-cluster.js';
+import { runPuts, startQuorate } from '../stores/quorate-cluster.js';
 import { warmUpSeconds } from '../warm-up.js';
 import { withConnections } from './grpc-connection.js';
 import { openWatchers } from './watchers.js';
@@ -14,20 +13,17 @@ import { openWatchers } from './watchers.js';
 const watcherCount = 10_000;
 const keyCount = 100_000;
 const backgroundWorkTimeoutMs = 5000;
+/**
+ * Each connection keeps this many puts in flight. With more than 8, a node that cannot keep up
+ * refuses some of them as overload, so the benchmark would fail on a slow machine.
+ */
+const putsPerConnection = 4;
 
-/** Returns the rate of puts at the leader, from 64 connections with 16 requests in flight on each. */
+/** Returns the rate of puts at the leader, from 64 connections. */
 async function measurePuts(store: ComparedStore, seconds: number): Promise<number> {
   await waitUntilIdle(store.pids, backgroundWorkTimeoutMs);
-  const stats = await runUnaryLoad({
-    addresses: store.addresses.slice(0, 1),
-    operation: 'put',
-    path: store.putPath,
-    encodeRequest: store.encodePutRequest,
-    connections: 64,
-    streams: 16,
-    nextKey: limitDuration(() => Math.floor(Math.random() * keyCount), seconds),
-  });
-  if (stats.failures > 0) throw new Error(`${stats.failures} puts have failed`);
+  const nextKey = limitDuration(() => Math.floor(Math.random() * keyCount), seconds);
+  const stats = await runPuts(store.addresses.slice(0, 1), putsPerConnection, nextKey);
   return stats.operations / stats.seconds;
 }
 
