@@ -9,7 +9,7 @@
  */
 import type { KeyEvent } from '../../proto/messages.js';
 import { KiB } from '../runtime/bytes.js';
-import type { Mark, TransferMark } from '../shard/history/shard-event.js';
+import type { TransferMark } from '../shard/history/shard-event.js';
 import type { Slot } from '../slots/slot.js';
 import { toKvError } from '../wire/status.js';
 import { measureEvent } from './key-events.js';
@@ -20,7 +20,7 @@ import type { ShardPosition, WatchPosition } from './resume-token.js';
 import type { ShardFeed } from './shard-feed.js';
 import type { Subscriber, Track } from './track.js';
 import { passMarks, type SlotsInTransit } from './slots-in-transit.js';
-import { followSlot, isFlushed } from './watch-scope.js';
+import { followSlot, isFlushed, selectMoves } from './watch-scope.js';
 
 /** The size limit of a reply, unless a single event is larger. */
 export const replyBytesMax = 64 * KiB;
@@ -245,7 +245,7 @@ export class ShardMerge {
       if (move.kind === 'leaves') return this.checkArrival(track, move.handover);
       return () => (this.slot = move.slot);
     }
-    const moves = hashSlot === undefined ? marks : marks.filter((m) => movesSlot(m, hashSlot));
+    const moves = selectMoves(marks, keys, hashSlot);
     const passage = passMarks(this.inTransit, track.feed.shard, moves);
     if (passage.kind === 'passed')
       return () => {
@@ -317,10 +317,6 @@ export class ShardMerge {
 
 export function locateTrack({ feed: { shard, generation }, position }: Track): ShardPosition {
   return { shard, generation, index: position };
-}
-
-function movesSlot(mark: Mark, hashSlot: Slot): boolean {
-  return mark.kind !== 'flush' && mark.hashSlot === hashSlot;
 }
 
 /** Takes the following entries of a page, as long as they fit and have no marks. */

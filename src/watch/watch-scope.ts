@@ -16,6 +16,23 @@ export function isFlushed(mark: FlushMark, keys: WatchedKeys, hashSlot: Slot | u
   );
 }
 
+/**
+ * Omits the migrations of slots and pins that cannot hold a watched key. A watch may start in the
+ * middle of those (D155), and would then wait in vain for a handover that precedes its start.
+ */
+export function selectMoves(
+  marks: readonly Mark[],
+  keys: WatchedKeys,
+  hashSlot: Slot | undefined,
+): readonly Mark[] {
+  const isForeign = (mark: Mark): boolean =>
+    (mark.kind === 'handover' || mark.kind === 'activate') &&
+    ((hashSlot !== undefined && mark.hashSlot !== hashSlot) ||
+      (mark.pin !== undefined && !pinsOverlap(mark.pin, toRule(keys))));
+  // The same array is returned if possible, because `passMarks` caches its results by that array.
+  return marks.some(isForeign) ? marks.filter((mark) => !isForeign(mark)) : marks;
+}
+
 export type SlotMove =
   /** The keys are in `slot`, on the same shard. */
   | { readonly kind: 'stays'; readonly slot: Slot }

@@ -1,4 +1,5 @@
 import { expect } from 'chai';
+import { groupId } from '../../raft/index.js';
 import { KvError } from '../../src/runtime/errors.js';
 import { getDatabaseSlot } from '../../src/slots/databases.js';
 import { slotOf, toSlotOrPin } from '../../src/slots/slot.js';
@@ -181,6 +182,33 @@ for (const [node, place] of [
         undefined,
         undefined,
       ]);
+    });
+
+    describe('while a pin migrates', () => {
+      const pin = { slot: toSlotOrPin(20_000), key: bytes('{t}a'), isPrefix: true };
+      const mark = { slot: pin.slot, hashSlot: slotOf(pin.key), pin, epoch: 2 };
+      const handOver = (): void => a.commit({ ...mark, kind: 'handover', shard: groupId(b.id) });
+      const activate = (): void => b.commit({ ...mark, kind: 'activate', shard: groupId(a.id) });
+
+      it('does not reset a watch of other keys that starts between the handover and the activation', async () => {
+        handOver();
+        const sink = await open({ key: bytes('free/'), current: true });
+        activate();
+        b.commit('free/k=1');
+        await cluster.run(1000);
+        expect(sink.events).to.deep.equal(['synced', 'free/k=1']);
+      });
+
+      it("W1: delivers the pin's events from its old shard first, even if that shard lags", async () => {
+        const sink = await open({ key: bytes('{') });
+        a.setState('lagging');
+        a.commit('{t}ak=1');
+        handOver();
+        activate();
+        b.commit('{t}ak=2');
+        await cluster.run(1000);
+        expect(sink.events).to.deep.equal(['{t}ak=1', '{t}ak=2']);
+      });
     });
 
     it('waits for a replica that is behind the token', async () => {

@@ -3,15 +3,20 @@ import { Coverage } from '../coverage.js';
 import { failureReport } from '../failure-report.js';
 import { watchKind } from './watch-sim.js';
 
-/** One seed of each flavour. `npm run verify` runs more. */
-const seeds = 4;
+/**
+ * With this seed, a watch starts while a pin of other keys migrates, for as long as the simulator
+ * draws the same numbers for it.
+ */
+const migratingPinSeed = 20_270_125;
+/** The first four seeds have one flavour each. `npm run verify` runs more. */
+const seeds = [1, 2, 3, 4, migratingPinSeed];
 
 describe('the simulation of watches, ranges and leases', () => {
   it('W1, W2, W3, W4: watchers replay every change once and in order, or are told of the gap', async function () {
     this.timeout(600_000);
     const { seconds, covered } = watchKind;
     const coverage = new Coverage<string>(covered);
-    for (let seed = 1; seed <= seeds; seed++) {
+    for (const seed of seeds) {
       const result = await watchKind.run({ seed, seconds, traceLines: 0 });
       if (result.failure !== undefined)
         expect.fail((await failureReport(watchKind, result, seconds)).join('\n'));
