@@ -181,16 +181,18 @@ describe('a range over two nodes', () => {
     }
   });
 
-  it('D155: opens its views again if a slot has moved between them', async () => {
-    await fillBoth();
-    nodes.remote.group.readsAtOnce = false;
-    const range = nodes.range(braces);
-    await retryOpenings();
-    await migrate(slotOfTag('a'));
-    nodes.remote.group.readsAtOnce = true;
-    nodes.remote.group.releaseReads();
-    expect(await nodes.finish(range)).to.eql(keys);
-  });
+  // A range with shard snapshots has no page guard, which would notice the move as well.
+  for (const shardSnapshots of [false, true])
+    it(`D155: opens its views again if a slot has moved between them, ${shardSnapshots ? 'with' : 'without'} shard snapshots`, async () => {
+      await fillBoth();
+      nodes.remote.group.readsAtOnce = false;
+      const range = nodes.range({ ...braces, shardSnapshots });
+      await retryOpenings();
+      await migrate(slotOfTag('a'));
+      nodes.remote.group.readsAtOnce = true;
+      nodes.remote.group.releaseReads();
+      expect(await nodes.finish(range)).to.eql(keys);
+    });
 
   it('D155: waits while a slot has no owner, and fails after 5 s', async () => {
     await fillBoth();
