@@ -45,7 +45,7 @@ export const largeShardMutants: readonly Mutant[] = [
     file: 'storage/key-hash.ts',
     find: 'setEnvironmentData(seedName, hashSeed);',
     replace: 'void setEnvironmentData;',
-    checks: [tests('storage/engine/tasks')],
+    checks: [tests('storage/engine/key-hash')],
   },
   {
     name: 'snapshot-without-a-pause',

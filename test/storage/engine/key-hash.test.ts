@@ -1,3 +1,5 @@
+import { execFileSync } from 'node:child_process';
+import { extname, join } from 'node:path';
 import { expect } from 'chai';
 import { hashKey, hashKeyWithSeed } from '../../../storage/key-hash.js';
 import { testSeed } from '../../support/property-seed.js';
@@ -19,5 +21,12 @@ describe('the hash of keys in memory', () => {
   it('has the seed of the tests, so that every run samples and caches the same keys', () => {
     const key = Buffer.from('key');
     expect(hashKey(key)).to.equal(hashKeyWithSeed(key, testSeed));
+  });
+
+  // This needs its own process, because the threads of a test process inherit the seed of the tests.
+  it('D83: is the same in all threads of a process that draws its own seed', () => {
+    const program = join(import.meta.dirname, `hashing-threads${extname(import.meta.filename)}`);
+    const output = execFileSync(process.execPath, [...process.execArgv, program]).toString();
+    expect(output).to.match(/^(\d+)\n\1\n$/);
   });
 });
