@@ -46,6 +46,24 @@ export function findIneffectiveNemeses(
 const okOperationsMin = 100;
 const okDuringFaultsMin = 20;
 
+/** Describes each minimum of successful operations that a run has not reached so far. */
+export function findOperationShortages(
+  operations: readonly Operation[],
+  spans: readonly FaultSpan[],
+  hasFaults: boolean,
+): readonly string[] {
+  const ok = operations.filter(({ status }) => status === 'ok');
+  const during = countOperationsDuringFaults(ok, spans);
+  const shortages: string[] = [];
+  if (ok.length < okOperationsMin)
+    shortages.push(`${ok.length} operations succeeded, the minimum is ${okOperationsMin}`);
+  if (hasFaults && during < okDuringFaultsMin)
+    shortages.push(
+      `${during} operations succeeded during faults, the minimum is ${okDuringFaultsMin}`,
+    );
+  return shortages;
+}
+
 /** Evaluates a finished run. `requested` lists the requested nemeses that this machine supports. */
 export function evaluateCoverage(options: {
   readonly operations: readonly Operation[];
@@ -79,13 +97,7 @@ export function evaluateCoverage(options: {
     const few = `${name}: ${effective} of ${faults} faults had an effect, at least ${effectsWanted[name] ?? 1} must`;
     problems.push(faults === 0 ? `${name} never happened` : few);
   }
-  const during = countOperationsDuringFaults(ok, spans);
-  if (ok.length < okOperationsMin)
-    problems.push(`${ok.length} operations succeeded, the minimum is ${okOperationsMin}`);
-  if (requested.length > 0 && during < okDuringFaultsMin)
-    problems.push(
-      `${during} operations succeeded during faults, the minimum is ${okDuringFaultsMin}`,
-    );
+  problems.push(...findOperationShortages(operations, spans, requested.length > 0));
   if (readers > 0 && readerOperations === 0)
     problems.push('no operation succeeded through a read replica');
   return { problems, nemeses };

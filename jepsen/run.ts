@@ -7,7 +7,12 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { Clients, type ClientsOptions } from './clients.js';
 import { LocalCluster } from '../src/testing/local-cluster.js';
-import { evaluateCoverage, type Coverage, type RequiredEffects } from './coverage.js';
+import {
+  evaluateCoverage,
+  findOperationShortages,
+  type Coverage,
+  type RequiredEffects,
+} from './coverage.js';
 import { runFinalCheck, runFinalChecks } from './final-checks.js';
 import type { FaultSpan, Operation, Verdict } from '../src/testing/history/history.js';
 import { LoopbackNetwork } from '../src/testing/network/loopback.js';
@@ -272,6 +277,9 @@ async function runWorkloadWithFaults(options: {
     durationMs: plan.durationMs,
     gapFactor: plan.gapFactor,
     effectsWanted: plan.effectsWanted,
+    hasEnoughOperations: (spans) =>
+      workload.needsMoreTime !== true &&
+      findOperationShortages(recorder.history, spans, able.length > 0).length === 0,
     nowNs: () => recorder.nowNs(),
     say: (line) => {
       say(`${formatSeconds(recorder.nowNs())} ${line}`);

@@ -18,6 +18,8 @@ export interface ScheduleOptions {
   readonly gapFactor: number;
   /** For each kind of fault, how many must have an effect before the run may end. */
   readonly effectsWanted: RequiredEffects;
+  /** The scheduler calls this once the duration has passed. While it returns false, the run is extended. */
+  readonly hasEnoughOperations: (spans: readonly FaultSpan[]) => boolean;
   readonly nowNs: () => number;
   /** Prints a progress line. */
   readonly say: (line: string) => void;
@@ -41,13 +43,14 @@ export class FaultScheduler {
 
   /**
    * Injects faults, and resolves when the duration has passed and every fault has healed. The run
-   * is extended while a nemesis has had too few effective faults, by up to its duration or two
-   * minutes, whichever is longer. Rejects if a fault cannot be healed.
+   * is extended while a nemesis has had too few effective faults, or too few operations have
+   * succeeded, by up to its duration or two minutes, whichever is longer. Rejects if a fault cannot
+   * be healed.
    */
   async run(): Promise<void> {
     const { durationMs } = this.options;
     const over = (): void => {
-      if (this.hasEnoughEffectiveFaults()) this.stop();
+      if (this.hasEnoughCoverage()) this.stop();
       else this.isPastDuration = true;
     };
     const timer = setTimeout(over, durationMs);
@@ -71,10 +74,11 @@ export class FaultScheduler {
     }
   }
 
-  private hasEnoughEffectiveFaults(): boolean {
-    const { nemeses, effectsWanted } = this.options;
+  private hasEnoughCoverage(): boolean {
+    const { nemeses, effectsWanted, hasEnoughOperations } = this.options;
     const names = nemeses.map(({ name }) => name);
-    return findIneffectiveNemeses(names, this.spans, effectsWanted).length === 0;
+    const ineffective = findIneffectiveNemeses(names, this.spans, effectsWanted);
+    return ineffective.length === 0 && hasEnoughOperations(this.spans);
   }
 
   /** Heals the active faults and injects no more. */
@@ -124,7 +128,7 @@ export class FaultScheduler {
     say(`- ${name}, ${Math.round((toNs - fromNs) / 1e6)} ms${hadEffect ? '' : ', WITHOUT EFFECT'}`);
     const { what, target } = fault;
     this.spans.push({ nemesis: nemesis.name, what, target, fromNs, toNs, hadEffect });
-    if (this.isPastDuration && this.hasEnoughEffectiveFaults()) this.stop();
+    if (this.isPastDuration && this.hasEnoughCoverage()) this.stop();
   }
 }
 

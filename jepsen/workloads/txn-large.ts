@@ -20,6 +20,8 @@ const pauseMsMax = 5000;
 export const isLargeGroup = (key: string): boolean => key.startsWith('large');
 
 export class LargeTxnWorkload extends TxnWorkload {
+  /** This is true until a large commit has succeeded. */
+  needsMoreTime = true;
   private readonly groups: KeyPool;
   private nextValue = 1;
 
@@ -74,10 +76,11 @@ export class LargeTxnWorkload extends TxnWorkload {
     // The request is sent after an await, when both operations have recorded their start.
     let sent: Promise<unknown> | undefined;
     const send = (): Promise<unknown> => (sent ??= this.redis.runAtomically(actor, commands));
-    await Promise.all([
+    const [replies] = await Promise.all([
       actor.record({ op: 'write', key: group, value }, send),
       actor.record({ op: 'txn', key: 'redis', value: appends }, () => send().then(() => appends)),
     ]);
+    if (replies !== undefined) this.needsMoreTime = false;
   }
 
   /** Reads a few records. Such a read is quick enough to fall between two pieces of a commit. */

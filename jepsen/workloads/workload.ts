@@ -37,6 +37,8 @@ export interface Workload {
   step(actor: Actor): Promise<void>;
   /** Reads and records the whole state of `key`. Returns false if the read failed. */
   readBack(actor: Actor, key: string): Promise<boolean>;
+  /** While this is true, the workload lacks an operation that its checker needs, and the run is extended. */
+  readonly needsMoreTime?: boolean;
   /** Lists every key that the workload has used. */
   readonly keys: readonly string[];
 }

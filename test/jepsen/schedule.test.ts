@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import type { LocalCluster } from '../../src/testing/local-cluster.js';
 import type { Fault, NemesisContext, Nemesis } from '../../jepsen/nemesis/nemesis.js';
 import { Random } from '../../jepsen/random.js';
-import { FaultScheduler } from '../../jepsen/schedule.js';
+import { FaultScheduler, type ScheduleOptions } from '../../jepsen/schedule.js';
 
 /** The faults in these tests only append to `events`, so they need no cluster. */
 const field: NemesisContext = {
@@ -40,11 +40,16 @@ function nemesis(name: string, events: string[], fields: Partial<Nemesis> = {}):
   };
 }
 
-function scheduleOf(nemeses: readonly Nemesis[], durationMs: number, seed = 1): FaultScheduler {
+function scheduleOf(
+  nemeses: readonly Nemesis[],
+  durationMs: number,
+  seed = 1,
+  hasEnoughOperations: ScheduleOptions['hasEnoughOperations'] = () => true,
+): FaultScheduler {
   const random = new Random(String(seed));
   const nowNs = (): number => performance.now() * 1e6;
   const rest = { gapFactor: 1, effectsWanted: {}, nowNs, say: () => undefined };
-  return new FaultScheduler({ field, nemeses, random, durationMs, ...rest });
+  return new FaultScheduler({ field, nemeses, random, durationMs, hasEnoughOperations, ...rest });
 }
 
 describe('the fault schedule', () => {
@@ -95,6 +100,12 @@ describe('the fault schedule', () => {
     const begun = events.filter((event) => event.startsWith('+'));
     expect(events.filter((event) => event.startsWith('-'))).to.have.lengthOf(begun.length);
     expect(schedule.spans).to.have.lengthOf(begun.length);
+  });
+
+  it('continues until enough operations have succeeded', async () => {
+    const schedule = scheduleOf([nemesis('a', [])], 1, 1, (spans) => spans.length >= 20);
+    await schedule.run();
+    expect(schedule.spans).to.have.lengthOf(20);
   });
 
   it('fails with the name of a nemesis that could not heal its fault', async () => {
