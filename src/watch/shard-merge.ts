@@ -9,7 +9,7 @@
  */
 import type { KeyEvent } from '../../proto/messages.js';
 import { KiB } from '../runtime/bytes.js';
-import type { TransferMark } from '../shard/history/shard-event.js';
+import type { Mark, TransferMark } from '../shard/history/shard-event.js';
 import type { Slot } from '../slots/slot.js';
 import { toKvError } from '../wire/status.js';
 import { measureEvent } from './key-events.js';
@@ -19,8 +19,8 @@ import type { ReplicaReader } from './replica-reader.js';
 import type { ShardPosition, WatchPosition } from './resume-token.js';
 import type { ShardFeed } from './shard-feed.js';
 import type { Subscriber, Track } from './track.js';
-import { passMarks, type SlotsInTransit } from './slots-in-transit.js';
-import { followSlot, isFlushed, selectMoves } from './watch-scope.js';
+import { passMarks, type Passage, type SlotsInTransit } from './slots-in-transit.js';
+import { activatesOtherPin, followSlot, isFlushed } from './watch-scope.js';
 
 /** The size limit of a reply, unless a single event is larger. */
 export const replyBytesMax = 64 * KiB;
@@ -245,12 +245,14 @@ export class ShardMerge {
       if (move.kind === 'leaves') return this.checkArrival(track, move.handover);
       return () => (this.slot = move.slot);
     }
-    const moves = selectMoves(marks, keys, hashSlot);
-    const passage = passMarks(this.inTransit, track.feed.shard, moves);
+    const passage = this.findPassage(track.feed.shard, marks);
     if (passage.kind === 'passed')
       return () => {
         this.inTransit = passage.inTransit;
         for (const target of passage.targets) this.followShard(target);
+        // A watch of one hash slot lists no other slot as in transit, but it follows every shard too.
+        if (hashSlot !== undefined)
+          for (const mark of marks) if (mark.kind === 'handover') this.followShard(mark.shard);
       };
     const source = this.followShard(passage.source);
     if (source === undefined) return this.reset(`shard ${passage.source} was removed`);
@@ -259,6 +261,17 @@ export class ShardMerge {
     track.blockedIndex = index;
     source.requireConfirmation();
     return 'progress';
+  }
+
+  private findPassage(shard: number, marks: readonly Mark[]): Passage {
+    const { subscription: keys, hashSlot } = this.owner;
+    const moves = hashSlot === undefined ? marks : marks.filter((m) => isOfSlot(m, hashSlot));
+    const passage = passMarks(this.inTransit, shard, moves);
+    if (passage.kind === 'passed') return passage;
+    // A watch may start after the handover of a pin that holds none of its keys (D155), so it must
+    // not wait for one. It still records such handovers, because version 0.4.0 waits for them.
+    const needed = moves.filter((mark) => !activatesOtherPin(mark, keys));
+    return needed.length < moves.length ? passMarks(this.inTransit, shard, needed) : passage;
   }
 
   private checkArrival(track: Track, handover: TransferMark): (() => void) | 'wait' {
@@ -317,6 +330,10 @@ export class ShardMerge {
 
 export function locateTrack({ feed: { shard, generation }, position }: Track): ShardPosition {
   return { shard, generation, index: position };
+}
+
+function isOfSlot(mark: Mark, hashSlot: Slot): boolean {
+  return mark.kind !== 'flush' && mark.hashSlot === hashSlot;
 }
 
 /** Takes the following entries of a page, as long as they fit and have no marks. */

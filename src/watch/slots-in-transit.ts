@@ -46,6 +46,8 @@ export function passMarks(before: SlotsInTransit, shard: number, marks: readonly
 function computePassage(before: SlotsInTransit, shard: number, marks: readonly Mark[]): Passage {
   const after = [...before];
   for (const mark of marks) {
+    // A pin of other keys stays in transit if the watcher has read its activation first.
+    if (mark.kind === 'unpin') removeSlot(after, mark.pin.slot);
     if (mark.kind !== 'handover' && mark.kind !== 'activate') continue;
     const target = removeSlot(after, mark.slot);
     if (mark.kind === 'handover') addSlot(after, mark.slot, mark.shard);

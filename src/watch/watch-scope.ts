@@ -16,21 +16,9 @@ export function isFlushed(mark: FlushMark, keys: WatchedKeys, hashSlot: Slot | u
   );
 }
 
-/**
- * Omits the migrations of slots and pins that cannot hold a watched key. A watch may start in the
- * middle of those (D155), and would then wait in vain for a handover that precedes its start.
- */
-export function selectMoves(
-  marks: readonly Mark[],
-  keys: WatchedKeys,
-  hashSlot: Slot | undefined,
-): readonly Mark[] {
-  const isForeign = (mark: Mark): boolean =>
-    (mark.kind === 'handover' || mark.kind === 'activate') &&
-    ((hashSlot !== undefined && mark.hashSlot !== hashSlot) ||
-      (mark.pin !== undefined && !pinsOverlap(mark.pin, toRule(keys))));
-  // The same array is returned if possible, because `passMarks` caches its results by that array.
-  return marks.some(isForeign) ? marks.filter((mark) => !isForeign(mark)) : marks;
+/** Returns true if the mark activates a pin that cannot hold a watched key. */
+export function activatesOtherPin(mark: Mark, keys: WatchedKeys): boolean {
+  return mark.kind === 'activate' && mark.pin !== undefined && !pinsOverlap(mark.pin, toRule(keys));
 }
 
 export type SlotMove =

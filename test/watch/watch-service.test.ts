@@ -187,7 +187,10 @@ for (const [node, place] of [
     describe('while a pin migrates', () => {
       const pin = { slot: toSlotOrPin(20_000), key: bytes('{t}a'), isPrefix: true };
       const mark = { slot: pin.slot, hashSlot: slotOf(pin.key), pin, epoch: 2 };
-      const handOver = (): void => a.commit({ ...mark, kind: 'handover', shard: groupId(b.id) });
+      const handOver = (target = b): void =>
+        a.commit({ ...mark, kind: 'handover', shard: groupId(target.id) });
+      /** Each run of slots in transit adds this many bytes to a token. */
+      const runBytes = 8;
       const activate = (): void => b.commit({ ...mark, kind: 'activate', shard: groupId(a.id) });
 
       it('does not reset a watch of other keys that starts between the handover and the activation', async () => {
@@ -197,6 +200,56 @@ for (const [node, place] of [
         b.commit('free/k=1');
         await cluster.run(1000);
         expect(sink.events).to.deep.equal(['synced', 'free/k=1']);
+      });
+
+      for (const key of ['free/', '{u}'])
+        it(`makes a watch of ${key} follow a new target shard before its history is overwritten`, async () => {
+          // A prefix with a hash tag also spans shards, if another pin has divided it.
+          const { list } = cluster;
+          const shards = [a, b].map(({ id, replicas }) => ({
+            shard: id,
+            generation: replicas[0].group.generation,
+            index: 0,
+          }));
+          cluster.list = (position) => list({ ...position, slot: undefined, shards }, undefined);
+          const sink = await open({ key: bytes(key), current: true });
+          const c = cluster.addShard();
+          handOver(c);
+          await cluster.run();
+          c.commit({ ...mark, kind: 'activate', shard: groupId(a.id) });
+          c.commit('{t}ak=1');
+          await cluster.run(1000);
+          for (const replica of c.replicas) replica.forget();
+          await cluster.run(10_000);
+          expect(sink.events).to.deep.equal(['synced']);
+        });
+
+      it('lists the pin as in transit in every token, because version 0.4.0 waits for its handover', async () => {
+        const sink = await open({ key: bytes('free/') });
+        const { length } = sink.token;
+        handOver();
+        a.commit('free/k=1');
+        await cluster.run();
+        expect(sink.token).to.have.lengthOf(length + runBytes);
+        activate();
+        b.commit('free/l=1');
+        await cluster.run();
+        expect(sink.token).to.have.lengthOf(length);
+      });
+
+      it('drops a pin whose activation it read before the handover, when the pin is removed', async () => {
+        const sink = await open({ key: bytes('free/') });
+        const { length } = sink.token;
+        activate();
+        await cluster.run();
+        handOver();
+        a.commit('free/k=1');
+        await cluster.run();
+        expect(sink.token).to.have.lengthOf(length + runBytes);
+        b.commit({ kind: 'unpin', hashSlot: mark.hashSlot, pin });
+        b.commit('free/l=1');
+        await cluster.run();
+        expect(sink.token).to.have.lengthOf(length);
       });
 
       it("W1: delivers the pin's events from its old shard first, even if that shard lags", async () => {
