@@ -2,7 +2,7 @@
  * Schedules faults. Each nemesis runs on its own seeded timer, so faults overlap. An exclusive
  * fault waits until all others have healed, and blocks new ones while it is active.
  */
-import { setMaxListeners } from 'node:events';
+import { once, setMaxListeners } from 'node:events';
 import { findIneffectiveNemeses, type RequiredEffects } from './coverage.js';
 import type { FaultSpan } from '../src/testing/history/history.js';
 import type { Fault, NemesisContext, Nemesis } from './nemesis/nemesis.js';
@@ -26,6 +26,7 @@ export interface ScheduleOptions {
 }
 
 const extensionMsMin = 120_000;
+const coverageCheckIntervalMs = 250;
 
 export class FaultScheduler {
   /** The faults that have healed so far, each with its start and end time. */
@@ -50,10 +51,11 @@ export class FaultScheduler {
   async run(): Promise<void> {
     const { durationMs } = this.options;
     const over = (): void => {
+      this.isPastDuration = true;
       if (this.hasEnoughCoverage()) this.stop();
-      else this.isPastDuration = true;
+      else timer = setTimeout(over, coverageCheckIntervalMs);
     };
-    const timer = setTimeout(over, durationMs);
+    let timer = setTimeout(over, durationMs);
     const lastTimer = setTimeout(
       () => {
         this.stop();
@@ -68,6 +70,9 @@ export class FaultScheduler {
       const ended = await Promise.allSettled(each);
       const failed = ended.find((result) => result.status === 'rejected');
       if (failed !== undefined) throw failed.reason;
+      // A run without nemeses must last as long as any other.
+      const { signal } = this.stopController;
+      if (!signal.aborted) await once(signal, 'abort');
     } finally {
       clearTimeout(timer);
       clearTimeout(lastTimer);

@@ -108,6 +108,12 @@ describe('the fault schedule', () => {
     expect(schedule.spans).to.have.lengthOf(20);
   });
 
+  it('lasts for its duration and until enough operations have succeeded, even without faults', async () => {
+    let checks = 0;
+    await scheduleOf([], 1, 1, () => ++checks === 3).run();
+    expect(checks).to.equal(3);
+  });
+
   it('fails with the name of a nemesis that could not heal its fault', async () => {
     const broken = nemesis('broken', [], {
       inject: () =>
