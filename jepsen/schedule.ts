@@ -70,7 +70,7 @@ export class FaultScheduler {
       const ended = await Promise.allSettled(each);
       const failed = ended.find((result) => result.status === 'rejected');
       if (failed !== undefined) throw failed.reason;
-      // A run without nemeses must last as long as any other.
+      // A run without nemeses must also last until it is stopped.
       const { signal } = this.stopController;
       if (!signal.aborted) await once(signal, 'abort');
     } finally {
