@@ -3,6 +3,7 @@ import { slotOf } from '../../../src/slots/slot.js';
 import { generateCases, type Case, type Step } from '../../resp/differential/cases.js';
 import { findFailures } from '../../resp/differential/reproduction.js';
 import { startServers } from '../../resp/differential/servers.js';
+import { mainKey } from '../../resp/differential/words.js';
 import { findServer } from '../../resp/support/real-redis.js';
 import { testSeed } from '../../support/property-seed.js';
 
@@ -29,6 +30,30 @@ function buildOneShardCase(): Case {
   return { shape: { kind: 'string', length: 0 }, version: 2, setup: [['PING']], steps };
 }
 
+/** Builds a stream whose dump Redis 8.8 refuses, because trimming has left a node with only deleted entries. */
+function buildUnrestorableCase(): Case {
+  const ids = Array.from({ length: 1040 }, (_, n) => `${n + 2}-0`);
+  const setup = [
+    ...ids.map((id) => ['XADD', mainKey, id, 'f', '1']),
+    ['XDEL', mainKey, ...ids.slice(40)],
+    ['XADD', mainKey, 'MINID', '43-0', '1043-0', 'f', 'v<2048>', 'g', '1'],
+  ];
+  const operations = [[['RESTORE', 'copy', '0', '<own-dump>']]];
+  const steps: Step[] = [{ path: 'pipeline', declaresKeys: false, operations }];
+  return { shape: { kind: 'stream', length: 1 }, version: 2, setup, steps };
+}
+
+/** Redis 8 prints a coordinate this close to zero with an exponent. */
+const tinyCoordinateCase: Case = {
+  shape: { kind: 'geo', length: 1 },
+  version: 2,
+  setup: [
+    ['GEOADD', mainKey, '-0.000094', '44.426358', 'place'],
+    ['GEOPOS', mainKey, 'place'],
+  ],
+  steps: [],
+};
+
 describe('three nodes on RocksDB that take turns, compared with the redis-server of conda-forge', () => {
   it('gives the same replies and contents for every command, on every path and at every threshold', async function () {
     this.timeout(1_200_000);
@@ -38,6 +63,8 @@ describe('three nodes on RocksDB that take turns, compared with the redis-server
       expect(await servers.comparison.run(buildOneShardCase())).to.deep.equal([]);
       // Two of three pipelines are forwarded, and each would be a transaction without a one-phase commit.
       expect(await servers.countTransactions()).to.be.within(1, pipelineCount / 3);
+      for (const testCase of [buildUnrestorableCase(), tinyCoordinateCase])
+        expect(await servers.comparison.run(testCase)).to.deep.equal([]);
       await servers.startChecks();
       let number = 0;
       for (const testCase of generateCases(testSeed)) {

@@ -103,6 +103,8 @@ export class Comparison {
     if (!commands.some(([name]) => name === 'RESTORE')) return [commands, commands];
     const [ours] = await this.quorate.send([['DUMP', mainKey]]);
     const [theirs] = await this.redis.send([['DUMP', mainKey]]);
+    // Without payloads, both servers refuse the command.
+    if (await this.isRefusedByRedis(theirs?.text ?? '')) return [commands, commands];
     const insert = (own: Reply | undefined): Argv[] => {
       const payloads = new Map([
         ['<own-dump>', own?.text],
@@ -111,6 +113,15 @@ export class Comparison {
       return commands.map((argv) => argv.map((word) => payloads.get(word) ?? word));
     };
     return [insert(ours), insert(theirs)];
+  }
+
+  /** Redis 8.8 refuses its own dump of a stream if trimming has left a node with only deleted entries. */
+  private async isRefusedByRedis(dump: string): Promise<boolean> {
+    const [reply] = await this.redis.send([
+      ['RESTORE', 'probe', '0', dump],
+      ['DEL', 'probe'],
+    ]);
+    return reply?.text === 'ERR Bad data format';
   }
 
   /** The bytes of a HyperLogLog include a cache, so only its count is compared. */

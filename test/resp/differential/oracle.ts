@@ -96,10 +96,10 @@ function formatReply(argv: Argv, reply: Reply): string {
   return maskStreamReply(encodeReply(reply), name);
 }
 
-/** Redis 8 prints coordinates with fewer digits than Redis 7.4. */
+/** Redis 8 prints coordinates with fewer digits than Redis 7.4, and tiny ones with an exponent. */
 function shortenCoordinates(reply: Reply): Reply {
   const { text, items } = reply;
-  const isCoordinate = /^-?\d+\.\d{5,}$/.test(text ?? '');
+  const isCoordinate = /^-?\d+\.\d{5,}(e-\d+)?$/.test(text ?? '');
   return {
     ...reply,
     text: isCoordinate ? Number(text).toFixed(10) : text,
