@@ -250,7 +250,8 @@ export class ShardMerge {
       return () => {
         this.inTransit = passage.inTransit;
         for (const target of passage.targets) this.followShard(target);
-        // A watch of one hash slot lists no other slot as in transit, but it follows every shard too.
+        // For a watch within one hash slot, `targets` omits the shards that receive other slots.
+        // The watch must follow those now too, before their first events are overwritten.
         if (hashSlot !== undefined)
           for (const mark of marks) if (mark.kind === 'handover') this.followShard(mark.shard);
       };
@@ -268,8 +269,9 @@ export class ShardMerge {
     const moves = hashSlot === undefined ? marks : marks.filter((m) => isOfSlot(m, hashSlot));
     const passage = passMarks(this.inTransit, shard, moves);
     if (passage.kind === 'passed') return passage;
-    // A watch may start after the handover of a pin that holds none of its keys (D155), so it must
-    // not wait for one. It still records such handovers, because version 0.4.0 waits for them.
+    // A watch can start in the middle of a migration of keys that it does not cover (D155), so it
+    // must not wait for their handover. Its token still lists the handovers that it has seen,
+    // because a node of version 0.4.0 that resumes the token would wait for them.
     const needed = moves.filter((mark) => !activatesOtherPin(mark, keys));
     return needed.length < moves.length ? passMarks(this.inTransit, shard, needed) : passage;
   }

@@ -46,7 +46,8 @@ export function passMarks(before: SlotsInTransit, shard: number, marks: readonly
 function computePassage(before: SlotsInTransit, shard: number, marks: readonly Mark[]): Passage {
   const after = [...before];
   for (const mark of marks) {
-    // A pin of other keys stays in transit if the watcher has read its activation first.
+    // For keys that it does not cover, a watcher may read `activate` before `handover`, which
+    // leaves a stale entry. That entry is dropped when the keys are unpinned.
     if (mark.kind === 'unpin') removeSlot(after, mark.pin.slot);
     if (mark.kind !== 'handover' && mark.kind !== 'activate') continue;
     const target = removeSlot(after, mark.slot);

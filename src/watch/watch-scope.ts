@@ -16,7 +16,10 @@ export function isFlushed(mark: FlushMark, keys: WatchedKeys, hashSlot: Slot | u
   );
 }
 
-/** Returns true if the mark activates a pin that cannot hold a watched key. */
+/**
+ * Returns true if the mark ends the migration of a pin (a key or prefix that is placed apart from
+ * its hash slot), and the watch covers none of that pin's keys.
+ */
 export function activatesOtherPin(mark: Mark, keys: WatchedKeys): boolean {
   return mark.kind === 'activate' && mark.pin !== undefined && !pinsOverlap(mark.pin, toRule(keys));
 }

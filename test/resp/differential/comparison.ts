@@ -103,7 +103,7 @@ export class Comparison {
     if (!commands.some(([name]) => name === 'RESTORE')) return [commands, commands];
     const [ours] = await this.quorate.send([['DUMP', mainKey]]);
     const [theirs] = await this.redis.send([['DUMP', mainKey]]);
-    // Without payloads, both servers refuse the command.
+    // The placeholders are then sent as they are, so both servers refuse the command.
     if (await this.isRefusedByRedis(theirs?.text ?? '')) return [commands, commands];
     const insert = (own: Reply | undefined): Argv[] => {
       const payloads = new Map([
