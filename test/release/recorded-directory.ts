@@ -19,9 +19,9 @@ export const recordsFolder = 'test/data/releases';
  */
 export const basePort = 8417;
 
-export const releases: readonly string[] = readdirSync(join(projectRoot, recordsFolder))
-  .filter((file) => file.endsWith('.tar.gz'))
-  .map((file) => file.replace('.tar.gz', ''));
+export const releases: readonly string[] = readdirSync(join(projectRoot, recordsFolder)).flatMap(
+  (file) => /^(\w+)\.tar\.gz$/.exec(file)?.[1] ?? [],
+);
 
 export interface Opened {
   readonly recorded: Recorded;
@@ -115,4 +115,14 @@ export function recordedTopology(release: string): unknown {
 export function clockFrom(wallMs: number): string {
   const code = `const now = Date.now; const ahead = ${wallMs} - now(); Date.now = () => now() + ahead;`;
   return `data:text/javascript,${encodeURIComponent(code)}`;
+}
+
+/**
+ * Returns environment variables that give processes a common wall clock, which shows `wallMs` at the
+ * time of this call. `speed` is its rate relative to real time.
+ */
+export function shareClock(wallMs: number, { speed = 1 } = {}): Readonly<Record<string, string>> {
+  const code = `const now = Date.now; Date.now = () => ${wallMs} + Math.floor((now() - ${Date.now()}) * ${speed});`;
+  const module = `data:text/javascript,${encodeURIComponent(code)}`;
+  return { NODE_OPTIONS: `${process.env['NODE_OPTIONS'] ?? ''} --import=${module}` };
 }

@@ -83,7 +83,7 @@ async function writeLargeStrings(redis: Redis, prefix: string): Promise<void> {
   await redis.expire(`${prefix}chunks-for-a-day`, 24 * 3600);
 }
 
-async function writeExpiringFields(redis: Redis, key: string, count: number): Promise<void> {
+export async function writeExpiringFields(redis: Redis, key: string, count: number): Promise<void> {
   const numbered = Array.from({ length: count }, (_, n) => `field ${n}`);
   const fields = [...numbered, 'gone', 'for-a-day', 'until-2100', 'persisted'];
   await redis.hset(key, ...fields.flatMap((field) => [field, field]));
@@ -111,7 +111,7 @@ export async function writeLargeCommit(redis: Redis): Promise<void> {
   await redis.multi(largeCommitKeys.map((key) => ['zadd', key, ...members])).exec();
 }
 
-async function writeCollections(
+export async function writeCollections(
   redis: Redis,
   name: string,
   count: number,

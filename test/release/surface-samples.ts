@@ -160,4 +160,9 @@ export const shownCommands: readonly string[] = [
   'lease show missing@1',
   'lease revoke missing@1',
   'lease renew missing@1',
+  'kv count',
+  'kv big',
+  'backup verify backups',
+  'cluster check --deep',
+  'shard repair 1',
 ];
