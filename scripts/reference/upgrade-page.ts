@@ -20,6 +20,7 @@ const firstVersions: Record<Level, string> = {
   5: '0.3.0',
   6: '0.4.0',
   7: '0.5.0',
+  8: '0.6.0',
 };
 
 const notice =
