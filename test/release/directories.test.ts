@@ -149,6 +149,14 @@ async function expectRestore({ recorded, directory }: Opened): Promise<void> {
   }
 }
 
+/** Resumes the migration that the release has left paused, and waits for its end. */
+async function finishMigration({ admin, endpoints }: LocalCluster): Promise<void> {
+  const command = new ReusedQuorateCommand(endpoints);
+  const open = (await admin.topology()).migrations.find(({ endedMs }) => endedMs === 0);
+  await command.expect(`migration resume ${open?.migrationId}`, 0, /ok/);
+  await command.expect(`migration watch ${open?.migrationId}`, 0, /done/);
+}
+
 async function expectUsers({ recorded, cluster, client }: Opened): Promise<void> {
   const listed = await new ReusedQuorateCommand(cluster.endpoints).json('auth list');
   expect(listed).to.deep.equal(recorded.users?.listed);
@@ -237,6 +245,15 @@ describe('a data directory written by a release and opened by the current code',
           expect(await readBackupSchedule(opened.cluster)).to.deep.equal(level6.schedule);
         });
 
+      it('finishes its paused slot migration after `cluster upgrade`', async () => {
+        const { cluster, client } = opened;
+        await cluster.upgrade();
+        const { entries } = await stateOf(client);
+        await finishMigration(cluster);
+        expect((await stateOf(client)).entries).to.have.deep.members([...entries]);
+        await new ReusedQuorateCommand(cluster.endpoints).expect('cluster check', 0, /ok/);
+      });
+
       if (redisEntries !== undefined) it('keeps its users', () => expectUsers(opened));
     });
 
@@ -286,9 +303,7 @@ describe('a data directory written by a release and opened by the current code',
           expect((await client.increment(count)).value).to.equal(36);
           const command = new ReusedQuorateCommand(cluster.endpoints);
           await command.expect('cluster check --deep', 0, /ok: .* 0 damaged/);
-          const open = (await client.topology()).migrations.find(({ endedMs }) => endedMs === 0);
-          await command.expect(`migration resume ${open?.migrationId}`, 0, /ok/);
-          await command.expect(`migration watch ${open?.migrationId}`, 0, /done/);
+          await finishMigration(cluster);
           await command.expect('slot unpin first-count --wait', 0, /ok/);
           await command.expect('slot unpin --prefix {first-} --wait', 0, /ok/);
           if (recorded.redis !== undefined)

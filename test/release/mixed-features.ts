@@ -33,6 +33,7 @@ export class MixedFeatures {
           this.withConnections([node, node], async ([redis, worker]) => {
             await expectBasicCommands(redis, worker, tag);
             await expectLevel6Commands(redis, tag, visit);
+            await expectOnePhaseCommit(redis, tag, visit);
           }),
         ),
       );
@@ -46,7 +47,7 @@ export class MixedFeatures {
     });
   }
 
-  /** The key index serves both listings. */
+  /** The key index serves both listings, and the count. */
   private async expectListings(node: number): Promise<void> {
     const { clientAddress } = this.cluster.node(node);
     const range = { start: bytes('cached-'), end: bytes('cached.') };
@@ -56,6 +57,7 @@ export class MixedFeatures {
     try {
       for await (const { kvs = [] } of client.range(range))
         listed.push(...kvs.map(({ key }) => text(key)));
+      expect(await client.countRange(range)).to.equal(keys.length);
     } finally {
       client.close();
     }
@@ -140,6 +142,12 @@ async function expectLevel6Commands(redis: RedisClient, tag: string, visit: numb
   ] as const;
   const replies = await redis.askAll(exchanges.map(([command]) => command));
   expect(replies).to.deep.equal(exchanges.map(([, reply]) => reply));
+}
+
+/** Sends a pipeline of plain writes, which a node forwards to the leader as one commit with a receipt. */
+async function expectOnePhaseCommit(redis: RedisClient, tag: string, visit: number): Promise<void> {
+  const commands = [`INCR {${tag}}visits`, `MSET {${tag}}one ${visit} {${tag}}two ${visit}`];
+  expect(await redis.askAll(commands)).to.deep.equal([visit, 'OK']);
 }
 
 /** Adds members to a set in each shard, in one staged round. */

@@ -6,25 +6,29 @@ import type { LocalCluster } from '../../src/testing/local-cluster.js';
 import { rpc } from '../../src/wire/rpc.js';
 import type { ClientLibrary } from './released-versions.js';
 
-/** Checks that a lock of the release's client stays held during `run`, and that its watch continues. */
+/**
+ * Checks that a lock of the release's client stays held during `run`, and that its watch continues.
+ * The lock and the watched key have the given name, so that calls can be nested.
+ */
 export async function whileCoordinating(
   library: ClientLibrary,
   { endpoints }: LocalCluster,
+  name: string,
   run: () => Promise<void>,
 ): Promise<void> {
   const options = { endpoints, timeoutMs: 45_000 };
   const [released, today] = [library.connect(options), client.connect(options)];
   try {
-    const lock = await released.lock('upgrade', { ttlMs: 600_000 });
-    const watch = released.watch({ key: 'watched' });
+    const lock = await released.lock(name, { ttlMs: 600_000 });
+    const watch = released.watch({ key: name });
     await watch.ready;
-    const waiting = today.lock('upgrade', { ttlMs: 600_000 });
+    const waiting = today.lock(name, { ttlMs: 600_000 });
     // If `run` fails, closing the client rejects the wait, which must not hide that failure.
     void Promise.allSettled([waiting]);
-    expect((await today.leader('upgrade'))?.fence).to.equal(lock.fence);
+    expect((await today.leader(name))?.fence).to.equal(lock.fence);
     await run();
-    expect(await today.tryLock('upgrade')).to.equal(undefined);
-    expect((await lock.txn().put('watched', 'done').commit()).succeeded).to.equal(true);
+    expect(await today.tryLock(name)).to.equal(undefined);
+    expect((await lock.txn().put(name, 'done').commit()).succeeded).to.equal(true);
     let seen: string | undefined;
     for await (const event of watch) {
       if (event.kind !== 'put') continue;
@@ -34,7 +38,7 @@ export async function whileCoordinating(
     expect(seen).to.equal('done');
     await lock.release();
     await (await waiting).release();
-    const next = await today.tryLock('upgrade');
+    const next = await today.tryLock(name);
     expect(next?.fence).to.be.above(lock.fence);
     await next?.release();
   } finally {

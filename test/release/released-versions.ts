@@ -8,12 +8,13 @@ export const releaseCommits = {
   '0.2.0': '0ab2a7a',
   '0.3.0': 'c1248db1',
   '0.4.0': '5fa14337',
+  '0.5.0': 'aaf6d819',
 } as const;
 
 export type Version = keyof typeof releaseCommits;
 
 /** The only release whose nodes may run beside today's (docs/operate/upgrade.md). */
-export const previousVersion: Version = '0.4.0';
+export const previousVersion: Version = '0.5.0';
 
 export type ClientLibrary = typeof client;
 

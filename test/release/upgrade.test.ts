@@ -12,6 +12,7 @@ import { DashboardClient } from '../support/dashboard-client.js';
 import { Counting } from './counting.js';
 import { MixedFeatures } from './mixed-features.js';
 import { expectLockClientsExcludeEachOther, whileCoordinating } from './mixed-locks.js';
+import { migrateBothWays } from './mixed-migrations.js';
 import { expectHistory, historyFlags, writeHistory } from './recorded-history.js';
 import { loadRelease, previousVersion, type Release } from './released-versions.js';
 import { TransactionCounters } from './transaction-counters.js';
@@ -100,7 +101,7 @@ describe(`a rolling upgrade from ${previousVersion}`, function () {
 
     /** Runs a step while an old client holds a lock and a watch, and then compares the replicas. */
     async function runStep(step: () => Promise<void>): Promise<void> {
-      await whileCoordinating(released.library, cluster, step);
+      await whileCoordinating(released.library, cluster, 'upgrade', step);
       await new ReusedQuorateCommand(cluster.endpoints).expect(
         'cluster check --timeout 45s',
         0,
@@ -124,6 +125,12 @@ describe(`a rolling upgrade from ${previousVersion}`, function () {
         expect((await page.overview()).groups).to.have.length(6);
       }));
 
+    it('migrates slots from an old leader to a new one, and back', () =>
+      runStep(async () => {
+        await switchNode(3, today);
+        await migrateBothWays(cluster, [1, 3], expectService);
+      }));
+
     it('can be rolled back node by node, also after kill -9, which leaves zero padding at the end of the Raft log', () =>
       runStep(async () => {
         await switchAll(today);
@@ -132,7 +139,7 @@ describe(`a rolling upgrade from ${previousVersion}`, function () {
         await switchNode(3, released.server);
       }));
 
-    it('raises the cluster level once every node is upgraded, and fails no request', () =>
+    it('raises the cluster level once every node is upgraded, migrates slots at that level, and fails no request', () =>
       runStep(async () => {
         const quorate = new ReusedQuorateCommand(cluster.endpoints);
         await switchNode(1, today);
@@ -140,7 +147,7 @@ describe(`a rolling upgrade from ${previousVersion}`, function () {
         await switchAll(today);
         await quorate.expect('cluster upgrade', 0, /ok/);
         expect((await cluster.admin.topology()).level).to.equal(supportedClusterLevel);
-        await expectService();
+        await migrateBothWays(cluster, [1, 3], expectService);
         await expectLockClientsExcludeEachOther(released.library, cluster);
       }));
   });

@@ -33,7 +33,7 @@ describe(`a rollback to ${previousVersion}`, function () {
   afterEach(() => platform.close());
 
   for (const [name, readWorkloads] of Object.entries(deployments))
-    it(`works with ${name}, although it asks for auto shards`, async () => {
+    it(`works with ${name}`, async () => {
       const [first] = (await readWorkloads()) as [Workload];
       const current = { ...first, env: { ...first.env, QUORATE_SEEDS: first.host } };
       const previous = { ...current, program };
