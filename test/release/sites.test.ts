@@ -206,7 +206,9 @@ for (const release of releasesWithSites)
           } finally {
             await agent.stop();
           }
-          console.log(agent.output);
+          // The agent begins with the release's next points, and not with the copy of a later backup.
+          const firstApplied = Number(/applied point (\d+)/.exec(agent.output)?.[1]);
+          expect(firstApplied, agent.output).to.be.below(recorded.points.third.point);
           expect((await admin.topology()).standby).to.include({ failure: '', divergence: '' });
           await createCli(cluster).expect(argv`standby promote ${location} --force`, 0, /promoted/);
           expect(await readEntries(cluster)).to.deep.equal(newest.entries);
