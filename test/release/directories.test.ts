@@ -248,9 +248,12 @@ describe('a data directory written by a release and opened by the current code',
       it('finishes its paused slot migration after `cluster upgrade`', async () => {
         const { cluster, client } = opened;
         await cluster.upgrade();
-        const { entries } = await stateOf(client);
+        // An earlier test has left a lock, which can expire at any time.
+        const readLasting = async (): Promise<readonly object[]> =>
+          (await stateOf(client)).entries.filter(({ key }) => !isLeasedKey(key));
+        const entries = await readLasting();
         await finishMigration(cluster);
-        expect((await stateOf(client)).entries).to.have.deep.members([...entries]);
+        expect(await readLasting()).to.have.deep.members([...entries]);
         await new ReusedQuorateCommand(cluster.endpoints).expect('cluster check', 0, /ok/);
       });
 
