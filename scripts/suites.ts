@@ -54,7 +54,7 @@ const defineJepsen = (workload: string, seed: number): Part =>
 const defineRedisSuite = (mode: string, units: string): Part =>
   defineScript(`redis-suite-${mode}`, 'scripts/redis-suite', `--mode ${mode} --only ${units}`);
 
-/** Runs test files in two worker processes, and prints the duration of each file. */
+/** Runs test files in two worker processes, and records the cost of each file. */
 function defineMocha(name: string, files: readonly string[], ...flags: readonly string[]): Part {
   const parallel = ['--parallel', '--jobs', '2', '--require', './dist/test/support/file-times.js'];
   return {

@@ -1,12 +1,14 @@
 /**
- * Runs one of the suites of `suites.ts`. It prints one line for each part, and finally `N passed, N
- * failed`. The output of each part is in .build/logs/.
+ * Runs one of the suites of `suites.ts`. It prints one line for each part, the most expensive test
+ * files, and finally `N passed, N failed`. The output of each part is in .build/logs/, and the cost
+ * of each test file in .build/logs/costs/.
  */
 import { randomInt } from 'node:crypto';
 import { appendFileSync, mkdirSync, writeFileSync } from 'node:fs';
 import { availableParallelism, cpus } from 'node:os';
 import { join } from 'node:path';
 import { Argument, Command, InvalidArgumentError } from 'commander';
+import { costLinePattern, createCostRecord, formatRanking, readCostRecord } from './file-costs.js';
 import { projectRoot } from './project-root.js';
 import { countResults, runProgram } from './run-program.js';
 import {
@@ -20,8 +22,6 @@ import {
 
 /** Number of output lines shown for a failed part. */
 const failureOutputLines = 150;
-/** Matches the line that reports a test file's duration. */
-const fileDurationPattern = /^ *\d+\.\d s {2}\S+$/;
 const logDirectory = join(projectRoot, '.build/logs');
 
 const totalTestCounts = { passed: 0, failed: 0, skipped: 0 };
@@ -34,7 +34,8 @@ async function runPart({ name, command, environment }: Part, isLive: boolean): P
   const logFile = join(logDirectory, `${name}.log`);
   mkdirSync(logDirectory, { recursive: true });
   writeFileSync(logFile, '');
-  const { code, output } = await runProgram(command, environment, (text) => {
+  const variables = { ...environment, COST_RECORD: costRecord, SUITE_PART: name };
+  const { code, output } = await runProgram(command, variables, (text) => {
     appendFileSync(logFile, text);
     if (isLive) process.stdout.write(text);
   });
@@ -44,7 +45,7 @@ async function runPart({ name, command, environment }: Part, isLive: boolean): P
   totalTestCounts.passed += passed;
   totalTestCounts.failed += failed;
   totalTestCounts.skipped += skipped;
-  const told = lines.filter((line) => !fileDurationPattern.test(line));
+  const told = lines.filter((line) => !costLinePattern.test(line));
   if (failed > 0 && !isLive) console.log(told.slice(-failureOutputLines).join('\n'));
   const seconds = Math.round((performance.now() - begunAt) / 1000);
   console.log(`${failed === 0 ? 'ok    ' : 'FAILED'} ${name}, ${seconds} s: ${last}`);
@@ -75,6 +76,9 @@ for (const name of only ?? [])
   if (!partNames.includes(name))
     program.error(`the suite ${suiteName} has no part ${name}, but only ${partNames.join(',')}`);
 const chosenNames = only ?? partNames;
+// When CI calls `npm test`, that run adds its files to the record of CI.
+const costRecord =
+  process.env['COST_RECORD'] ?? createCostRecord(join(logDirectory, 'costs', suiteName), new Date());
 
 async function runRow(row: readonly Part[]): Promise<void> {
   for (const part of row)
@@ -93,6 +97,7 @@ await Promise.all([
     : runPart({ name: 'setup', command: ['nice', 'bash', setup] }, false),
 ]);
 await Promise.all([runStages(suite.stages.slice(1)), runRow(suite.simulations)]);
+for (const line of formatRanking(readCostRecord(costRecord))) console.log(line);
 const minutes = (process.uptime() / 60).toFixed(1);
 console.log(
   `${minutes} minutes on ${availableParallelism()} cores of ${cpus()[0]?.model ?? 'an unknown CPU'}`,
