@@ -3,6 +3,7 @@ import { execFile } from 'node:child_process';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { runCoreSim } from './group/core-sim.js';
+import { coreKind } from './kinds.js';
 
 const run = promisify(execFile);
 
@@ -21,7 +22,9 @@ describe('the fault simulation of one Raft group', () => {
     this.timeout(600_000);
     const { stdout } = await simulate('--seeds', '500', '--workers', '2');
     expect(stdout).to.match(/500 seeds of 20 virtual seconds.*: 500 passed, 0 failed/);
-    expect(stdout).to.not.include('never happened');
+    // The simulator itself requires every event only of a longer run.
+    for (const what of coreKind.covered)
+      expect(stdout, what).to.match(new RegExp(`^ +[1-9]\\d*  ${what}$`, 'm'));
   });
 
   it('is deterministic: 100 seeds produce the same trace in another process', async function () {
