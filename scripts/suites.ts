@@ -20,13 +20,10 @@ export interface Part {
 }
 
 /** One step of a suite, as a list of rows. The rows run in parallel, and the parts of a row in order. */
-export type Stage = readonly (readonly Part[])[];
+type Stage = readonly (readonly Part[])[];
 
-export interface Suite {
-  readonly stages: readonly Stage[];
-  /** These parts use a virtual clock, so they run in order beside the later stages, at the lowest priority. */
-  readonly simulations: readonly Part[];
-}
+/** The stages of a suite run in order. */
+export type Suite = readonly Stage[];
 
 const defineScript = (name: string, file: string, flags = ''): Part => ({
   name,
@@ -102,55 +99,40 @@ const listFilesForCi = (...tiers: readonly FileTier[]): readonly string[] =>
 /** CI injects faults under these workloads. */
 const mainWorkloads = ['append', 'txn'];
 
-const quickSuite: Suite = { stages: [[[defineQuickTests(quickFiles)]]], simulations: [] };
+const quickSuite: Suite = [[[defineQuickTests(quickFiles)]]];
 
-const ciSuite: Suite = {
-  stages: [
-    [[{ name: 'npm-test', command: ['npm', '--silent', 'test'] }]],
+const ciSuite: Suite = [
+  [[{ name: 'npm-test', command: ['npm', '--silent', 'test', '--', '--all-cases'] }]],
+  [
+    // The flag skips the build, which would replace files under the running tests.
     [
-      // The flag skips the build, which would replace files under the running tests.
-      [
-        runInBackground({
-          name: 'check',
-          command: ['npm', 'run', '--silent', '--ignore-scripts', 'check'],
-        }),
-      ],
-      [
-        defineMocha(
-          'all-cases',
-          [...fullFiles, ...filterBySource(quickFiles, /\/support\/cases\.js/)],
-          ...withoutRedisServer,
-        ),
-      ],
+      runInBackground({
+        name: 'check',
+        command: ['npm', 'run', '--silent', '--ignore-scripts', 'check'],
+      }),
     ],
-    [[defineMocha('processes', listFilesForCi('compat', 'integration'))]],
+    [defineMocha('all-cases', fullFiles, ...withoutRedisServer)],
+  ],
+  [[defineMocha('processes', listFilesForCi('compat', 'integration'))]],
+  [
     [
-      [
-        defineMocha(
-          'redis-server',
-          filterBySource([...quickFiles, ...fullFiles], /redis-server/),
-          ...withRedisServer,
-        ),
-        throughFollower,
-      ],
-      [
-        defineRedisSuite('cluster', 'protocol,incr,keyspace,quit'),
-        defineRedisSuite('database', 'stream,stream-cgroups,scripting'),
-        defineRedisSuite('sharded', 'keyspace,multi,sort,scripting'),
-      ],
+      defineMocha(
+        'redis-server',
+        filterBySource([...quickFiles, ...fullFiles], /redis-server/),
+        ...withRedisServer,
+      ),
+      throughFollower,
     ],
-    [[defineScript('node-24', 'scripts/node-versions', '--sockets 24')]],
-    [[defineMocha('browser', listFilesForCi('browser'))]],
-    [mainWorkloads.map((workload) => defineJepsen(workload, 1))],
+    [
+      defineRedisSuite('cluster', 'protocol,incr,keyspace,quit'),
+      defineRedisSuite('database', 'stream,stream-cgroups,scripting'),
+      defineRedisSuite('sharded', 'keyspace,multi,sort,scripting'),
+    ],
   ],
-  simulations: [
-    defineSimulation('raft', '--seeds 1000 --workers 2'),
-    defineSimulation('node', '--kind node --seed-from 101 --seeds 30 --workers 2'),
-    defineSimulation('txn', '--kind txn --seed-from 4 --seeds 12 --workers 2'),
-    defineSimulation('watch', '--kind watch --seed-from 4 --seeds 12 --workers 2'),
-    defineSimulation('determinism', '--kind node --seed-from 1 --seeds 8 --twice'),
-  ],
-};
+  [[defineScript('node-24', 'scripts/node-versions', '--sockets 24')]],
+  [[defineMocha('browser', listFilesForCi('browser'))]],
+  [mainWorkloads.map((workload) => defineJepsen(workload, 1))],
+];
 
 /** Defines what CI leaves out, and repeats the randomised tests with `seed`. */
 function defineReleaseSuite(seed: number): Suite {
@@ -173,23 +155,21 @@ function defineReleaseSuite(seed: number): Suite {
     defineScript('mutants', 'scripts/mutants'),
     defineScript('arm64', 'scripts/arm64/run'),
   ];
-  return {
-    stages: [
-      [first],
+  return [
+    [first],
+    [
+      [defineScript('differential', 'scripts/differential', `--minutes 30 --seed ${seed}`)],
       [
-        [defineScript('differential', 'scripts/differential', `--minutes 30 --seed ${seed}`)],
-        [
-          defineScript('fuzz', 'scripts/fuzz', `--minutes 2 --seed ${seed}`),
-          defineSimulation('raft', `--seed-from ${seed} --seeds 2000`),
-          defineSimulation('node', `--kind node --seed-from ${seed} --seeds 100`),
-          defineSimulation('txn', `--kind txn --seed-from ${seed} --seeds 40`),
-          defineSimulation('watch', `--kind watch --seed-from ${seed} --seeds 40`),
-        ],
+        defineScript('fuzz', 'scripts/fuzz', `--minutes 2 --seed ${seed}`),
+        defineSimulation('raft', `--seed-from ${seed} --seeds 2000`),
+        defineSimulation('node', `--kind node --seed-from ${seed} --seeds 100`),
+        defineSimulation('txn', `--kind txn --seed-from ${seed} --seeds 40`),
+        defineSimulation('watch', `--kind watch --seed-from ${seed} --seeds 40`),
+        defineSimulation('determinism', `--kind node --seed-from ${seed} --seeds 8 --twice`),
       ],
-      [last],
     ],
-    simulations: [],
-  };
+    [last],
+  ];
 }
 
 export const suiteNames = ['quick', 'ci', 'release'] as const;
@@ -199,6 +179,6 @@ export function defineSuites(releaseSeed: number): Readonly<Record<SuiteName, Su
   return { quick: quickSuite, ci: ciSuite, release: defineReleaseSuite(releaseSeed) };
 }
 
-export function listParts({ stages, simulations }: Suite): readonly Part[] {
-  return [...stages.flat(2), ...simulations];
+export function listParts(suite: Suite): readonly Part[] {
+  return suite.flat(2);
 }

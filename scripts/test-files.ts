@@ -64,6 +64,7 @@ const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
       'resp/commands/stream-storage',
       'cluster/replacement',
       'mutants/',
+      'scripts/verify',
       'jepsen/checkers',
       'testing/linearizability',
     ],

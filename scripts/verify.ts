@@ -16,7 +16,7 @@ import {
   listParts,
   suiteNames,
   type Part,
-  type Stage,
+  type Suite,
   type SuiteName,
 } from './suites.js';
 
@@ -34,7 +34,12 @@ async function runPart({ name, command, environment }: Part, isLive: boolean): P
   const logFile = join(logDirectory, `${name}.log`);
   mkdirSync(logDirectory, { recursive: true });
   writeFileSync(logFile, '');
-  const variables = { ...environment, COST_RECORD: costRecord, SUITE_PART: name };
+  const variables = {
+    ...environment,
+    ...(allCases && { TEST_CASES: 'all' }),
+    COST_RECORD: costRecord,
+    SUITE_PART: name,
+  };
   const { code, output } = await runProgram(command, variables, (text) => {
     appendFileSync(logFile, text);
     if (isLive) process.stdout.write(text);
@@ -60,15 +65,17 @@ const program = new Command('verify')
   .description('Runs a test suite.')
   .addArgument(new Argument('<suite>').choices(suiteNames))
   .option('--only <parts>', 'runs only these parts, separated by commas', (text) => text.split(','))
+  .option('--all-cases', 'runs the quick suite with all cases, as CI does')
   .option('--seed <n>', 'the seed of the release suite (default: a fresh one)', parseSeed)
   .option('--setup <program>', 'runs beside the first stage, to install what the later ones need')
   .parse();
 const suiteName = program.args[0] as SuiteName;
 const {
   only,
+  allCases = false,
   setup,
   seed = randomInt(1e9),
-} = program.opts<{ only?: readonly string[]; setup?: string; seed?: number }>();
+} = program.opts<{ only?: readonly string[]; allCases?: boolean; setup?: string; seed?: number }>();
 
 const suite = defineSuites(seed)[suiteName];
 const partNames = listParts(suite).map(({ name }) => name);
@@ -78,25 +85,26 @@ for (const name of only ?? [])
 const chosenNames = only ?? partNames;
 // When CI calls `npm test`, that run adds its files to the record of CI.
 const costRecord =
-  process.env['COST_RECORD'] ?? createCostRecord(join(logDirectory, 'costs', suiteName), new Date());
+  process.env['COST_RECORD'] ??
+  createCostRecord(join(logDirectory, 'costs', suiteName), new Date());
 
 async function runRow(row: readonly Part[]): Promise<void> {
   for (const part of row)
     if (chosenNames.includes(part.name)) await runPart(part, chosenNames.length === 1);
 }
 
-async function runStages(stages: readonly Stage[]): Promise<void> {
+async function runStages(stages: Suite): Promise<void> {
   for (const rows of stages) await Promise.all(rows.map(runRow));
 }
 
 if (suiteName === 'release') console.log(`seed ${seed}; repeat this run with --seed ${seed}`);
 await Promise.all([
-  runStages(suite.stages.slice(0, 1)),
+  runStages(suite.slice(0, 1)),
   setup === undefined
     ? undefined
     : runPart({ name: 'setup', command: ['nice', 'bash', setup] }, false),
 ]);
-await Promise.all([runStages(suite.stages.slice(1)), runRow(suite.simulations)]);
+await runStages(suite.slice(1));
 for (const line of formatRanking(readCostRecord(costRecord))) console.log(line);
 const minutes = (process.uptime() / 60).toFixed(1);
 console.log(

@@ -33,6 +33,31 @@ describe('the test suites', () => {
       expect(wordsOfCi).to.include(toCompiledPath(`processes/${file}`));
   });
 
+  it('call `npm test` with all cases in CI, and repeat none of its files there', () => {
+    const parts = listParts(ci);
+    expect(parts[0]?.command.join(' ')).to.equal('npm --silent test -- --all-cases');
+    // One of these parts runs the tests that the others omit, and the other uses a real cluster.
+    const files = [...listParts(quick), ...parts]
+      .filter(({ name }) => name !== 'redis-server' && name !== 'redis-follower')
+      .flatMap(({ command }) => command.filter((word) => word.endsWith('.test.js')));
+    expect(files.filter((file, index) => files.indexOf(file) !== index)).to.deep.equal([]);
+  });
+
+  it('run each simulator through its test file in CI, and its bulk seeds in the release suite', () => {
+    for (const file of [
+      'core-sim',
+      'node/node-sim',
+      'txn/txn-sim',
+      'watch/watch-sim',
+      'kept-seeds',
+    ])
+      expect(wordsOfCi).to.include(toCompiledPath(`sim/${file}`));
+    expect(wordsOfCi).to.not.include('dist/scripts/sim.js');
+    const names = ['raft', 'node', 'txn', 'watch', 'determinism'].map((name) => `sim-${name}`);
+    expect(listParts(release).map(({ name }) => name)).to.include.members(names);
+    expect(listWords(release)).to.include('--twice');
+  });
+
   it('take a seed only in the release suite', () => {
     const other = defineSuites(2);
     expect([other.quick, other.ci]).to.deep.equal([quick, ci]);

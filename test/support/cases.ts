@@ -1,6 +1,6 @@
 /**
- * The number of random cases that a test runs: `full`, or a tenth of it under `npm test`. CI repeats
- * every test file that imports this module, at full size.
+ * The number of cases that a test runs: `full`, or a tenth of it under `npm test`. CI runs all of them,
+ * with `npm test -- --all-cases`.
  */
 export function cases(full: number): number {
   return isFullSize ? full : Math.ceil(full / 10);
@@ -13,9 +13,9 @@ export function cases(full: number): number {
 export const isFullSize: boolean = process.env['TEST_CASES'] !== 'tenth';
 
 /**
- * Defines a test that `npm test` leaves to CI. It is for a test that takes seconds to reach a fixed limit
- * of the product, and so cannot run with fewer cases.
+ * Defines a test that `npm test` leaves to CI. It is for a slow test that cannot run with fewer
+ * cases, for example because it must reach a fixed limit of the product.
  */
-export function itAtFullSize(title: string, test: Mocha.AsyncFunc): void {
+export function itAtFullSize(title: string, test: Mocha.AsyncFunc | Mocha.Func): void {
   if (isFullSize) it(title, test);
 }

@@ -32,7 +32,8 @@ function readTreeCpuSeconds(pid: number): number | undefined {
   // The fields after the program's name begin with the third. The 14th to 17th are utime, stime,
   // cutime and cstime.
   const fields = stat.slice(stat.lastIndexOf(')') + 2).split(' ');
-  let seconds = fields.slice(11, 15).reduce((sum, field) => sum + Number(field), 0) / ticksPerSecond;
+  let seconds =
+    fields.slice(11, 15).reduce((sum, field) => sum + Number(field), 0) / ticksPerSecond;
   for (const child of readProcessFile(pid, `task/${pid}/children`)?.match(/\d+/g) ?? [])
     seconds += readTreeCpuSeconds(Number(child)) ?? 0;
   return seconds;
