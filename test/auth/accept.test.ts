@@ -12,6 +12,7 @@ import { connect, type TLSSocket } from 'node:tls';
 import { TlsPorts } from '../../src/auth/accept.js';
 import { Credentials } from '../../src/auth/credentials.js';
 import { silentLog } from '../../src/observe/log.js';
+import { itAtFullSize } from '../support/cases.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { Certificates, pemOf } from './certificates.js';
 
@@ -93,12 +94,15 @@ describe('accepting TLS connections', () => {
     }
   });
 
-  it('starts handshakes on a port for other nodes at once, without the per-tick limit of clients', async () => {
-    await listen('nodes');
-    for (let n = 0; n < 20; n++) dial();
-    await until(() => taken.length === 20);
-    assert.equal(clock.turn, undefined);
-  });
+  itAtFullSize(
+    'starts handshakes on a port for other nodes at once, without the per-tick limit of clients',
+    async () => {
+      await listen('nodes');
+      for (let n = 0; n < 20; n++) dial();
+      await until(() => taken.length === 20);
+      assert.equal(clock.turn, undefined);
+    },
+  );
 
   it('closes connections that never start a handshake', async () => {
     await listen('nodes');

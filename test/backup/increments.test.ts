@@ -20,7 +20,7 @@ import {
   type FakeSlot,
 } from './support/fake-cut.js';
 import { MemoryStore } from './support/memory-store.js';
-import { cases, isFullSize } from '../support/cases.js';
+import { cases, isFullSize, itAtFullSize } from '../support/cases.js';
 import { seededBytes } from '../support/seeded-random.js';
 
 /** A model of one slot on a node. */
@@ -217,22 +217,25 @@ describe('an incremental backup at cluster level 5', () => {
     await expectLatest([model]);
   });
 
-  it('D90: renews chains after 16 to 31 increments, in different backups, so that prune frees them', async () => {
-    const slots = [0, 1024, 16_383].map((slot) => createFilledSlot(slot, 50));
-    const renewals: number[][] = [[], [], []];
-    const { manifest: first } = await create(slots);
-    for (let night = 1; night <= 33; night++) {
-      for (const model of slots) model.put(`night-${night}`, 'x');
-      for (const [n, slot] of (await create(slots)).manifest.slots.entries())
-        if (slot.increments === undefined) renewals[n]?.push(night);
-    }
-    expect(renewals).to.deep.equal([[17], [18], [32]]);
-    await pruneBackups(repository, 1);
-    const { packs, slots: chains } = await expectLatest(slots);
-    const used = new Set(chains.flatMap(listExtents).map(([pack]) => pack));
-    expect((await store.list('data')).size).to.equal(used.size);
-    expect(packs).to.not.deep.include(first.packs[0]);
-  });
+  itAtFullSize(
+    'D90: renews chains after 16 to 31 increments, in different backups, so that prune frees them',
+    async () => {
+      const slots = [0, 1024, 16_383].map((slot) => createFilledSlot(slot, 50));
+      const renewals: number[][] = [[], [], []];
+      const { manifest: first } = await create(slots);
+      for (let night = 1; night <= 33; night++) {
+        for (const model of slots) model.put(`night-${night}`, 'x');
+        for (const [n, slot] of (await create(slots)).manifest.slots.entries())
+          if (slot.increments === undefined) renewals[n]?.push(night);
+      }
+      expect(renewals).to.deep.equal([[17], [18], [32]]);
+      await pruneBackups(repository, 1);
+      const { packs, slots: chains } = await expectLatest(slots);
+      const used = new Set(chains.flatMap(listExtents).map(([pack]) => pack));
+      expect((await store.list('data')).size).to.equal(used.size);
+      expect(packs).to.not.deep.include(first.packs[0]);
+    },
+  );
 
   it('D90: renews a chain that holds more obsolete data than live data', async () => {
     const model = createFilledSlot(1, 10);

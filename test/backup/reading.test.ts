@@ -14,6 +14,7 @@ import { parseBulkStrings } from '../../src/cli/kv/collection-parts.js';
 import { encodeValue } from '../../src/shard/apply/codecs/value-codec.js';
 import { collectionIdBytes, encodeElement } from '../../src/shard/values/element-codec.js';
 import { KeyKind } from '../../storage/index.js';
+import { itAtFullSize } from '../support/cases.js';
 import {
   encodeRecords,
   createFakeCut,
@@ -82,25 +83,28 @@ describe('reading a backup', () => {
     expect(await repository.listCompleteBackups()).to.deep.equal([manifest.id]);
   });
 
-  it('prefetches only a bounded amount of a data file, and skips large unneeded ranges', async () => {
-    const { packs, slots } = await create([
-      { slot: 1, chunks: [[createStringRecord('a', seededBytes(MiB))]] },
-    ]);
-    const [[, from, length] = [0, 0, 0]] = slots[0]?.places ?? [];
-    const path = `data/${packs[0]?.sha256 ?? ''}`;
-    const block = (await store.read(path, { from, length })) ?? Buffer.alloc(0);
-    await store.write(path, Buffer.concat(Array.from({ length: 20 }, () => block)));
-    const plan = Array.from({ length: 10 }, (_, n) => ({
-      places: [[0, 2 * n * length, length] as [number, number, number]],
-    }));
-    const reader = new PackReader(store, { packs, slots: plan });
-    store.packReads = [];
-    const fetched: number[] = [];
-    for (const { places } of plan)
-      for await (const records of reader.read(places))
-        if (records.byteLength > MiB) fetched.push(sum(store.packReads) / length);
-    expect(fetched).to.deep.equal([7, 7, 7, 7, 7, 7, 7, 10, 10, 10]);
-  });
+  itAtFullSize(
+    'prefetches only a bounded amount of a data file, and skips large unneeded ranges',
+    async () => {
+      const { packs, slots } = await create([
+        { slot: 1, chunks: [[createStringRecord('a', seededBytes(MiB))]] },
+      ]);
+      const [[, from, length] = [0, 0, 0]] = slots[0]?.places ?? [];
+      const path = `data/${packs[0]?.sha256 ?? ''}`;
+      const block = (await store.read(path, { from, length })) ?? Buffer.alloc(0);
+      await store.write(path, Buffer.concat(Array.from({ length: 20 }, () => block)));
+      const plan = Array.from({ length: 10 }, (_, n) => ({
+        places: [[0, 2 * n * length, length] as [number, number, number]],
+      }));
+      const reader = new PackReader(store, { packs, slots: plan });
+      store.packReads = [];
+      const fetched: number[] = [];
+      for (const { places } of plan)
+        for await (const records of reader.read(places))
+          if (records.byteLength > MiB) fetched.push(sum(store.packReads) / length);
+      expect(fetched).to.deep.equal([7, 7, 7, 7, 7, 7, 7, 10, 10, 10]);
+    },
+  );
 
   it('exports a set of 2,500 members as commands of at most 1,000, so that each fits in one transaction', async () => {
     const [count, change, birth] = [2500, 1, Buffer.alloc(collectionIdBytes, 7)];

@@ -4,6 +4,7 @@ import { deriveTemporaryKey } from '../../src/cli/kv/collection-steps.js';
 import { defaultLimits } from '../../src/config/limits.js';
 import { findDatabase } from '../../src/slots/databases.js';
 import { slotOf } from '../../src/slots/slot.js';
+import { cases, itAtFullSize } from '../support/cases.js';
 
 describe('the name of the temporary key under which a collection is imported', () => {
   const expectSameSlot = (key: Uint8Array): void => {
@@ -21,6 +22,7 @@ describe('the name of the temporary key under which a collection is imported', (
       fc.property(keys, (key) => {
         expectSameSlot(Buffer.from(key.join(''), 'latin1'));
       }),
+      { numRuns: cases(100) },
     );
   });
 
@@ -28,26 +30,29 @@ describe('the name of the temporary key under which a collection is imported', (
   const padKey = (start: string, end = '', length = keyBytesMax): Buffer =>
     Buffer.from(start.padEnd(length - end.length, 'k') + end);
 
-  it('fits the limit on keys, and keeps the slot, the database and nearly all of a long key', () => {
-    const keys = [
-      padKey(''),
-      padKey('{tag}'),
-      padKey('{redis.db15}'),
-      padKey('', '{tag}'),
-      padKey('{', '}'),
-      padKey('{}'),
-      // The key is cut before, within and after its hash tag.
-      ...Array.from({ length: 8 }, (_, n) => padKey('', '{tag}'.padEnd(47 + n, 'k'))),
-      ...Array.from({ length: 20 }, (_, n) => padKey('{tag}', '', keyBytesMax - n)),
-      padKey('{tag}', '', 2 * keyBytesMax),
-    ];
-    for (const key of keys) {
-      const copy = deriveTemporaryKey(key);
-      expect(copy.length).to.be.at.most(Math.max(keyBytesMax, key.length));
-      expect([slotOf(copy), findDatabase(copy)]).to.deep.equal([slotOf(key), findDatabase(key)]);
-      expect(copy.indexOf(key.subarray(0, -48))).to.equal(0);
-    }
-  });
+  itAtFullSize(
+    'fits the limit on keys, and keeps the slot, the database and nearly all of a long key',
+    () => {
+      const keys = [
+        padKey(''),
+        padKey('{tag}'),
+        padKey('{redis.db15}'),
+        padKey('', '{tag}'),
+        padKey('{', '}'),
+        padKey('{}'),
+        // The key is cut before, within and after its hash tag.
+        ...Array.from({ length: 8 }, (_, n) => padKey('', '{tag}'.padEnd(47 + n, 'k'))),
+        ...Array.from({ length: 20 }, (_, n) => padKey('{tag}', '', keyBytesMax - n)),
+        padKey('{tag}', '', 2 * keyBytesMax),
+      ];
+      for (const key of keys) {
+        const copy = deriveTemporaryKey(key);
+        expect(copy.length).to.be.at.most(Math.max(keyBytesMax, key.length));
+        expect([slotOf(copy), findDatabase(copy)]).to.deep.equal([slotOf(key), findDatabase(key)]);
+        expect(copy.indexOf(key.subarray(0, -48))).to.equal(0);
+      }
+    },
+  );
 
   it('differs for long keys that differ only in their last byte', () => {
     const [one, other] = ['1', '2'].map((end) => String(deriveTemporaryKey(padKey('{tag}', end))));

@@ -2,6 +2,7 @@ import { setImmediate as nextTick } from 'node:timers/promises';
 import { expect } from 'chai';
 import type { BatchRequest, OperationMessage, PutReply } from '../../proto/messages.js';
 import { firstAttemptMs } from '../../src/client/attempts.js';
+import { itAtFullSize } from '../support/cases.js';
 import type { BatchCall } from './support/fake-node.js';
 import { refusal, text } from './support/fake-node.js';
 import { bytes, errorOf, until, withNodes } from './support/fake-cluster.js';
@@ -137,7 +138,7 @@ describe('client batching of operations started in one event-loop tick', () => {
       expect(error.fields.attempts).to.have.length(1);
     }));
 
-  it('splits 10,000 operations into batches of up to 1,000, and applies each once', () =>
+  itAtFullSize('splits 10,000 operations into batches of up to 1,000, and applies each once', () =>
     withNodes({}, async ({ client, node, store }) => {
       const replies = await puts(client, 10_000);
       expect(replies.every(({ applied }) => applied)).to.equal(true);
@@ -147,7 +148,8 @@ describe('client batching of operations started in one event-loop tick', () => {
       expect(Math.max(...sizes)).to.be.at.most(1000);
       expect(sizes).to.have.length.below(20);
       expect(node.unary.map(({ method }) => method)).to.deep.equal(['Get']);
-    }));
+    }),
+  );
 
   it('D21: holds back further writes to a slot while 500 are unanswered, so that the server can still deduplicate the oldest', () =>
     withNodes({}, async ({ client, node, store }) => {
@@ -346,7 +348,7 @@ describe('deadlines and abort signals within a batch', () => {
       expect(store.applied.filter((each) => /late|unsent/.test(each))).to.deep.equal([]);
     }));
 
-  it('allows 10,000 operations to share one abort signal', () =>
+  itAtFullSize('allows 10,000 operations to share one abort signal', () =>
     withNodes({}, async ({ client }) => {
       const warnings: string[] = [];
       const onWarning = (warning: Error): number => warnings.push(warning.message);
@@ -359,7 +361,8 @@ describe('deadlines and abort signals within a batch', () => {
       await new Promise((resolve) => setImmediate(resolve));
       process.off('warning', onWarning);
       expect(warnings).to.deep.equal([]);
-    }));
+    }),
+  );
 
   it('switches to another node when requests to an unresponsive node time out', () =>
     withNodes({ nodes: 2, timeoutMs: 10_000 }, async ({ client, clock, nodes, store }) => {
@@ -376,7 +379,7 @@ describe('deadlines and abort signals within a batch', () => {
 });
 
 describe('a batch that the application passes to the client explicitly', () => {
-  it('splits a long batch, and returns the results in order', () =>
+  itAtFullSize('splits a long batch, and returns the results in order', () =>
     withNodes({}, async ({ client, node }) => {
       const operations = Array.from({ length: 25_000 }, (_, n): OperationMessage =>
         n % 2 === 0
@@ -390,7 +393,8 @@ describe('a batch that the application passes to the client explicitly', () => {
       );
       const lengths = node.batches.map((each) => each.operations?.length ?? 0);
       expect(Math.max(...lengths)).to.be.at.most(1000);
-    }));
+    }),
+  );
 
   it('returns failed operations with their outcomes among the results', () =>
     withNodes({}, async ({ client, node }) => {

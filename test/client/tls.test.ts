@@ -10,6 +10,7 @@ import { createCa, createNodeCertificate, createUserCertificate } from '../../sr
 import { Attempts } from '../../src/client/attempts.js';
 import { Connections } from '../../src/client/connections.js';
 import { KvError, QuorateClient, type ClientOptions } from '../../src/client/index.js';
+import { itAtFullSize } from '../support/cases.js';
 import { ManualClock } from '../support/manual-clock.js';
 
 const dayMs = 86_400_000;
@@ -92,34 +93,37 @@ describe('a client with TLS', () => {
         expect((await ask(endpoint, { tls, batching })).message).to.match(/heard/);
   });
 
-  it('fails immediately on a TLS misconfiguration, with a remedy and the outcome notApplied', async () => {
-    const tls = at('ann');
-    const cases: [string, Partial<ClientOptions>, RegExp][] = [
-      [
-        await serve(answering(createPlain())),
-        { tls },
-        /takes no TLS: leave out --tls and QUORATE_TLS/,
-      ],
-      [await withFolder(at('old')), { tls }, /has expired: .*quorate cert node/],
-      [await withFolder(at('node')), { tls: at('bob') }, /CA that is not in ca\.crt: .*--tls/],
-      [await withFolder(at('ann')), { tls }, /certificate of a user: .*quorate cert node/],
-      [
-        await withFolder(at('node')),
-        { tls, tlsName: 'node.sales' },
-        /not for node\.sales: .*--tls-name/,
-      ],
-      [await serve(refusingPlain()), {}, /takes only connections with TLS: .*--tls/],
-    ];
-    for (const [endpoint, options, remedy] of cases) {
-      const put = (client: QuorateClient): Promise<unknown> => client.put({ key, value: key });
-      for (const call of [undefined, put]) {
-        // A client that retried until its deadline would exceed the timeout of this test.
-        const { message, outcome } = await ask(endpoint, options, call);
-        expect(message).to.match(remedy);
-        expect(outcome).to.equal('notApplied');
+  itAtFullSize(
+    'fails immediately on a TLS misconfiguration, with a remedy and the outcome notApplied',
+    async () => {
+      const tls = at('ann');
+      const cases: [string, Partial<ClientOptions>, RegExp][] = [
+        [
+          await serve(answering(createPlain())),
+          { tls },
+          /takes no TLS: leave out --tls and QUORATE_TLS/,
+        ],
+        [await withFolder(at('old')), { tls }, /has expired: .*quorate cert node/],
+        [await withFolder(at('node')), { tls: at('bob') }, /CA that is not in ca\.crt: .*--tls/],
+        [await withFolder(at('ann')), { tls }, /certificate of a user: .*quorate cert node/],
+        [
+          await withFolder(at('node')),
+          { tls, tlsName: 'node.sales' },
+          /not for node\.sales: .*--tls-name/,
+        ],
+        [await serve(refusingPlain()), {}, /takes only connections with TLS: .*--tls/],
+      ];
+      for (const [endpoint, options, remedy] of cases) {
+        const put = (client: QuorateClient): Promise<unknown> => client.put({ key, value: key });
+        for (const call of [undefined, put]) {
+          // A client that retried until its deadline would exceed the timeout of this test.
+          const { message, outcome } = await ask(endpoint, options, call);
+          expect(message).to.match(remedy);
+          expect(outcome).to.equal('notApplied');
+        }
       }
-    }
-  });
+    },
+  );
 
   it('keeps trying other nodes when only one has a wrong certificate', () => {
     const [code, outcome] = ['KV_UNAVAILABLE', 'notApplied'] as const;

@@ -1,4 +1,5 @@
 import { expect } from 'chai';
+import { itAtFullSize } from '../support/cases.js';
 import { shardId, withShardCluster, type ShardCluster, type ShardNode } from './shard-cluster.js';
 
 /** Leadership transfers are at least three seconds apart, so this duration allows two attempts. */
@@ -84,22 +85,25 @@ describe('a shard with replicas on nearly full disks', () => {
         expect(await cluster.read()).to.deep.equal(cluster.written);
       }));
 
-  it('D231: refuses a snapshot and keeps its data, and gets no other offer until it has room', () =>
-    withShardCluster({}, async (cluster) => {
-      const follower = await stopFollowerBehindLog(cluster);
-      cluster.fullDisks.add(follower.id);
-      await follower.start();
-      const countOffers = (): number | undefined =>
-        cluster.leader?.shard?.group.getStats()['snapshotsSent'];
-      await cluster.tick(100);
-      const offers = countOffers();
-      await cluster.tick(handOverTicks);
-      expect(countOffers()).to.equal(offers).and.to.be.above(0);
-      expect(countInstalls(follower)).to.equal(0);
-      expect(follower.shard?.group.isRestoring).to.equal(false);
-      cluster.fullDisks.clear();
-      await cluster.until('it is installed', () => countInstalls(follower) === 1);
-    }));
+  itAtFullSize(
+    'D231: refuses a snapshot and keeps its data, and gets no other offer until it has room',
+    () =>
+      withShardCluster({}, async (cluster) => {
+        const follower = await stopFollowerBehindLog(cluster);
+        cluster.fullDisks.add(follower.id);
+        await follower.start();
+        const countOffers = (): number | undefined =>
+          cluster.leader?.shard?.group.getStats()['snapshotsSent'];
+        await cluster.tick(100);
+        const offers = countOffers();
+        await cluster.tick(handOverTicks);
+        expect(countOffers()).to.equal(offers).and.to.be.above(0);
+        expect(countInstalls(follower)).to.equal(0);
+        expect(follower.shard?.group.isRestoring).to.equal(false);
+        cluster.fullDisks.clear();
+        await cluster.until('it is installed', () => countInstalls(follower) === 1);
+      }),
+  );
 
   it('D231: abandons a snapshot that fills the disk, and deletes the partial copy', () =>
     withShardCluster({}, async (cluster) => {

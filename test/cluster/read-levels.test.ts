@@ -4,6 +4,7 @@ import { nodeId } from '../../raft/index.js';
 import { Call } from '../../src/shard/base/call.js';
 import type { ReadLevel, ReadResult } from '../../src/shard/shard.js';
 import { bytes, put, text, write } from '../shard/support/command-texts.js';
+import { cases } from '../support/cases.js';
 import { SessionPlay, type Step } from './session-play.js';
 import { withShardCluster, type ShardCluster, type ShardNode } from './shard-cluster.js';
 import { tickMs } from '../group/cluster.js';
@@ -98,7 +99,7 @@ describe('reads from lagging replicas', function () {
           expect(play.violations).to.deep.equal([]);
         }),
       ),
-      { numRuns: 25, endOnFailure: true },
+      { numRuns: cases(25), endOnFailure: true },
     ));
 
   for (const level of ['stale', 'atLeast'] as const) {

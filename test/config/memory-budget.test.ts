@@ -7,6 +7,7 @@ import {
   resolveInstanceCount,
   type Resources,
 } from '../../src/config/resources.js';
+import { cases } from '../support/cases.js';
 
 const required = { clusterId: 'c', dataDirectory: 'd', join: 'q0' };
 const machine: Resources = { cores: 64, memoryMib: 16_384 };
@@ -38,7 +39,7 @@ describe('--memory-mib', () => {
   });
 
   it('has room for all caches and buffers at once, from 1 GiB', () => {
-    for (let memoryMib = 1024; memoryMib < 100_000; memoryMib += 97)
+    for (let memoryMib = 1024; memoryMib < cases(100_000); memoryMib += 97)
       for (const engineMemoryMib of [undefined, 'auto', 64]) {
         const config = load(machine, { memoryMib, engineMemoryMib });
         // The minimum already includes 64 MiB of buffers.

@@ -8,6 +8,7 @@ import { requestBytesMax } from '../../src/dashboard/http-body.js';
 import { unsharedRequestsMax } from '../../src/dashboard/request-limit.js';
 import { emptyTopology } from '../../src/meta/topology/topology.js';
 import { rightsOf, TestControl, tokenOf } from '../auth/sample-permissions.js';
+import { itAtFullSize } from '../support/cases.js';
 import { base64, type Headers } from '../support/dashboard-client.js';
 import { withFakeNode, type FakeNode } from './fake-node.js';
 
@@ -219,7 +220,7 @@ describe('the guards of the dashboard', () => {
       );
     }));
 
-  it('limit the open requests, and disconnect those that stall', () =>
+  itAtFullSize('limit the open requests, and disconnect those that stall', () =>
     withFakeNode({ mode: 'full' }, async (node, page) => {
       const sockets: Socket[] = [];
       while (sockets.length < openRequestsMax) sockets.push(await beginPost(node, '{}'));
@@ -227,7 +228,8 @@ describe('the guards of the dashboard', () => {
       node.clock.jump(requestMsMax);
       await Promise.all(sockets.map((socket) => once(socket.resume(), 'close')));
       expect(await page.outcome('GET api/overview')).to.equal('ok');
-    }));
+    }),
+  );
 
   it('limit the actions in progress, but not a resent one, previews, key reads or pages', () =>
     withFakeNode({ mode: 'full' }, async (node, page) => {

@@ -3,6 +3,7 @@ import { KiB } from '../../src/runtime/bytes.js';
 import { catchUpStallTimeoutMs, type CatchUpPhase } from '../../src/group/catch-ups.js';
 import { hashPollTimeoutMs } from '../../src/group/state-hashes.js';
 import { timeSliceMs } from '../../src/runtime/time-slice.js';
+import { itAtFullSize } from '../support/cases.js';
 import { delayScans, longestStall, SlowEngine } from '../support/slow-engine.js';
 import { propose, withCluster, type Cluster, type ClusterNode } from './cluster.js';
 
@@ -134,7 +135,7 @@ describe('a replica on a slow disk', () => {
     ['sends', [0, 1]],
     ['installs', [2]],
   ] as const)
-    it(`R48: yields to the event loop while it ${work} a snapshot`, () =>
+    itAtFullSize(`R48: yields to the event loop while it ${work} a snapshot`, () =>
       withCluster({}, async (cluster) => {
         const engines = await slowNodes(cluster);
         for (const at of slow) Object.assign(engines[at] ?? {}, { blockMs: 20 });
@@ -150,7 +151,8 @@ describe('a replica on a slow disk', () => {
         expect(follower.group().getStats()['snapshotsInstalled']).to.equal(1);
         // An install ends with two writes and a read, without yielding between them.
         expect(stallMs).to.be.at.most(3 * 20);
-      }));
+      }),
+    );
 
   it('D82: applies nothing until the scan of an outgoing snapshot is open', () =>
     withCluster(compacting, async (cluster) => {

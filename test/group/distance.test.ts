@@ -2,6 +2,7 @@
 import { expect } from 'chai';
 import { replicaId } from '../../raft/index.js';
 import { KiB } from '../../src/runtime/bytes.js';
+import { itAtFullSize } from '../support/cases.js';
 import { Cluster, propose, quickRaft, readIndex } from './cluster.js';
 
 /** The round trips by the sum of the two node ids: 10 ms for 1 and 2, 150 ms for 1 and 3, and 40 ms for 2 and 3. */
@@ -55,7 +56,7 @@ describe('a group whose zones are 10, 40 and 150 ms apart', function () {
       expect(await measureMs(readIndex(cluster.node(node)))).to.equal(nearestMs);
     });
 
-  it('holds no election while it is idle, quiet or loaded', async () => {
+  itAtFullSize('holds no election while it is idle, quiet or loaded', async () => {
     await elect(1);
     const { term } = cluster.node(1).group();
     await pass(8000);
@@ -64,15 +65,18 @@ describe('a group whose zones are 10, 40 and 150 ms apart', function () {
     expect(cluster.nodes.map((node) => node.group().term)).to.eql([term, term, term]);
   });
 
-  it('sends a full window of its log in each round trip to a follower that catches up', async () => {
-    const windows = 8;
-    await elect(1);
-    const [leader, far] = [cluster.node(1), cluster.node(3)];
-    cluster.network.setNode(far.id, false);
-    await cluster.writeMany('entry', windows * 16, quickRaft.inflightBytesMax / 16);
-    cluster.network.setNode(far.id, true);
-    const ms = await pass(10_000, () => far.group().appliedIndex === leader.group().appliedIndex);
-    // The wait for a heartbeat, its reply and the probe take up to three further round trips.
-    expect(ms).to.be.at.most((windows + 3) * 150);
-  });
+  itAtFullSize(
+    'sends a full window of its log in each round trip to a follower that catches up',
+    async () => {
+      const windows = 8;
+      await elect(1);
+      const [leader, far] = [cluster.node(1), cluster.node(3)];
+      cluster.network.setNode(far.id, false);
+      await cluster.writeMany('entry', windows * 16, quickRaft.inflightBytesMax / 16);
+      cluster.network.setNode(far.id, true);
+      const ms = await pass(10_000, () => far.group().appliedIndex === leader.group().appliedIndex);
+      // The wait for a heartbeat, its reply and the probe take up to three further round trips.
+      expect(ms).to.be.at.most((windows + 3) * 150);
+    },
+  );
 });

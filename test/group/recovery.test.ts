@@ -7,6 +7,7 @@ import {
   replicaPrefix,
 } from '../../storage/index.js';
 import { randomFrom, SimulatedDisk } from '../storage/raft-log/simulated-disk.js';
+import { cases } from '../support/cases.js';
 import { propose, readIndex, withCluster, type Cluster, type ClusterNode } from './cluster.js';
 
 const prefixOf = (node: ClusterNode): Uint8Array => replicaPrefix(groupId(1), replicaId(node.id));
@@ -45,7 +46,7 @@ describe('a Raft replica that restarts', () => {
   it('R02: has every acknowledged write after repeated power cuts of all nodes', () =>
     withCluster({}, async (cluster) => {
       const acknowledged: string[] = [];
-      for (let round = 0; round < 15; round++) {
+      for (let round = 0; round < cases(15); round++) {
         acknowledged.push(...(await cluster.writeMany(`${round}-`, 5, 300)));
         const leader = await cluster.leader();
         // More writes are in progress when the power fails.

@@ -8,6 +8,7 @@ import { unavailableError } from '../../src/runtime/errors.js';
 import { toSlotOrPin } from '../../src/slots/slot.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { rightsOf, TestControl, tokenOf } from '../auth/sample-permissions.js';
+import { itAtFullSize } from '../support/cases.js';
 import { LockNode, LockWorld, type SentCall } from './lock-world.js';
 
 const name = 'jobs';
@@ -425,7 +426,7 @@ describe('the lock service', () => {
     expect(world.requests).to.deep.equal([]);
   });
 
-  it('D380: refuses waiters beyond its limit, and still serves the holder', async () => {
+  itAtFullSize('D380: refuses waiters beyond its limit, and still serves the holder', async () => {
     const fence = (await a.call(rpc.lock, first)).reply?.fence ?? 0;
     for (let n = 0; n < lockWaitersMax; n++)
       a.send(rpc.getLeader, { name: `vacant ${n % 4}`, knownFence: 0 });

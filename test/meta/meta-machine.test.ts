@@ -9,6 +9,7 @@ import {
 } from '../../src/meta/meta-machine.js';
 import { diffTopologyRecords } from '../../src/meta/topology/storage-format.js';
 import { emptyTopology } from '../../src/meta/topology/topology.js';
+import { itAtFullSize } from '../support/cases.js';
 import { hashReplica } from '../support/replica-hash.js';
 import { clusterOf, firstNodes, initOf, joinOf, reasonOf } from './clusters.js';
 
@@ -172,7 +173,7 @@ describe('state machine of the metadata group', () => {
     expect(new Set(hashes).size).to.equal(1);
   });
 
-  it('R42: loads its topology after a restart at any point of its history', async () => {
+  itAtFullSize('R42: loads its topology after a restart at any point of its history', async () => {
     const engine = new MemoryEngine();
     const machine = await open(engine);
     for (const command of history) {

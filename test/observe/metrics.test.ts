@@ -4,6 +4,7 @@ import { LoopDelayMeter } from '../../src/observe/loop-delay.js';
 import { Meters } from '../../src/observe/meters.js';
 import { Metrics, type MetricsSource, type ShardSample } from '../../src/observe/metrics.js';
 import { emptyHistorySample } from '../../src/observe/history-metrics.js';
+import { itAtFullSize } from '../support/cases.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { parseMetrics, valueOf, type Family } from '../support/prometheus-text.js';
 
@@ -173,7 +174,7 @@ describe('the Prometheus metrics of a node', () => {
         ).to.deep.equal([]);
     }));
 
-  it('stay within 20 series per shard with 1,000 shards', () =>
+  itAtFullSize('stay within 20 series per shard with 1,000 shards', () =>
     withMetrics(async (fixture) => {
       const count = (families: ReadonlyMap<string, Family>, withShard: boolean): number =>
         filterQuorateMetrics(families)
@@ -184,5 +185,6 @@ describe('the Prometheus metrics of a node', () => {
       const families = await fixture.scrape();
       expect(count(families, true)).to.be.within(10_000, 20_000);
       expect(count(families, false)).to.equal(rest);
-    }));
+    }),
+  );
 });

@@ -2,6 +2,7 @@ import { getHeapSpaceStatistics } from 'node:v8';
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { TransientMap, TransientSet } from '../../src/runtime/transient-map.js';
+import { cases } from '../support/cases.js';
 import { collectGarbage } from '../support/garbage-collection.js';
 
 type AnyMap<V> = Map<number, V> | TransientMap<number, V>;
@@ -57,7 +58,8 @@ describe('TransientMap', () => {
     expect([seen, map.size]).to.deep.equal([[0, 1, 2, 3], 0]);
   });
 
-  for (const how of ['delete', 'clear', 'delete in a loop'] as const)
+  const removals = ['delete', 'clear', 'delete in a loop'] as const;
+  for (const how of removals.slice(0, cases(removals.length)))
     it(`lets entries die young after ${how}, although it is old itself`, () => {
       const [rounds, entries, entryBytesMin] = [50, 20, 4000];
       const map: AnyMap<readonly number[]> = new TransientMap();

@@ -7,6 +7,7 @@ import { lingerMsMax } from '../../src/shard/writes/linger-policy.js';
 import type { Shard } from '../../src/shard/shard.js';
 import { pageMsMax } from '../../src/shard/reads/shard-scans.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
+import { itAtFullSize } from '../support/cases.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { longestStall, SlowEngine } from '../support/slow-engine.js';
 import { bytes, put, text, write } from './support/command-texts.js';
@@ -166,35 +167,38 @@ describe('many jobs that become ready together', () => {
     expect(stallMs).to.be.within(1, 32);
   });
 
-  it('R48: share one time slice per tick if they are retried after a conflict', async () => {
-    const { served, engine } = await slowShard();
-    engine.blockMs = 0;
-    // These writes are logged before the jobs' commits, but applied only after the jobs have read.
-    served.group.atOnce = false;
-    served.write(...keys.map((key) => write(put(key, 'new'))));
-    await served.pass(lingerMsMax);
-    const seen: string[] = [];
-    const jobs = keys.map((key) => {
-      const execute: Job<void>['execute'] = (keyspace) => {
-        served.clock.stall(1);
-        const value = keyspace.get(bytes(key));
-        if (Buffer.isBuffer(value)) seen.push(text(value));
-        keyspace.set(bytes(key), Buffer.from('job'));
-        return Promise.resolve();
-      };
-      return served.shard.execute({ keys: [bytes(key)], execute }, new Call());
-    });
-    await served.until('the first attempts', () => seen.length === keys.length);
-    const stallMs = await longestStall(served.clock, async () => {
-      served.group.atOnce = true;
-      await served.group.applyWaiting();
-      await served.until('the retries', () => seen.length === 2 * keys.length);
-    });
-    await served.pass(lingerMsMax);
-    await Promise.all(jobs);
-    expect(seen).to.deep.equal([...keys.map(() => 'v'), ...keys.map(() => 'new')]);
-    expect(stallMs).to.be.at.most(stallMsMax);
-  });
+  itAtFullSize(
+    'R48: share one time slice per tick if they are retried after a conflict',
+    async () => {
+      const { served, engine } = await slowShard();
+      engine.blockMs = 0;
+      // These writes are logged before the jobs' commits, but applied only after the jobs have read.
+      served.group.atOnce = false;
+      served.write(...keys.map((key) => write(put(key, 'new'))));
+      await served.pass(lingerMsMax);
+      const seen: string[] = [];
+      const jobs = keys.map((key) => {
+        const execute: Job<void>['execute'] = (keyspace) => {
+          served.clock.stall(1);
+          const value = keyspace.get(bytes(key));
+          if (Buffer.isBuffer(value)) seen.push(text(value));
+          keyspace.set(bytes(key), Buffer.from('job'));
+          return Promise.resolve();
+        };
+        return served.shard.execute({ keys: [bytes(key)], execute }, new Call());
+      });
+      await served.until('the first attempts', () => seen.length === keys.length);
+      const stallMs = await longestStall(served.clock, async () => {
+        served.group.atOnce = true;
+        await served.group.applyWaiting();
+        await served.until('the retries', () => seen.length === 2 * keys.length);
+      });
+      await served.pass(lingerMsMax);
+      await Promise.all(jobs);
+      expect(seen).to.deep.equal([...keys.map(() => 'v'), ...keys.map(() => 'new')]);
+      expect(stallMs).to.be.at.most(stallMsMax);
+    },
+  );
 
   it('let a writer pass a backlog of reads, and skip the reads whose callers have given up', async () => {
     const { served } = await slowShard();

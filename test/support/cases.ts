@@ -1,9 +1,9 @@
 /**
- * The number of cases that a test runs: `full`, or a tenth of it under `npm test`. CI runs all of them,
- * with `npm test -- --all-cases`.
+ * The number of cases that a test runs: `full`, or `small` under `npm test`. CI runs all of them, with
+ * `npm test -- --all-cases`.
  */
-export function cases(full: number): number {
-  return isFullSize ? full : Math.ceil(full / 10);
+export function cases(full: number, small: number = Math.ceil(full / 10)): number {
+  return isFullSize ? full : small;
 }
 
 /**
@@ -16,6 +16,6 @@ export const isFullSize: boolean = process.env['TEST_CASES'] !== 'tenth';
  * Defines a test that `npm test` leaves to CI. It is for a slow test that cannot run with fewer
  * cases, for example because it must reach a fixed limit of the product.
  */
-export function itAtFullSize(title: string, test: Mocha.AsyncFunc | Mocha.Func): void {
+export function itAtFullSize(title: string, test: (this: Mocha.Context) => unknown): void {
   if (isFullSize) it(title, test);
 }

@@ -5,6 +5,7 @@ import {
   checkStrictSerializable,
   type TxnStep,
 } from '../../src/testing/history/strict-serializability.js';
+import { itAtFullSize } from '../support/cases.js';
 
 const append = (key: string, element: number): TxnStep => ['append', key, element];
 const read = (key: string, ...list: readonly number[]): TxnStep => ['read', key, list];
@@ -134,11 +135,17 @@ describe('the checker of strict serializability', () => {
     );
   });
 
-  it('finds one stale read after 20,000 transactions, and names only the two involved', () => {
-    const history = Array.from({ length: 20_000 }, (_, n) =>
-      txn([append(`k${n}`, 1)], [2 * n, 2 * n + 1]),
-    );
-    const { details } = checkStrictSerializable([...history, txn([read('k0')], [50_000, 50_001])]);
-    expect(details.filter((line) => line.includes('client'))).to.have.length(2);
-  });
+  itAtFullSize(
+    'finds one stale read after 20,000 transactions, and names only the two involved',
+    () => {
+      const history = Array.from({ length: 20_000 }, (_, n) =>
+        txn([append(`k${n}`, 1)], [2 * n, 2 * n + 1]),
+      );
+      const { details } = checkStrictSerializable([
+        ...history,
+        txn([read('k0')], [50_000, 50_001]),
+      ]);
+      expect(details.filter((line) => line.includes('client'))).to.have.length(2);
+    },
+  );
 });

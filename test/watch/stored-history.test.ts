@@ -4,7 +4,7 @@ import fc from 'fast-check';
 import type { KeyWatchRequest } from '../../proto/messages.js';
 import { KiB, MiB } from '../../src/runtime/bytes.js';
 import { ReadTurns } from '../../src/shard/history/stored/read-turns.js';
-import { cases } from '../support/cases.js';
+import { cases, itAtFullSize } from '../support/cases.js';
 import type { FakeDisk } from './fake-disk.js';
 import { FakeCluster, migrate, RecordingSink, type FakeShard } from './fake-shards.js';
 
@@ -109,23 +109,26 @@ describe('the watch history on disk', () => {
     });
   }
 
-  it('H1: serves a watch that was away for an hour, and reports the gap after the age of the rule', async () => {
-    const first = await leave('k');
-    const puts = Array.from({ length: 60 }, (_, n) => `k=${n}`);
-    for (const put of puts) {
-      shard.commit(put);
-      await passTime(minuteMs);
-    }
-    const second = await leave('k');
-    shard.commit('k=last');
-    await cluster.reboot();
-    expect(await resume([first])).to.deep.equal([`${puts.join(' ')} k=last`]);
-    await passTime(119 * minuteMs);
-    await cluster.reboot();
-    expect(await resume([first, second])).to.deep.equal(['KV_COMPACTED', 'k=last']);
-    expect(disk.listPairs('wr')).to.have.length(1);
-    expect(disk.warnings).to.deep.equal([]);
-  });
+  itAtFullSize(
+    'H1: serves a watch that was away for an hour, and reports the gap after the age of the rule',
+    async () => {
+      const first = await leave('k');
+      const puts = Array.from({ length: 60 }, (_, n) => `k=${n}`);
+      for (const put of puts) {
+        shard.commit(put);
+        await passTime(minuteMs);
+      }
+      const second = await leave('k');
+      shard.commit('k=last');
+      await cluster.reboot();
+      expect(await resume([first])).to.deep.equal([`${puts.join(' ')} k=last`]);
+      await passTime(119 * minuteMs);
+      await cluster.reboot();
+      expect(await resume([first, second])).to.deep.equal(['KV_COMPACTED', 'k=last']);
+      expect(disk.listPairs('wr')).to.have.length(1);
+      expect(disk.warnings).to.deep.equal([]);
+    },
+  );
 
   it('at the size limit deletes the oldest records of all shards, and keeps the recent ones of a quiet shard', async () => {
     start('=2h,0.1');
@@ -302,7 +305,7 @@ describe('the watch history on disk', () => {
     ]);
   });
 
-  it('H3: serves 1,500 watches of different keys with two reads', async () => {
+  itAtFullSize('H3: serves 1,500 watches of different keys with two reads', async () => {
     const requests: Request[] = Array.from({ length: 1500 }, (_, n) => ({
       key: Buffer.from(`${n}/`),
     }));
@@ -347,21 +350,24 @@ describe('the watch history on disk', () => {
   });
 
   for (const fitsBudget of [true, false])
-    it(`D415: a stalled watcher reads four pages, and ${fitsBudget ? 'keeps them within' : 'drops them beyond'} the budget`, async () => {
-      const shards = [shard, ...Array.from({ length: 7 }, () => cluster.addShard())];
-      const request = await leave();
-      for (shard of shards) commitLarge('b', 40, 3);
-      await cluster.reboot();
-      if (!fitsBudget) cluster.limits.unreadWatchBytesMax = 512 * KiB;
-      const sink = cluster.open(3, request);
-      sink.room = 2;
-      await cluster.run(6000);
-      expect(disk.retention.takeSample().reads).to.equal(4);
-      sink.resume();
-      await cluster.run();
-      expect(sink.events).to.have.length(24);
-      expect(disk.retention.takeSample().reads).to.equal(fitsBudget ? 8 : 12);
-    });
+    itAtFullSize(
+      `D415: a stalled watcher reads four pages, and ${fitsBudget ? 'keeps them within' : 'drops them beyond'} the budget`,
+      async () => {
+        const shards = [shard, ...Array.from({ length: 7 }, () => cluster.addShard())];
+        const request = await leave();
+        for (shard of shards) commitLarge('b', 40, 3);
+        await cluster.reboot();
+        if (!fitsBudget) cluster.limits.unreadWatchBytesMax = 512 * KiB;
+        const sink = cluster.open(3, request);
+        sink.room = 2;
+        await cluster.run(6000);
+        expect(disk.retention.takeSample().reads).to.equal(4);
+        sink.resume();
+        await cluster.run();
+        expect(sink.events).to.have.length(24);
+        expect(disk.retention.takeSample().reads).to.equal(fitsBudget ? 8 : 12);
+      },
+    );
 
   it('D415: tracks that wait for a handover leave a permit for its source', async () => {
     const targets = [shard, ...Array.from({ length: 6 }, () => cluster.addShard())].reverse();
@@ -439,20 +445,23 @@ describe('the watch history on disk', () => {
     expect(sizes).to.deep.equal([4, 0.5, 1]);
   });
 
-  it('does not ask the node of the previous page first once that node has failed', async () => {
-    const request = await leave();
-    commitLarge('b', 60, 10);
-    await cluster.reboot();
-    const sinks = [cluster.open(3, request), cluster.open(3, request)];
-    for (const sink of sinks) sink.room = 2;
-    await cluster.run();
-    shard.replicas[0].state = 'cutOff';
-    for (const [n, sink] of sinks.entries()) {
-      sink.resume();
-      await cluster.run(n === 0 ? 2500 : 0);
-      expect(sink.events).to.have.length(10);
-    }
-  });
+  itAtFullSize(
+    'does not ask the node of the previous page first once that node has failed',
+    async () => {
+      const request = await leave();
+      commitLarge('b', 60, 10);
+      await cluster.reboot();
+      const sinks = [cluster.open(3, request), cluster.open(3, request)];
+      for (const sink of sinks) sink.room = 2;
+      await cluster.run();
+      shard.replicas[0].state = 'cutOff';
+      for (const [n, sink] of sinks.entries()) {
+        sink.resume();
+        await cluster.run(n === 0 ? 2500 : 0);
+        expect(sink.events).to.have.length(10);
+      }
+    },
+  );
 
   describe('when only an absent replica has the events', () => {
     let requests: readonly Request[];
@@ -479,15 +488,18 @@ describe('the watch history on disk', () => {
       ]);
     });
 
-    it('D390: waits even if the answering node keeps no history for lack of space', async () => {
-      disk.freeBytes = 0;
-      await passTime(1000);
-      const sinks = requests.map((request) => cluster.open(1, request));
-      await cluster.run(15_000);
-      target.setState('current');
-      await cluster.run(5000);
-      for (const { events } of sinks) expect(events).to.deep.equal(['k=1']);
-    });
+    itAtFullSize(
+      'D390: waits even if the answering node keeps no history for lack of space',
+      async () => {
+        disk.freeBytes = 0;
+        await passTime(1000);
+        const sinks = requests.map((request) => cluster.open(1, request));
+        await cluster.run(15_000);
+        target.setState('current');
+        await cluster.run(5000);
+        for (const { events } of sinks) expect(events).to.deep.equal(['k=1']);
+      },
+    );
 
     it('D390: does not wait if no rule contains the watch', async () => {
       await cluster.reboot({ rules: 'other=2h,1' });
@@ -497,14 +509,20 @@ describe('the watch history on disk', () => {
       for (const { error } of sinks) expect(error?.code).to.equal('KV_COMPACTED');
     });
 
-    it('reports the gap after 30 s, and sooner to a watcher that prefers a reset', async () => {
-      const cache = Object.assign(new RecordingSink(), { prefersReset: true });
-      cluster.services[2]?.open({ key: Buffer.of(), prefix: true, ...requests[0] }, cache);
-      const sinks = requests.map((request) => cluster.open(3, request));
-      await cluster.run(5000);
-      expect(cache.error?.code).to.equal('KV_COMPACTED');
-      await cluster.run(40_000);
-      expect(sinks.map(({ error }) => error?.code)).to.deep.equal(['KV_COMPACTED', 'KV_COMPACTED']);
-    });
+    itAtFullSize(
+      'reports the gap after 30 s, and sooner to a watcher that prefers a reset',
+      async () => {
+        const cache = Object.assign(new RecordingSink(), { prefersReset: true });
+        cluster.services[2]?.open({ key: Buffer.of(), prefix: true, ...requests[0] }, cache);
+        const sinks = requests.map((request) => cluster.open(3, request));
+        await cluster.run(5000);
+        expect(cache.error?.code).to.equal('KV_COMPACTED');
+        await cluster.run(40_000);
+        expect(sinks.map(({ error }) => error?.code)).to.deep.equal([
+          'KV_COMPACTED',
+          'KV_COMPACTED',
+        ]);
+      },
+    );
   });
 });

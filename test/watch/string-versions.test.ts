@@ -27,7 +27,7 @@ import { bytes, text } from '../shard/support/command-texts.js';
 import { carryOf, pinAt, sayOfPin } from '../shard/support/pinning.js';
 import { Replica, WholeShard } from '../shard/support/replica.js';
 import { ServedShard } from '../shard/support/served-shard.js';
-import { cases } from '../support/cases.js';
+import { cases, itAtFullSize } from '../support/cases.js';
 import type { RedisClient } from '../support/redis-client.js';
 
 describe('the events of an expanded string', function () {
@@ -164,7 +164,7 @@ describe('the events of an expanded string', function () {
           `MULTI; APPEND k x; DEL k; SETRANGE k ${offset} x; EXEC`,
         ),
       );
-    const commands = [...fc.sample(command, { numRuns: 60, seed: 1 }), 'DEL k'];
+    const commands = [...fc.sample(command, { numRuns: cases(60), seed: 1 }), 'DEL k'];
     expect(await watchLate(commands, collectChunks)).to.deep.equal(commands.map(() => true));
   });
 
@@ -261,24 +261,30 @@ describe('the events of an expanded string', function () {
       }
     });
 
-  it('D435: cost a few bytes for a SETBIT, and one read for a watcher that is 400 behind', async () => {
-    const after = served.shard.history.lastIndex;
-    for (let n = 0; n < 400; n++) await client.ask(`SETBIT k ${8 * n + 1} 1`);
-    const versions = new StringVersions(sources, MiB);
-    const events = listEvents(after);
-    for (const [n, event] of events.entries()) {
-      expect(event.kv?.value.length).to.be.below(64);
-      const value = `${'@'.repeat(n + 1).padEnd(100_000, '\0')}z`;
-      expect((await readValue(versions, event)) === value).to.equal(true);
-    }
-    expect([events.length, reads]).to.deep.equal([400, 1]);
-  });
+  itAtFullSize(
+    'D435: cost a few bytes for a SETBIT, and one read for a watcher that is 400 behind',
+    async () => {
+      const after = served.shard.history.lastIndex;
+      for (let n = 0; n < 400; n++) await client.ask(`SETBIT k ${8 * n + 1} 1`);
+      const versions = new StringVersions(sources, MiB);
+      const events = listEvents(after);
+      for (const [n, event] of events.entries()) {
+        expect(event.kv?.value.length).to.be.below(64);
+        const value = `${'@'.repeat(n + 1).padEnd(100_000, '\0')}z`;
+        expect((await readValue(versions, event)) === value).to.equal(true);
+      }
+      expect([events.length, reads]).to.deep.equal([400, 1]);
+    },
+  );
 
-  it('D435: keep their values across a commit that sets bits in hundreds of chunks', async () => {
-    const bits = Array.from({ length: 900 }, (_, n) => `SETBIT k ${8 * 4000 * n + 1} 1`);
-    const results = await watchLate(['APPEND k x', `MULTI; ${bits.join('; ')}; EXEC`]);
-    expect(results).to.deep.equal([true, true]);
-  });
+  itAtFullSize(
+    'D435: keep their values across a commit that sets bits in hundreds of chunks',
+    async () => {
+      const bits = Array.from({ length: 900 }, (_, n) => `SETBIT k ${8 * 4000 * n + 1} 1`);
+      const results = await watchLate(['APPEND k x', `MULTI; ${bits.join('; ')}; EXEC`]);
+      expect(results).to.deep.equal([true, true]);
+    },
+  );
 
   it('keep their deltas out of the value record', async () => {
     await client.ask(`SETRANGE k 0 ${'v'.repeat(5000)}`);
@@ -287,11 +293,14 @@ describe('the events of an expanded string', function () {
     expect((await machine.engine.getMany([key]))[0]?.length).to.be.below(metadataBytes + 32);
   });
 
-  it('D435: are reported as lost before a change that is too large for a delta', async () => {
-    const large = `SETRANGE k 0 ${'v'.repeat(3 * MiB)}`;
-    const results = await watchLate(['SETBIT k 1 1', large, 'APPEND k x']);
-    expect(results).to.deep.equal(['lost', true, true]);
-  });
+  itAtFullSize(
+    'D435: are reported as lost before a change that is too large for a delta',
+    async () => {
+      const large = `SETRANGE k 0 ${'v'.repeat(3 * MiB)}`;
+      const results = await watchLate(['SETBIT k 1 1', large, 'APPEND k x']);
+      expect(results).to.deep.equal(['lost', true, true]);
+    },
+  );
 
   it('D435: are reported as lost if the history lacks the later changes', async () => {
     const { history } = served.shard;
@@ -319,17 +328,24 @@ describe('the events of an expanded string', function () {
   });
 
   for (const removal of ['DEL k', 'SET k short', 'RENAME k {k}2'])
-    it(`D436: of a string over 4 MiB keep their values briefly after ${removal}`, async () => {
-      const commands = [`SETRANGE k ${4 * MiB} x`, 'SETRANGE k 0 two', removal];
-      expect(await watchLate(commands, () => served.pass(1000))).to.deep.equal([true, true, true]);
-    });
+    itAtFullSize(
+      `D436: of a string over 4 MiB keep their values briefly after ${removal}`,
+      async () => {
+        const commands = [`SETRANGE k ${4 * MiB} x`, 'SETRANGE k 0 two', removal];
+        expect(await watchLate(commands, () => served.pass(1000))).to.deep.equal([
+          true,
+          true,
+          true,
+        ]);
+      },
+    );
 
   it('D436: of a string over 4 MiB are reported as lost once its chunks have been collected', async () => {
     const commands = [`SETRANGE k ${4 * MiB} x`, 'DEL k'];
     expect(await watchLate(commands, collectChunks)).to.deep.equal(['lost', true]);
   });
 
-  it('include final values of at most 4 MiB in one log entry', async () => {
+  itAtFullSize('include final values of at most 4 MiB in one log entry', async () => {
     const keys = [1, 2, 3, 4, 5, 6].map((n) => `{k}${n}`);
     for (const key of keys) await client.ask(`SETBIT ${key} ${8 * MiB - 1} 1`);
     const { history } = served.shard;

@@ -5,6 +5,7 @@ import { getDatabaseSlot } from '../../src/slots/databases.js';
 import { slotOf, toSlotOrPin } from '../../src/slots/slot.js';
 import { encodeWatchReply } from '../../src/watch/key-events.js';
 import { keyWatchersMax } from '../../src/watch/watch-service.js';
+import { itAtFullSize } from '../support/cases.js';
 import { FakeCluster, migrate, type FakeShard, type RecordingSink } from './fake-shards.js';
 
 const bytes = (text: string): Buffer => Buffer.from(text);
@@ -321,21 +322,24 @@ for (const [node, place] of [
         expect((await open({ key: bytes('k'), resumeToken })).events).to.have.length(count);
     });
 
-    it('W4: a stalled watcher gets no reply and delays nobody, and then catches up', async () => {
-      const [stalled, other] = [await open(), await open()];
-      stalled.room = 1;
-      for (let n = 0; n < 30; n++) {
-        (n % 3 === 0 ? a : b).commit(large(`k${n}`, 30));
+    itAtFullSize(
+      'W4: a stalled watcher gets no reply and delays nobody, and then catches up',
+      async () => {
+        const [stalled, other] = [await open(), await open()];
+        stalled.room = 1;
+        for (let n = 0; n < 30; n++) {
+          (n % 3 === 0 ? a : b).commit(large(`k${n}`, 30));
+          await cluster.run();
+        }
+        await cluster.run(5000);
+        expect([stalled.replies.length, other.events.length]).to.deep.equal([2, 30]);
+        stalled.resume();
         await cluster.run();
-      }
-      await cluster.run(5000);
-      expect([stalled.replies.length, other.events.length]).to.deep.equal([2, 30]);
-      stalled.resume();
-      await cluster.run();
-      a.commit('last=1');
-      await cluster.run();
-      expect(stalled.events).to.have.members(other.events);
-    });
+        a.commit('last=1');
+        await cluster.run();
+        expect(stalled.events).to.have.members(other.events);
+      },
+    );
 
     it('sends a heartbeat every 5 s, whose token is past the events of other keys', async () => {
       const sink = await open({ key: bytes('k') });
@@ -409,7 +413,7 @@ describe('the watches of a node', () => {
     expect(encoded[0]).not.to.equal(undefined);
   });
 
-  it('are limited to 10,000', async () => {
+  itAtFullSize('are limited to 10,000', async () => {
     const sinks = Array.from({ length: keyWatchersMax }, (_, n) =>
       cluster.open(3, { key: bytes(`k${n}/`) }),
     );

@@ -12,6 +12,7 @@ import { RunWriter, type SlotRecords } from '../../../src/backup/points/sorted-r
 import { surveyPoints } from '../../../src/backup/points/survey.js';
 import { UsageError } from '../../../src/runtime/command-errors.js';
 import { slotCount } from '../../../src/slots/slot.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { createStringRecord, encodeRecords } from '../support/fake-cut.js';
 import { MemoryStore } from '../support/memory-store.js';
 import { PointModel } from './point-model.js';
@@ -82,28 +83,31 @@ describe('the files of restore points', () => {
       await rejects(new RunWriter(store, 2).writeRun(parts), /out of order/);
   });
 
-  it('stores a change of every slot compactly, and lists the point without its slot states', async () => {
-    const slots = Array.from({ length: slotCount }, (_, slot) => {
-      const shardSum = Number.parseInt(hashBytes(String(slot)).slice(0, 12), 16);
-      return {
-        slot,
-        shard: 1,
-        epoch: 1,
-        change: 1e9 + (shardSum % 997),
-        keys: 6000 + (shardSum % 99),
-        shardSum,
+  itAtFullSize(
+    'stores a change of every slot compactly, and lists the point without its slot states',
+    async () => {
+      const slots = Array.from({ length: slotCount }, (_, slot) => {
+        const shardSum = Number.parseInt(hashBytes(String(slot)).slice(0, 12), 16);
+        return {
+          slot,
+          shard: 1,
+          epoch: 1,
+          change: 1e9 + (shardSum % 997),
+          keys: 6000 + (shardSum % 99),
+          shardSum,
+        };
+      });
+      await model.point({ slots });
+      expect(store.files.get(pointPath(2))?.length).to.be.below(12 * slotCount);
+      const writer = new RunWriter(store, 3);
+      await writer.writeRun(slots.map(({ slot }) => createPart(slot, `key${slot}`)));
+      expect((await writer.finish()).runs.flat().length).to.be.below(6);
+      const read = store.read.bind(store);
+      store.read = (path, part) => {
+        expect(part?.length).to.be.at.most(headerBytesMax);
+        return read(path, part);
       };
-    });
-    await model.point({ slots });
-    expect(store.files.get(pointPath(2))?.length).to.be.below(12 * slotCount);
-    const writer = new RunWriter(store, 3);
-    await writer.writeRun(slots.map(({ slot }) => createPart(slot, `key${slot}`)));
-    expect((await writer.finish()).runs.flat().length).to.be.below(6);
-    const read = store.read.bind(store);
-    store.read = (path, part) => {
-      expect(part?.length).to.be.at.most(headerBytesMax);
-      return read(path, part);
-    };
-    expect(await surveyPoints(model.repository)).to.have.length(2);
-  });
+      expect(await surveyPoints(model.repository)).to.have.length(2);
+    },
+  );
 });

@@ -11,6 +11,7 @@ import type { MergeOptions } from '../../../src/backup/points/merge-changes.js';
 import { Scratch, withScratch } from '../../../src/backup/points/scratch.js';
 import { verifyBackup } from '../../../src/backup/verify.js';
 import { MiB } from '../../../src/runtime/bytes.js';
+import { cases, itAtFullSize } from '../../support/cases.js';
 import { PointModel, readContent, type Content } from './point-model.js';
 
 function readPoint(
@@ -79,7 +80,7 @@ describe('merging restore points', () => {
         }
       },
     );
-    await fc.assert(property, { numRuns: 25 });
+    await fc.assert(property, { numRuns: cases(25) });
   }).timeout(600_000);
 
   it('D693: rejects a point in which a slot has another key count than was recorded', async () => {
@@ -104,7 +105,7 @@ describe('merging restore points', () => {
     );
   });
 
-  it('reuses its temporary space during hundreds of points', async () => {
+  itAtFullSize('reuses its temporary space during hundreds of points', async () => {
     const model = new PointModel();
     const base = await model.backup();
     for (let n = 0; n < 300; n++) await model.put(`k${n % 7}`, String(n)).point();

@@ -7,6 +7,7 @@ import { crossCheck } from '../../../src/backup/retention/cross-check.js';
 import { findPointDamage } from '../../../src/backup/retention/point-health.js';
 import { verifyPoints, type VerifiedPoints } from '../../../src/backup/retention/verify-points.js';
 import { scrubPeriodMs, scrubRepository } from '../../../src/backup/scrub.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { PointSite } from './point-site.js';
 
 const { signal } = new AbortController();
@@ -153,18 +154,23 @@ describe('checking restore points', function () {
     expect(await findPointDamage(repository)).to.equal(undefined);
   });
 
-  it('D715: finds a single missed write of any kind when it compares all slots', async () => {
-    for (const write of [
-      () => site.put('wide1', 'b'),
-      () => site.put('new', 'b'),
-      () => site.delete('wide1'),
-    ]) {
-      site = new PointSite();
-      const manifest = await missWrites(write);
-      expect((await verifyPoints(site.repository, manifest, 'backup')).problems).to.have.length(1);
-      expect(await site.restoreAll()).to.deep.equal([1, 3, 4]);
-    }
-  });
+  itAtFullSize(
+    'D715: finds a single missed write of any kind when it compares all slots',
+    async () => {
+      for (const write of [
+        () => site.put('wide1', 'b'),
+        () => site.put('new', 'b'),
+        () => site.delete('wide1'),
+      ]) {
+        site = new PointSite();
+        const manifest = await missWrites(write);
+        expect((await verifyPoints(site.repository, manifest, 'backup')).problems).to.have.length(
+          1,
+        );
+        expect(await site.restoreAll()).to.deep.equal([1, 3, 4]);
+      }
+    },
+  );
 
   it('fails the cross-check if it cannot record a mismatch, which verify still reports', async () => {
     const manifest = await missWrites(() => fill('b'));

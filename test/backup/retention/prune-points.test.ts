@@ -7,6 +7,7 @@ import { manifestPath } from '../../../src/backup/repository.js';
 import { findPointDamage } from '../../../src/backup/retention/point-health.js';
 import { dayMs } from '../../../src/backup/retention/policy.js';
 import { verifyPoints } from '../../../src/backup/retention/verify-points.js';
+import { cases, itAtFullSize } from '../../support/cases.js';
 import { MemoryStore } from '../support/memory-store.js';
 import { PointSite } from './point-site.js';
 
@@ -47,31 +48,34 @@ describe('pruning restore points', function () {
     expect(await site.restoreAll()).to.deep.equal(range(4, 9));
   });
 
-  it('D711: leaves no damage if it is killed before any deletion, and finishes when repeated', async () => {
-    site.intervalMs = dayMs;
-    await site.runRounds(3);
-    const { store, repository } = site;
-    const remove = store.remove.bind(store);
-    let runs = 0;
-    // Each run deletes one more file, and is then killed.
-    for (let isDone = false; !isDone; runs++) {
-      let removals = 0;
-      store.remove = (path) =>
-        ++removals > 1 ? Promise.reject(new Error('killed')) : remove(path);
-      await pruneBackups(repository, 1, 2).catch((error: unknown) =>
-        expect(String(error)).to.include('killed'),
-      );
-      isDone = removals <= 1;
-      expect(await site.restoreAll()).to.include.members([7, 8, 9]);
-      await expectNoDamage();
-      expect(runs).to.be.below(20);
-    }
-    expect(runs).to.be.above(10);
-    expect(site.listLogFiles()).to.have.length(6);
-  });
+  itAtFullSize(
+    'D711: leaves no damage if it is killed before any deletion, and finishes when repeated',
+    async () => {
+      site.intervalMs = dayMs;
+      await site.runRounds(3);
+      const { store, repository } = site;
+      const remove = store.remove.bind(store);
+      let runs = 0;
+      // Each run deletes one more file, and is then killed.
+      for (let isDone = false; !isDone; runs++) {
+        let removals = 0;
+        store.remove = (path) =>
+          ++removals > 1 ? Promise.reject(new Error('killed')) : remove(path);
+        await pruneBackups(repository, 1, 2).catch((error: unknown) =>
+          expect(String(error)).to.include('killed'),
+        );
+        isDone = removals <= 1;
+        expect(await site.restoreAll()).to.include.members([7, 8, 9]);
+        await expectNoDamage();
+        expect(runs).to.be.below(20);
+      }
+      expect(runs).to.be.above(10);
+      expect(site.listLogFiles()).to.have.length(6);
+    },
+  );
 
   it('D711: harms neither a writer nor a check that runs at the same time', async () => {
-    for (let seed = 1; seed <= 10; seed++) {
+    for (let seed = 1; seed <= cases(10); seed++) {
       site = new PointSite(new MemoryStore(seed));
       await site.runRounds(3);
       await Promise.all([pruneBackups(site.repository, 1), site.runRounds(1), expectNoDamage()]);

@@ -97,6 +97,7 @@ describe('the zipfian generator of quorate bench', () => {
           for (let n = 0; n < 1000; n++) expect(resized.next()).to.equal(made.next());
         },
       ),
+      { numRuns: cases(100) },
     );
   });
 

@@ -3,6 +3,7 @@ import { GiB, ModelCluster } from '../../../scripts/bench/autopilot/model-cluste
 import { listBlockedRepairs } from '../../../src/cluster/blocked-repairs.js';
 import { autopilotModes } from '../../../src/config/autopilot.js';
 import { slotCount } from '../../../src/slots/slot.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { countReplicas, describeNext, hourMs, listWarnings, minuteMs } from './models.js';
 
 const disk = { diskBytes: 100 * GiB };
@@ -39,7 +40,7 @@ describe('D585: data that compresses well', () => {
     expect(countReplicas(cluster)).to.deep.equal([3, 3, 3]);
   });
 
-  it('is split, merged and moved off a filling disk', () => {
+  itAtFullSize('is split, merged and moved off a filling disk', () => {
     const cluster = createCluster(1, 400, { shardMibMax: 128 * 1024 });
     cluster.settle();
     expect(countReplicas(cluster)).to.deep.equal([4]);
@@ -115,32 +116,38 @@ describe('D586: a wait that only an operator can end', () => {
       .and.not.include(1);
   });
 
-  it('is only shown in the plan for a merge that lacks room, because small shards do no harm', () => {
-    const cluster = createCluster(1, 400, { shardMibMax: 128 * 1024 });
-    cluster.settle();
-    occupy(cluster, 1, 25);
-    cluster.submit({ kind: 'setSetting', name: 'shardMibMax', value: 1024 * 1024 });
-    cluster.settle();
-    expect(describeNext(cluster)).to.match(
-      /^merge shard .* waits for 5.0 GiB more free disk space on node 1/,
-    );
-    expect(listWarnings(cluster)).to.deep.equal([]);
-    occupy(cluster, 1, 0);
-    cluster.settle();
-    expect(countReplicas(cluster)).to.deep.equal([2]);
-  });
+  itAtFullSize(
+    'is only shown in the plan for a merge that lacks room, because small shards do no harm',
+    () => {
+      const cluster = createCluster(1, 400, { shardMibMax: 128 * 1024 });
+      cluster.settle();
+      occupy(cluster, 1, 25);
+      cluster.submit({ kind: 'setSetting', name: 'shardMibMax', value: 1024 * 1024 });
+      cluster.settle();
+      expect(describeNext(cluster)).to.match(
+        /^merge shard .* waits for 5.0 GiB more free disk space on node 1/,
+      );
+      expect(listWarnings(cluster)).to.deep.equal([]);
+      occupy(cluster, 1, 0);
+      cluster.settle();
+      expect(countReplicas(cluster)).to.deep.equal([2]);
+    },
+  );
 
-  it('is reported for a split after spreadAfterMs, although the plan shows another wait', () => {
-    const cluster = createCluster(1, 100, { replicas: 3 });
-    occupy(cluster, 1, 65);
-    cluster.settle();
-    expect(cluster.plan).to.include({ what: 'add replicas to shard 1' });
-    expect(listWarnings(cluster, 9 * minuteMs)).to.deep.equal([]);
-    expect(listWarnings(cluster, 10 * minuteMs)).to.deep.equal([
-      'the autopilot cannot split shard 1 (it holds 100.0 GiB, and the limit is 8.0 GiB): it waits for 10.0 GiB ' +
-        'more free disk space on node 1, which must stay below 70 % and keep twice its reserve free',
-    ]);
-  });
+  itAtFullSize(
+    'is reported for a split after spreadAfterMs, although the plan shows another wait',
+    () => {
+      const cluster = createCluster(1, 100, { replicas: 3 });
+      occupy(cluster, 1, 65);
+      cluster.settle();
+      expect(cluster.plan).to.include({ what: 'add replicas to shard 1' });
+      expect(listWarnings(cluster, 9 * minuteMs)).to.deep.equal([]);
+      expect(listWarnings(cluster, 10 * minuteMs)).to.deep.equal([
+        'the autopilot cannot split shard 1 (it holds 100.0 GiB, and the limit is 8.0 GiB): it waits for 10.0 GiB ' +
+          'more free disk space on node 1, which must stay below 70 % and keep twice its reserve free',
+      ]);
+    },
+  );
 
   it('is reported for further replicas that have hosts, but no room', () => {
     const cluster = createCluster(1, 5, { replicas: 3 });
@@ -164,7 +171,7 @@ describe('D586: a wait that only an operator can end', () => {
     expect(listWarnings(createCluster(1, 10, { ...settings, ...off }))).to.deep.equal([]);
   });
 
-  it('is reported for migrations that may not start, or are paused', () => {
+  itAtFullSize('is reported for migrations that may not start, or are paused', () => {
     const cluster = createCluster(1, 10, { migrationsMax: 0 });
     expect(listWarnings(cluster), 'the wait for a stable node ends by itself').to.deep.equal([]);
     cluster.settle();

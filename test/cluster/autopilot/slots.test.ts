@@ -8,6 +8,7 @@ import { planNextAction } from '../../../src/cluster/autopilot/plan.js';
 import { createStandbyRecord } from '../../../src/meta/topology/standby.js';
 import { getDatabaseSlot } from '../../../src/slots/databases.js';
 import { slotCount } from '../../../src/slots/slot.js';
+import { itAtFullSize } from '../../support/cases.js';
 import {
   countReplicas,
   createModel,
@@ -65,34 +66,44 @@ describe('automatic splits and merges', () => {
     );
   });
 
-  it('keeps one shard on three nodes, and splits only if a new node would hold no replica', () => {
-    const cluster = createModel('abc', {}, 1);
-    cluster.settle();
-    expect(takeActions(cluster)).to.deep.equal([]);
-    const shardCounts = inZones('abca').map((node) => {
-      cluster.addNode(node);
+  itAtFullSize(
+    'keeps one shard on three nodes, and splits only if a new node would hold no replica',
+    () => {
+      const cluster = createModel('abc', {}, 1);
       cluster.settle();
-      expect(countReplicas(cluster)).not.to.include(0);
-      return cluster.topology.shards.length;
-    });
-    expect(shardCounts).to.deep.equal([2, 2, 2, 3]);
-    expect(takeActions(cluster)[0]).to.contain('node 4 would otherwise hold no replica');
-  });
+      expect(takeActions(cluster)).to.deep.equal([]);
+      const shardCounts = inZones('abca').map((node) => {
+        cluster.addNode(node);
+        cluster.settle();
+        expect(countReplicas(cluster)).not.to.include(0);
+        return cluster.topology.shards.length;
+      });
+      expect(shardCounts).to.deep.equal([2, 2, 2, 3]);
+      expect(takeActions(cluster)[0]).to.contain('node 4 would otherwise hold no replica');
+    },
+  );
 
-  it('gives instances that are added later a shard each to lead, as a bootstrap with auto does', () => {
-    const listInstances = (instance: number): ModelNode[] =>
-      Array.from('abc', (host) => ({ labels: { host, 'host-instance': String(instance) } }));
-    const cluster = new ModelCluster(listInstances(1), { shards: 1, replication: 3, settings: {} });
-    cluster.settle();
-    expect(takeActions(cluster)).to.deep.equal([]);
-    for (const node of [2, 3, 4].flatMap(listInstances)) cluster.addNode(node);
-    cluster.settle();
-    const { nodes, shards } = cluster.topology;
-    expect(shards.map(({ replicas }) => replicas[0]?.node)).to.have.members(
-      nodes.map(({ id }) => id),
-    );
-    expect(countReplicas(cluster)).to.deep.equal(nodes.map(() => 3));
-  });
+  itAtFullSize(
+    'gives instances that are added later a shard each to lead, as a bootstrap with auto does',
+    () => {
+      const listInstances = (instance: number): ModelNode[] =>
+        Array.from('abc', (host) => ({ labels: { host, 'host-instance': String(instance) } }));
+      const cluster = new ModelCluster(listInstances(1), {
+        shards: 1,
+        replication: 3,
+        settings: {},
+      });
+      cluster.settle();
+      expect(takeActions(cluster)).to.deep.equal([]);
+      for (const node of [2, 3, 4].flatMap(listInstances)) cluster.addNode(node);
+      cluster.settle();
+      const { nodes, shards } = cluster.topology;
+      expect(shards.map(({ replicas }) => replicas[0]?.node)).to.have.members(
+        nodes.map(({ id }) => id),
+      );
+      expect(countReplicas(cluster)).to.deep.equal(nodes.map(() => 3));
+    },
+  );
 
   it('gives every node of a large zone a replica', () => {
     const cluster = createModel('aaaabc', {}, 1);
@@ -100,7 +111,7 @@ describe('automatic splits and merges', () => {
     expect(countReplicas(cluster)).to.deep.equal([1, 1, 1, 1, 4, 4]);
   });
 
-  it('keeps one shard while a single node grows to three', () => {
+  itAtFullSize('keeps one shard while a single node grows to three', () => {
     const cluster = createSingleShard(1, { replicas: 3 });
     for (const node of inZones('bc')) {
       cluster.addNode(node);
@@ -109,16 +120,19 @@ describe('automatic splits and merges', () => {
     expect(countReplicas(cluster)).to.deep.equal([1, 1, 1]);
   });
 
-  it('does not split for a node without disk space, or for one that waits for the balancer', () => {
-    const full = createModel('abc', {}, 1);
-    full.addNode({ diskBytes: 100 * GiB, foreignBytes: 75 * GiB });
-    const waiting = createModel('abc', { repairsMax: 0 }, 2);
-    waiting.addNode({});
-    for (const cluster of [full, waiting]) {
-      cluster.settle();
-      expect(takeActions(cluster).join()).not.to.contain('split');
-    }
-  });
+  itAtFullSize(
+    'does not split for a node without disk space, or for one that waits for the balancer',
+    () => {
+      const full = createModel('abc', {}, 1);
+      full.addNode({ diskBytes: 100 * GiB, foreignBytes: 75 * GiB });
+      const waiting = createModel('abc', { repairsMax: 0 }, 2);
+      waiting.addNode({});
+      for (const cluster of [full, waiting]) {
+        cluster.settle();
+        expect(takeActions(cluster).join()).not.to.contain('split');
+      }
+    },
+  );
 
   it('keeps the initial number of shards', () => {
     const cluster = createModel('a', {}, 16);
@@ -126,7 +140,7 @@ describe('automatic splits and merges', () => {
     expect(cluster.actions).to.deep.equal([]);
   });
 
-  it('moves the other slots away from a huge one, and then names it', () => {
+  itAtFullSize('moves the other slots away from a huge one, and then names it', () => {
     const cluster = createSingleShard(3);
     cluster.slotBytes[getDatabaseSlot(1)] = 20 * GiB;
     cluster.settle();
@@ -136,26 +150,29 @@ describe('automatic splits and merges', () => {
     ]);
   });
 
-  it('separates two large slots, even if small ones come first', () => {
+  itAtFullSize('separates two large slots, even if small ones come first', () => {
     const cluster = createSingleShard(0.1);
     cluster.slotBytes.fill(5 * GiB, 0, 2);
     cluster.settle();
     expect(listGib(cluster)).to.deep.equal([5, 5]);
   });
 
-  it('waits an hour after a failed split, and then reuses the shard that it left behind', () => {
-    const cluster = createSingleShard(10);
-    cluster.step(hourMs);
-    cluster.submit({ kind: 'failMigration', id: 1, reason: 'no progress' });
-    cluster.step(1000);
-    expect(describeNext(cluster)).to.contain(
-      'waits for 60 min to pass, because operation 1 ended as failed',
-    );
-    expect(cluster.settle()).to.be.above(hourMs);
-    expect(listGib(cluster)).to.deep.equal([5, 5]);
-  });
+  itAtFullSize(
+    'waits an hour after a failed split, and then reuses the shard that it left behind',
+    () => {
+      const cluster = createSingleShard(10);
+      cluster.step(hourMs);
+      cluster.submit({ kind: 'failMigration', id: 1, reason: 'no progress' });
+      cluster.step(1000);
+      expect(describeNext(cluster)).to.contain(
+        'waits for 60 min to pass, because operation 1 ended as failed',
+      );
+      expect(cluster.settle()).to.be.above(hourMs);
+      expect(listGib(cluster)).to.deep.equal([5, 5]);
+    },
+  );
 
-  it('does not split onto disks without room', () => {
+  itAtFullSize('does not split onto disks without room', () => {
     const cluster = createSingleShard(10);
     cluster.nodes.set(1, { diskBytes: 20 * GiB });
     cluster.settle();
@@ -164,7 +181,7 @@ describe('automatic splits and merges', () => {
     );
   });
 
-  it('waits instead of splitting into fewer zones', () => {
+  itAtFullSize('waits instead of splitting into fewer zones', () => {
     const cluster = createModel('aabbc');
     cluster.slotBytes.fill((80 * GiB) / slotCount);
     cluster.nodes.set(5, { diskBytes: 82 * GiB });
@@ -172,7 +189,7 @@ describe('automatic splits and merges', () => {
     expect(cluster.topology.shards).to.have.length(8);
   });
 
-  it('keeps the parts of a single replica on its host until it can be copied', () => {
+  itAtFullSize('keeps the parts of a single replica on its host until it can be copied', () => {
     const cluster = createSingleShard(20, { replicas: 3 });
     cluster.addNode({});
     cluster.settle();
@@ -195,7 +212,7 @@ describe('automatic splits and merges', () => {
     expect(cluster.topology.shards).to.have.length(11);
   });
 
-  it('does not act on figures from before a migration, or during a restore', () => {
+  itAtFullSize('does not act on figures from before a migration, or during a restore', () => {
     const cluster = createSingleShard(10);
     const stale = cluster.measure();
     cluster.settle();

@@ -178,7 +178,7 @@ describe("the metadata leader's decisions in a simulated cluster", function () {
       play(world, all, lost);
       world.expectWhole();
     });
-    fc.assert(played, { numRuns: examples.length + cases(40), examples });
+    fc.assert(played, { numRuns: examples.length + cases(40, 1), examples });
     if (!isFullSize) return;
     // Resets the counts, which must come from a deterministic run.
     happened.clear();

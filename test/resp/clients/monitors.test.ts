@@ -1,6 +1,7 @@
 import { expect } from 'chai';
 import { monitorsMax } from '../../../src/resp/clients/monitors.js';
 import { rightsOf, TestControl, tokenOf } from '../../auth/sample-permissions.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { closedByServer, type RedisClient } from '../../support/redis-client.js';
 import { logIn } from '../support/admin-port.js';
 import { ShardRedis } from '../support/shard-redis.js';
@@ -84,15 +85,18 @@ describe('MONITOR', () => {
     await redis.served.until('the disconnect', () => redis.listener.connections === 1);
   });
 
-  it('disconnects a monitor that never reads, and keeps serving the others', async function () {
-    this.timeout(60_000);
-    monitor.socket.pause();
-    const value = 'x'.repeat(10_000);
-    const commands = Array.from({ length: 50 }, () => `SMISMEMBER k${` ${value}`.repeat(4)}`);
-    for (let round = 0; round < 100 && redis.listener.connections > 1; round++)
-      expect((await app.askAll(commands)).at(-1)).to.deep.equal([0, 0, 0, 0]);
-    expect(redis.listener.connections).to.equal(1);
-  });
+  itAtFullSize(
+    'disconnects a monitor that never reads, and keeps serving the others',
+    async function () {
+      this.timeout(60_000);
+      monitor.socket.pause();
+      const value = 'x'.repeat(10_000);
+      const commands = Array.from({ length: 50 }, () => `SMISMEMBER k${` ${value}`.repeat(4)}`);
+      for (let round = 0; round < 100 && redis.listener.connections > 1; round++)
+        expect((await app.askAll(commands)).at(-1)).to.deep.equal([0, 0, 0, 0]);
+      expect(redis.listener.connections).to.equal(1);
+    },
+  );
 
   it('limits the number of monitors, and frees the place of one that disconnects', async () => {
     for (let count = 1; count < monitorsMax; count++)

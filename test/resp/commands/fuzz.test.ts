@@ -96,7 +96,7 @@ describe('a Redis data command with random arguments', () => {
       ({ kind, name }) => kind === 'slot' && !/^(eval|script|fcall)/.test(name),
     );
     const outcomes = { done: 0, refused: 0 };
-    for (let round = 0; round < cases(15_000); round++) {
+    for (let round = 0; round < cases(15_000, 450); round++) {
       const { name = '', arity = 1 } = slotCommands[random.nextInt(slotCommands.length)] ?? {};
       const length = Math.abs(arity) - 1 + (arity < 0 ? random.nextInt(6) : 0);
       const word = (from: readonly string[]): Buffer =>
@@ -122,7 +122,7 @@ describe('a Redis data command with random arguments', () => {
       }
       if (round % 500 === 0) served.clock.jump(10_000);
     }
-    expect(outcomes.done).to.be.above(cases(5000));
+    expect(outcomes.done).to.be.above(cases(5000, 150));
     expect(served.fatal).to.deep.equal([]);
   });
 });

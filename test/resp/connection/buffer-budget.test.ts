@@ -9,6 +9,7 @@ import { reservationMsMax } from '../../../src/resp/connection/buffers/flow-cont
 import { RespListener } from '../../../src/resp/connection/resp-listener.js';
 import { AdmissionQueue, tickCostMax } from '../../../src/router/admission/admission-queue.js';
 import { waitUntil } from '../../api/client-port.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { HeldTicks, ManualClock } from '../../support/manual-clock.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { createTestContext } from '../support/command-context.js';
@@ -96,18 +97,21 @@ describe('the memory budget of Redis connections', () => {
     expect((await Promise.all(replies)).flat()).to.deep.equal(times(1200, () => 'OK'));
   });
 
-  it('D250: answers a pipeline that its client writes and half-closes before it reads', async () => {
-    await listen(256 * MiB, MiB);
-    const client = connect();
-    client.socket.pause();
-    const replies = client.askAll(times(400, () => ['GET k', `SET k ${value}`]).flat());
-    client.socket.end();
-    await waitUntil('the pipeline is written', () => client.socket.writableFinished);
-    client.socket.resume();
-    expect((await replies).every((reply, n) => reply === (n % 2 === 0 ? value : 'OK'))).to.equal(
-      true,
-    );
-  });
+  itAtFullSize(
+    'D250: answers a pipeline that its client writes and half-closes before it reads',
+    async () => {
+      await listen(256 * MiB, MiB);
+      const client = connect();
+      client.socket.pause();
+      const replies = client.askAll(times(400, () => ['GET k', `SET k ${value}`]).flat());
+      client.socket.end();
+      await waitUntil('the pipeline is written', () => client.socket.writableFinished);
+      client.socket.resume();
+      expect((await replies).every((reply, n) => reply === (n % 2 === 0 ? value : 'OK'))).to.equal(
+        true,
+      );
+    },
+  );
 
   it('keeps the commands that follow a blocking command, while they fit', async () => {
     await listen(8 * MiB);
@@ -132,7 +136,7 @@ describe('the memory budget of Redis connections', () => {
     transactions: ['MULTI', ...times(8, () => `SET k ${value}`), 'EXEC'],
   };
   for (const [what, commands] of Object.entries(bursts))
-    it(`D251: serves a burst of ${what} that exceeds it, without an error`, async () => {
+    itAtFullSize(`D251: serves a burst of ${what} that exceeds it, without an error`, async () => {
       await listen(20 * MiB);
       const bursting = times(32, connect);
       await Promise.all(bursting.map((each) => each.ask('GET missing')));

@@ -1,5 +1,6 @@
 import { expect } from 'chai';
 import { findDatabase, getDatabaseSlot, numberedDatabases } from '../../../src/slots/databases.js';
+import { itAtFullSize } from '../../support/cases.js';
 import type { RedisClient, RedisValue } from '../../support/redis-client.js';
 import { ShardRedis } from '../support/shard-redis.js';
 
@@ -112,32 +113,39 @@ describe('numbered Redis databases', () => {
     expect(await last('COPY a b DB 1, MULTI, SELECT 1, GET b, EXEC')).to.deep.equal(['OK', '1']);
   });
 
-  it('are scanned and flushed separately, also where database 0 shares their slot', async () => {
-    const neighbours = ['a{redis.db1}', '~{redis.db1}'];
-    await send(
-      `MSET ${neighbours.join(' 0 ')} 0, SELECT 10, SET ten 1, SELECT 1, MSET a 1 b 1 c 1`,
-    );
-    const scanAll = async (sender: RedisClient): Promise<readonly RedisValue[]> => {
-      const found: RedisValue[] = [];
-      let cursor = '0';
-      do {
-        const [next, keys] = (await sender.ask(`SCAN ${cursor} COUNT 1`)) as [string, string[]];
-        found.push(...keys);
-        cursor = next;
-      } while (cursor !== '0');
-      return found;
-    };
-    expect([await scanAll(client), await scanAll(other)]).to.deep.equal([
-      ['a', 'b', 'c'],
-      neighbours,
-    ]);
-    expect(await client.ask('KEYS b*')).to.deep.equal(['b']);
-    expect(await client.ask('RANDOMKEY')).to.be.oneOf(['a', 'b', 'c']);
-    expect(await last('FLUSHDB, KEYS *')).to.deep.equal([]);
-    expect(await send('KEYS *, FLUSHDB, RANDOMKEY', other)).to.deep.equal([neighbours, 'OK', null]);
-    expect(await send('SELECT 10, KEYS *', other)).to.deep.equal(['OK', ['ten']]);
-    expect(await last('FLUSHALL, SELECT 10, KEYS *')).to.deep.equal([]);
-  });
+  itAtFullSize(
+    'are scanned and flushed separately, also where database 0 shares their slot',
+    async () => {
+      const neighbours = ['a{redis.db1}', '~{redis.db1}'];
+      await send(
+        `MSET ${neighbours.join(' 0 ')} 0, SELECT 10, SET ten 1, SELECT 1, MSET a 1 b 1 c 1`,
+      );
+      const scanAll = async (sender: RedisClient): Promise<readonly RedisValue[]> => {
+        const found: RedisValue[] = [];
+        let cursor = '0';
+        do {
+          const [next, keys] = (await sender.ask(`SCAN ${cursor} COUNT 1`)) as [string, string[]];
+          found.push(...keys);
+          cursor = next;
+        } while (cursor !== '0');
+        return found;
+      };
+      expect([await scanAll(client), await scanAll(other)]).to.deep.equal([
+        ['a', 'b', 'c'],
+        neighbours,
+      ]);
+      expect(await client.ask('KEYS b*')).to.deep.equal(['b']);
+      expect(await client.ask('RANDOMKEY')).to.be.oneOf(['a', 'b', 'c']);
+      expect(await last('FLUSHDB, KEYS *')).to.deep.equal([]);
+      expect(await send('KEYS *, FLUSHDB, RANDOMKEY', other)).to.deep.equal([
+        neighbours,
+        'OK',
+        null,
+      ]);
+      expect(await send('SELECT 10, KEYS *', other)).to.deep.equal(['OK', ['ten']]);
+      expect(await last('FLUSHALL, SELECT 10, KEYS *')).to.deep.equal([]);
+    },
+  );
 
   it('stand in for database 0 with --redis-plain-database', async () => {
     await redis.close();

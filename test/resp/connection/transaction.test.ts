@@ -2,6 +2,7 @@ import { expect } from 'chai';
 import { connect } from 'node:net';
 import { text } from 'node:stream/consumers';
 import { Random } from '../../../raft/random.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { parse, type RedisClient } from '../../support/redis-client.js';
 import { isInstalled, RealRedis } from '../support/real-redis.js';
 import { ShardRedis } from '../support/shard-redis.js';
@@ -73,24 +74,27 @@ describe('a Redis MULTI transaction', () => {
     expect(reply === null ? ['theirs'] : ['mine', 'theirs']).to.deep.equal(elements);
   });
 
-  it('ignores a repeated WATCH of the same key, and limits the number of watched keys', async () => {
-    const logged = (): number => redis.served.group.reads.length;
-    await client.ask('WATCH k');
-    await other.ask('RPUSH k 1');
-    const before = logged();
-    for (let again = 0; again < 100; again++) expect(await client.ask('WATCH k')).to.equal('OK');
-    expect(logged()).to.equal(before);
-    await expectReplies([
-      ['MULTI', 'OK'],
-      ['RPUSH k 2', 'QUEUED'],
-      ['EXEC', null],
-    ]);
-    const watch = (n: number): string =>
-      `WATCH ${Array.from({ length: 512 }, (_, at) => `{k}${512 * n + at}`).join(' ')}`;
-    const replies = await client.askAll(Array.from({ length: 129 }, (_, n) => watch(n)));
-    expect(replies[127]).to.equal('OK');
-    expect(replies[128]).to.match(/^-ERR a connection can watch 65536 keys/);
-  });
+  itAtFullSize(
+    'ignores a repeated WATCH of the same key, and limits the number of watched keys',
+    async () => {
+      const logged = (): number => redis.served.group.reads.length;
+      await client.ask('WATCH k');
+      await other.ask('RPUSH k 1');
+      const before = logged();
+      for (let again = 0; again < 100; again++) expect(await client.ask('WATCH k')).to.equal('OK');
+      expect(logged()).to.equal(before);
+      await expectReplies([
+        ['MULTI', 'OK'],
+        ['RPUSH k 2', 'QUEUED'],
+        ['EXEC', null],
+      ]);
+      const watch = (n: number): string =>
+        `WATCH ${Array.from({ length: 512 }, (_, at) => `{k}${512 * n + at}`).join(' ')}`;
+      const replies = await client.askAll(Array.from({ length: 129 }, (_, n) => watch(n)));
+      expect(replies[127]).to.equal('OK');
+      expect(replies[128]).to.match(/^-ERR a connection can watch 65536 keys/);
+    },
+  );
 
   it('is not aborted by changes before WATCH, or after UNWATCH or DISCARD', () =>
     expectReplies([

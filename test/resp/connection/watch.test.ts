@@ -9,6 +9,7 @@ import { bytes, put, remove, write } from '../../shard/support/command-texts.js'
 import { pinAt, unpinAt } from '../../shard/support/pinning.js';
 import { Replica } from '../../shard/support/replica.js';
 import { TwoShards } from '../../shard/support/two-shards.js';
+import { itAtFullSize } from '../../support/cases.js';
 import type { RedisClient, RedisValue } from '../../support/redis-client.js';
 import { ShardRedis } from '../support/shard-redis.js';
 
@@ -141,15 +142,18 @@ describe('the history of deleted keys, which tells WATCH whether a missing key e
     expect([hadValue(restarted, before), hadValue(restarted, after)]).to.deep.equal([true, false]);
   });
 
-  it('D67: after evicting a deletion, assumes a change for a WATCH from before that deletion, but not for a later WATCH', async () => {
-    const replica = Replica.fresh();
-    const before = historyOf(replica).position();
-    await replica.write(comeAndGo(lock));
-    const after = historyOf(replica).position();
-    const keys = Array.from({ length: 2 * removalsMax + 1 }, (_, n) => `{other}${n}`);
-    await replica.write(keys.flatMap(comeAndGo));
-    expect([hadValue(replica, before), hadValue(replica, after)]).to.deep.equal([true, false]);
-  });
+  itAtFullSize(
+    'D67: after evicting a deletion, assumes a change for a WATCH from before that deletion, but not for a later WATCH',
+    async () => {
+      const replica = Replica.fresh();
+      const before = historyOf(replica).position();
+      await replica.write(comeAndGo(lock));
+      const after = historyOf(replica).position();
+      const keys = Array.from({ length: 2 * removalsMax + 1 }, (_, n) => `{other}${n}`);
+      await replica.write(keys.flatMap(comeAndGo));
+      expect([hadValue(replica, before), hadValue(replica, after)]).to.deep.equal([true, false]);
+    },
+  );
 
   it('D67: detects a key that was created and deleted before its slot migrated to another shard', async () => {
     const shards = new TwoShards([slotOf(bytes(lock))]);

@@ -9,7 +9,7 @@ import { grant } from '../../shard/support/leases.js';
 import { keyOn, World } from '../../shard/transactions/world.js';
 import type { RedisValue } from '../../support/redis-client.js';
 import { freezeScriptTime, WorldRedis, type CommandText } from '../support/world-redis.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { cases, itAtFullSize } from '../../support/cases.js';
 
 const [a, b, c] = [1, 2, 3].map((shard) => keyOn(shard)) as [string, string, string];
 const numbers = (length: number): number[] => Array.from({ length }, (_, n) => n);
@@ -47,7 +47,8 @@ describe('Redis jobs over the keys of three shards', () => {
       'XREADGROUP GROUP g me STREAMS % 0',
     ],
   };
-  for (const [type, [fill, read]] of Object.entries(large))
+  const types = Object.entries(large);
+  for (const [type, [fill, read]] of types.slice(0, cases(types.length)))
     it(`D176: take all elements of a large ${type} to another slot or database`, async () => {
       const readAt = async (key: string, database = 0): Promise<string> => {
         const replies = await world.resolve(redis.submit([read.replace('%', key)], { database }));
@@ -67,7 +68,7 @@ describe('Redis jobs over the keys of three shards', () => {
       expect(ttl).to.be.within(90_000, 98_000);
     });
 
-  it('take more elements to another slot than one log entry holds', async () => {
+  itAtFullSize('take more elements to another slot than one log entry holds', async () => {
     for (const _ of numbers(2)) await redis.run(['RPUSH', b, ...numbers(5001)]);
     expect(await redis.run(`SET ${c} 1`, `RENAME ${b} ${a}`)).to.deep.equal(['OK', 'OK']);
     const replies = await redis.run(`GET ${c}`, `EXISTS ${b}`, `LLEN ${a}`);
@@ -97,7 +98,7 @@ describe('Redis jobs over the keys of three shards', () => {
     expect(await redis.run(`EXISTS ${a} ${b}`)).to.deep.equal([1]);
   });
 
-  it('fetch many elements of a remote collection in few calls', async () => {
+  itAtFullSize('fetch many elements of a remote collection in few calls', async () => {
     const expectFewReads = async (command: CommandText, reply: RedisValue): Promise<void> => {
       const [actual, reads] = await countReads(command);
       expect(actual, String(command[0])).to.deep.equal(reply);

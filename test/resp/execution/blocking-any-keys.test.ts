@@ -250,7 +250,7 @@ describe('a blocking command over several slots', () => {
 
   it('never waits beside an element, and delivers each once, in random schedules', async function () {
     this.timeout(60_000);
-    for (let seed = 1; seed <= cases(200); seed++) {
+    for (let seed = 1; seed <= cases(200, 6); seed++) {
       let state = seed;
       const draw = (count: number): number => (state = (state * 48_271) % 2_147_483_647) % count;
       const drawKey = (): string => 'abc'.charAt(draw(3));

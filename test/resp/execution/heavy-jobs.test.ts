@@ -3,6 +3,7 @@ import { jobBudget } from '../../../src/config/job-budget.js';
 import { transactionCounts } from '../../../src/observe/transaction-counts.js';
 import { Call } from '../../../src/shard/base/call.js';
 import { rpc } from '../../../src/wire/rpc.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { RedisClient, type RedisValue } from '../../support/redis-client.js';
 import {
   breakConnection,
@@ -102,19 +103,22 @@ describe('a heavy Redis job', () => {
     expect(pauses).to.equal(3);
   });
 
-  it('is aborted by a change of a watched key, and otherwise returns all its replies', async () => {
-    const transaction = ['MULTI', ...repeat(5001, (n) => `INCR {a}${n % 10}`), 'EXEC'];
-    await client.ask('WATCH {a}watched');
-    await direct.ask('SET {a}watched 1');
-    await direct.ask('DEL {a}watched');
-    expect((await client.askAll(transaction)).at(-1)).to.equal(null);
-    await client.ask('WATCH {a}watched');
-    const counts = Array.from({ length: 5001 }, (_, n) => 1 + Math.floor(n / 10));
-    expect((await client.askAll(transaction)).at(-1)).to.deep.equal(counts);
-    expect(countRoundJobs()).to.equal(2);
-  });
+  itAtFullSize(
+    'is aborted by a change of a watched key, and otherwise returns all its replies',
+    async () => {
+      const transaction = ['MULTI', ...repeat(5001, (n) => `INCR {a}${n % 10}`), 'EXEC'];
+      await client.ask('WATCH {a}watched');
+      await direct.ask('SET {a}watched 1');
+      await direct.ask('DEL {a}watched');
+      expect((await client.askAll(transaction)).at(-1)).to.equal(null);
+      await client.ask('WATCH {a}watched');
+      const counts = Array.from({ length: 5001 }, (_, n) => 1 + Math.floor(n / 10));
+      expect((await client.askAll(transaction)).at(-1)).to.deep.equal(counts);
+      expect(countRoundJobs()).to.equal(2);
+    },
+  );
 
-  it('needs no round for one large value, or to read many keys of one slot', async () => {
+  itAtFullSize('needs no round for one large value, or to read many keys of one slot', async () => {
     expect(await evaluate("return redis.call('set', '{a}0', string.rep('x', 2^20))")).to.equal(
       'OK',
     );
@@ -128,39 +132,42 @@ describe('a heavy Redis job', () => {
     expect(countRoundJobs()).to.equal(0);
   });
 
-  it('leaves its executor before it has computed a large result that no later command can delete', async () => {
-    for (let from = 0; from < 2100; from += 300) {
-      const members = repeat(300, (n) => String(from + n));
-      expect(await direct.ask(`ZADD {a}z 1 ${members.join(' 1 ')}`)).to.equal(300);
-      expect(await direct.ask(`SADD {a}s ${members.join(' ')}`)).to.equal(300);
-    }
-    const { shard } = redis.leader.served;
-    const runInSlot = async (...lines: string[]): Promise<string> => {
-      const commands = lines.map((line) => line.split(' ').map((word) => Buffer.from(word)));
-      const { job } = buildTestJob({ commands, version: 2 });
-      let completions = 0;
-      const execute = (keyspace: TransactionKeyspace): Promise<number> =>
-        job.execute(keyspace).then(() => ++completions);
-      const outcome = await shard
-        .execute({ keys: job.keys, execute, canRestartInRound: true }, new Call())
-        .catch((error: unknown) => error);
-      return `${outcome instanceof HeavyJobError ? 'heavy' : 'light'} after ${completions}`;
-    };
-    for (const line of [
-      'ZUNIONSTORE {a}to 2 {a}z {a}s',
-      'ZINTERSTORE {a}to 2 {a}z {a}s',
-      'ZDIFFSTORE {a}to 2 {a}z {a}none',
-      'ZRANGESTORE {a}to {a}z 0 -1',
-      'SUNIONSTORE {a}to {a}s',
-      'SDIFFSTORE {a}to {a}s',
-      'COPY {a}s {a}to',
-    ])
-      expect(await runInSlot(line), line).to.equal('heavy after 0');
-    expect(await runInSlot('ZDIFFSTORE {a}to 2 {a}z {a}s')).to.equal('light after 1');
-    expect(await runInSlot('SUNIONSTORE {a}to {a}s', 'DEL {a}to')).to.equal('light after 1');
-    const script = "redis.call('sunionstore',KEYS[1],KEYS[2]);redis.call('del',KEYS[1])";
-    expect(await runInSlot(`EVAL ${script} 2 {a}to {a}s`)).to.equal('light after 1');
-  });
+  itAtFullSize(
+    'leaves its executor before it has computed a large result that no later command can delete',
+    async () => {
+      for (let from = 0; from < 2100; from += 300) {
+        const members = repeat(300, (n) => String(from + n));
+        expect(await direct.ask(`ZADD {a}z 1 ${members.join(' 1 ')}`)).to.equal(300);
+        expect(await direct.ask(`SADD {a}s ${members.join(' ')}`)).to.equal(300);
+      }
+      const { shard } = redis.leader.served;
+      const runInSlot = async (...lines: string[]): Promise<string> => {
+        const commands = lines.map((line) => line.split(' ').map((word) => Buffer.from(word)));
+        const { job } = buildTestJob({ commands, version: 2 });
+        let completions = 0;
+        const execute = (keyspace: TransactionKeyspace): Promise<number> =>
+          job.execute(keyspace).then(() => ++completions);
+        const outcome = await shard
+          .execute({ keys: job.keys, execute, canRestartInRound: true }, new Call())
+          .catch((error: unknown) => error);
+        return `${outcome instanceof HeavyJobError ? 'heavy' : 'light'} after ${completions}`;
+      };
+      for (const line of [
+        'ZUNIONSTORE {a}to 2 {a}z {a}s',
+        'ZINTERSTORE {a}to 2 {a}z {a}s',
+        'ZDIFFSTORE {a}to 2 {a}z {a}none',
+        'ZRANGESTORE {a}to {a}z 0 -1',
+        'SUNIONSTORE {a}to {a}s',
+        'SDIFFSTORE {a}to {a}s',
+        'COPY {a}s {a}to',
+      ])
+        expect(await runInSlot(line), line).to.equal('heavy after 0');
+      expect(await runInSlot('ZDIFFSTORE {a}to 2 {a}z {a}s')).to.equal('light after 1');
+      expect(await runInSlot('SUNIONSTORE {a}to {a}s', 'DEL {a}to')).to.equal('light after 1');
+      const script = "redis.call('sunionstore',KEYS[1],KEYS[2]);redis.call('del',KEYS[1])";
+      expect(await runInSlot(`EVAL ${script} 2 {a}to {a}s`)).to.equal('light after 1');
+    },
+  );
 
   it('changes nothing beyond its budget', async () => {
     const reply = await evaluate(

@@ -80,28 +80,31 @@ describe('jobs that list or visit many keys of three shards', function () {
       expect(await evaluate(`return redis.pcall(${call})`), call).to.match(/^-NOPERM/);
   });
 
-  it('D186: fetch predictable keys together, and keep nothing of the reconnaissance run', async () => {
-    world.hasLocalReplicas = false;
-    await redis.run(['MSET', ...numbers(400).flatMap((n) => [`job${n}`, `parent${n}`])]);
-    const reserves = countReserves();
-    const script = `redis.call('publish', 'news', redis.call('incr', KEYS[1]))
+  itAtFullSize(
+    'D186: fetch predictable keys together, and keep nothing of the reconnaissance run',
+    async () => {
+      world.hasLocalReplicas = false;
+      await redis.run(['MSET', ...numbers(400).flatMap((n) => [`job${n}`, `parent${n}`])]);
+      const reserves = countReserves();
+      const script = `redis.call('publish', 'news', redis.call('incr', KEYS[1]))
       for n = 0, 399 do
         local parent = redis.call('get', 'job' .. n)
         redis.call('incr', parent or 'orphans')
       end
       return redis.call('mget', KEYS[1], 'parent0', 'parent399', 'orphans')`;
-    expect(await evaluate(script)).to.deep.equal(['1', '1', '1', null]);
-    expect(redis.messages).to.deep.equal(['news 1']);
-    expect(countReserves() - reserves, 'calls for 800 keys').to.be.below(350);
-    const before = countReserves();
-    const remove =
-      'local sum = 0 for n = 0, 399 do sum = sum + redis.call("del", "job" .. n) end return sum';
-    const replies = [`INCR ${a}`, ['EVAL', remove, 1, a], `INCR ${a}`].map((each) =>
-      redis.submit([each]),
-    );
-    expect(await world.resolve(Promise.all(replies))).to.deep.equal([[2], [400], [3]]);
-    expect(countReserves() - before, 'calls for 400 keys').to.be.below(100);
-  });
+      expect(await evaluate(script)).to.deep.equal(['1', '1', '1', null]);
+      expect(redis.messages).to.deep.equal(['news 1']);
+      expect(countReserves() - reserves, 'calls for 800 keys').to.be.below(350);
+      const before = countReserves();
+      const remove =
+        'local sum = 0 for n = 0, 399 do sum = sum + redis.call("del", "job" .. n) end return sum';
+      const replies = [`INCR ${a}`, ['EVAL', remove, 1, a], `INCR ${a}`].map((each) =>
+        redis.submit([each]),
+      );
+      expect(await world.resolve(Promise.all(replies))).to.deep.equal([[2], [400], [3]]);
+      expect(countReserves() - before, 'calls for 400 keys').to.be.below(100);
+    },
+  );
 
   it('D186: do not wait for a silent shard whose keys they only seemed to need', async () => {
     world.hasLocalReplicas = false;

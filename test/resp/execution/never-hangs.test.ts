@@ -12,7 +12,7 @@ import { pinAt, unpinAt } from '../../shard/support/pinning.js';
 import { ServedShard } from '../../shard/support/served-shard.js';
 import { emptyStepArgs } from '../../shard/support/step-args.js';
 import { reportOf } from '../../shard/support/two-shards.js';
-import { cases } from '../../support/cases.js';
+import { cases, itAtFullSize } from '../../support/cases.js';
 import { buildTestJob } from '../support/test-job.js';
 
 const keys = ['{t}a', '{t}b', '{t}c'];
@@ -182,7 +182,7 @@ class Run {
 describe('Redis clients in a blocking pop', () => {
   it('never stay blocked while an element is available, and no element is lost or popped twice under random faults', async function () {
     this.timeout(60_000);
-    for (let seed = 1; seed <= cases(30); seed++) {
+    for (let seed = 1; seed <= cases(30, 1); seed++) {
       const run = new Run(seed);
       for (let step = 0; step < 30; step++) {
         await run.step();
@@ -218,7 +218,7 @@ describe('Redis clients in a blocking pop', () => {
     expect(reply?.kind === 'array' && textOf(reply.items[1])).to.equal('x');
   });
 
-  it('are all served by one command that pushes enough elements', async () => {
+  itAtFullSize('are all served by one command that pushes enough elements', async () => {
     const { shard } = ServedShard.leading();
     // The clients use more keys than one batch reads.
     const clients = Array.from({ length: 1000 }, (_, n) =>

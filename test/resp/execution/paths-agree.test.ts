@@ -253,7 +253,7 @@ describe('the paths of Redis commands', function () {
         }
     });
     const examples: [Scenario][] = [[overwriteOfExpiredKey], [readOfExpiredList]];
-    await fc.assert(property, { numRuns: examples.length + cases(50), examples });
+    await fc.assert(property, { numRuns: examples.length + cases(50, 1), examples });
     if (isFullSize)
       expect([...taken]).to.have.members(
         'job oneByOne split pointRead logWrite snapshotRead onePhase forwardedOnePhase'.split(' '),

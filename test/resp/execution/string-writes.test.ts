@@ -9,6 +9,7 @@ import { decodeCommand } from '../../../src/shard/apply/codecs/command-codec.js'
 import { listWriteKeys } from '../../../src/shard/apply/commands/write-slot.js';
 import { waitUntil } from '../../api/client-port.js';
 import { grant } from '../../shard/support/leases.js';
+import { cases } from '../../support/cases.js';
 import type { RedisClient } from '../../support/redis-client.js';
 import { ShardRedis } from '../support/shard-redis.js';
 
@@ -109,6 +110,7 @@ describe('MSET and pipelined writes on the plain port', () => {
         const stored = await client.askAll(['INCRBY x 0', 'INCRBY y 0', 'MGET x y']);
         expect(stored[2]).to.deep.equal([String(values.x), String(values.y)]);
       }),
+      { numRuns: cases(100) },
     );
   });
 

@@ -7,6 +7,7 @@ import { readEarliestExpiries } from '../../../src/shard/apply/state/expiry-inde
 import { Call } from '../../../src/shard/base/call.js';
 import { readExpirySummary } from '../../../src/shard/values/field-expiry/field-codec.js';
 import type { ServedShard } from '../../shard/support/served-shard.js';
+import { cases } from '../../support/cases.js';
 import type { RedisClient, RedisValue } from '../../support/redis-client.js';
 import { ShardRedis } from '../support/shard-redis.js';
 
@@ -247,7 +248,7 @@ describe('the expiry of hash fields', () => {
       for (const name of names) ttls.set(name, toTtl(ttls.get(name) ?? 0));
       return commands.split(';');
     };
-    for (let step = 0; step < 60; step++) {
+    for (let step = 0; step < cases(60); step++) {
       await client.askAll(['MULTI', ...drawCommands(), ...drawCommands(), 'EXEC']);
       const ms = random.nextInt(20);
       await served.pass(ms);

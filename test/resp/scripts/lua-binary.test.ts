@@ -1,5 +1,6 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
+import { cases } from '../../support/cases.js';
 import { MemoryRedis } from '../support/memory-redis.js';
 import { isInstalled, RealRedis } from '../support/real-redis.js';
 import { createUntimedLua } from '../support/untimed-lua.js';
@@ -141,7 +142,7 @@ describe('cmsgpack', () => {
     { length: 65_535, array: 'dcffff', map: 'deffff', text: 'daffff' },
     { length: 65_536, array: 'dd00010000', map: 'df00010000', text: 'db00010000' },
   ];
-  for (const { length, array, map, text } of lengths)
+  for (const { length, array, map, text } of lengths.slice(0, cases(lengths.length)))
     it(`packs and unpacks an array, a map and a string of length ${length}`, () => {
       const source = `
         local array, map, text = {}, {}, ("t"):rep(${length})

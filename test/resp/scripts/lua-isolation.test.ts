@@ -12,6 +12,7 @@ import {
   type LuaScript,
 } from '../../../src/resp/scripts/lua-interpreter.js';
 import { runInWorker, workerThreadsMax } from '../../../src/resp/scripts/lua-workers.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { createUntimedLua } from '../support/untimed-lua.js';
 
 const noCalls: HostCallHandler = () => Promise.reject(new Error('the script should call nothing'));
@@ -80,15 +81,18 @@ describe('a Lua script that shares the interpreter with other users', () => {
       );
     });
 
-  it("starts with the garbage collector running and the previous script's memory freed (D64)", () => {
-    const hog = `collectgarbage("stop") collectgarbage("setpause", 1e6)
+  itAtFullSize(
+    "starts with the garbage collector running and the previous script's memory freed (D64)",
+    () => {
+      const hog = `collectgarbage("stop") collectgarbage("setpause", 1e6)
       local t, text = {}, ("x"):rep(2^10):rep(2^10) for at = 1, 40 do t[at] = text .. at end return #t`;
-    const churn = `local text = ("y"):rep(2^10):rep(2^11) for at = 1, 50 do local _ = text .. at end return 1`;
-    const runUntimed = createUntimedLua();
-    expect(runUntimed(hog)).to.include({ value: 40 });
-    expect(runUntimed(hog)).to.include({ value: 40 });
-    expect(runUntimed(churn)).to.include({ value: 1 });
-  });
+      const churn = `local text = ("y"):rep(2^10):rep(2^11) for at = 1, 50 do local _ = text .. at end return 1`;
+      const runUntimed = createUntimedLua();
+      expect(runUntimed(hog)).to.include({ value: 40 });
+      expect(runUntimed(hog)).to.include({ value: 40 });
+      expect(runUntimed(churn)).to.include({ value: 1 });
+    },
+  );
 
   it('has its own keys while the same script runs with others', async () => {
     const source = 'redis.call("a") return KEYS[1]';
@@ -181,7 +185,7 @@ describe('a Lua script that shares the interpreter with other users', () => {
     expect(await callSlowly(40)).to.include('may use 30000 milliseconds');
   });
 
-  it('continues correctly after it is preempted at any instruction', () => {
+  itAtFullSize('continues correctly after it is preempted at any instruction', () => {
     const source = `local function three(n) return n, n + 1, n + 2 end
       local sum, seen = redis.call("a"), setmetatable({}, {__index = function(_, n) return n % 2 end})
       for n = 1, 3000 do
@@ -211,32 +215,35 @@ describe('a Lua script that shares the interpreter with other users', () => {
     expect(pauses).to.be.above(50);
   });
 
-  it("D288: survives another script's abort, and can be cancelled, while all worker threads are taken", async () => {
-    const releases: ((reply: LuaValue) => void)[] = [];
-    const holders: Promise<LuaValue>[] = [];
-    const takeThread = (): Promise<void> =>
-      new Promise((taken) => {
-        const hold = (): Promise<LuaValue> =>
-          new Promise((release) => {
-            releases.push(release);
-            taken();
-          });
-        holders.push(run(`${inWorker} return redis.call("hold")`, hold));
-      });
-    const takeAll = (): Promise<unknown> =>
-      Promise.all(Array.from({ length: workerThreadsMax }, takeThread));
-    expect(
-      await runAround('return redis.call("a") .. redis.call("b") .. redis.call("c")', takeAll),
-    ).to.equal('123');
-    const script = { source: inWorker, keys: [], args: [], seed: 0 };
-    expect(
-      await runLua(script, noCalls, () => Promise.reject(new Error('ended'))).catch(String),
-    ).to.equal('Error: ended');
-    for (const release of releases) release(1);
-    expect(new Set(await Promise.all(holders))).to.deep.equal(new Set([1]));
-  });
+  itAtFullSize(
+    "D288: survives another script's abort, and can be cancelled, while all worker threads are taken",
+    async () => {
+      const releases: ((reply: LuaValue) => void)[] = [];
+      const holders: Promise<LuaValue>[] = [];
+      const takeThread = (): Promise<void> =>
+        new Promise((taken) => {
+          const hold = (): Promise<LuaValue> =>
+            new Promise((release) => {
+              releases.push(release);
+              taken();
+            });
+          holders.push(run(`${inWorker} return redis.call("hold")`, hold));
+        });
+      const takeAll = (): Promise<unknown> =>
+        Promise.all(Array.from({ length: workerThreadsMax }, takeThread));
+      expect(
+        await runAround('return redis.call("a") .. redis.call("b") .. redis.call("c")', takeAll),
+      ).to.equal('123');
+      const script = { source: inWorker, keys: [], args: [], seed: 0 };
+      expect(
+        await runLua(script, noCalls, () => Promise.reject(new Error('ended'))).catch(String),
+      ).to.equal('Error: ended');
+      for (const release of releases) release(1);
+      expect(new Set(await Promise.all(holders))).to.deep.equal(new Set([1]));
+    },
+  );
 
-  it('passes a large table to a worker thread and back in several steps', async () => {
+  itAtFullSize('passes a large table to a worker thread and back in several steps', async () => {
     const table = new Map(
       Array.from({ length: 10_000 }, (_, n) => [n + 1, new Map([['n', `\xff${n}`]])]),
     );

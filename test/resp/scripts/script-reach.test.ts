@@ -3,6 +3,7 @@ import { Redis } from 'ioredis';
 import { bytes } from '../../shard/support/command-texts.js';
 import { pinAt } from '../../shard/support/pinning.js';
 import { slotCount, toSlotOrPin } from '../../../src/slots/slot.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { isInstalled, RealRedis } from '../support/real-redis.js';
 import { RawConnection } from '../support/raw-connection.js';
 import { ShardRedis } from '../support/shard-redis.js';
@@ -90,19 +91,22 @@ describe('what scripts and transactions can reach', () => {
     }
   });
 
-  it('D112: publishes in order, and nothing of a run that is repeated or stopped', async () => {
-    const [redis, heard] = [connect(1), await subscribe()];
-    const publish = 'local count = redis.call("publish", "news", ARGV[1]) ';
-    // A scan makes the script run again under the slot's lock.
-    expect(await redis.eval(`${publish} redis.call("dbsize") return count`, 0, 'a')).to.equal(1);
-    const tooLarge =
-      'local text = string.rep("x", 1e6) for _ = 1, 68 do redis.call("publish", "news", text) end';
-    expect(await messageOf(redis.eval(publish + tooLarge, 0, 'lost'))).to.include('limit');
-    await redis.multi().publish('news', 'b').eval(publish, 0, 'c').publish('news', 'd').exec();
-    await connect().eval(publish, 0, 'e');
-    await connect().eval(`${publish} redis.call("get", "k")`, 0, 'f');
-    expect(await heard()).to.deep.equal(['a', 'b', 'c', 'd', 'e', 'f']);
-  });
+  itAtFullSize(
+    'D112: publishes in order, and nothing of a run that is repeated or stopped',
+    async () => {
+      const [redis, heard] = [connect(1), await subscribe()];
+      const publish = 'local count = redis.call("publish", "news", ARGV[1]) ';
+      // A scan makes the script run again under the slot's lock.
+      expect(await redis.eval(`${publish} redis.call("dbsize") return count`, 0, 'a')).to.equal(1);
+      const tooLarge =
+        'local text = string.rep("x", 1e6) for _ = 1, 68 do redis.call("publish", "news", text) end';
+      expect(await messageOf(redis.eval(publish + tooLarge, 0, 'lost'))).to.include('limit');
+      await redis.multi().publish('news', 'b').eval(publish, 0, 'c').publish('news', 'd').exec();
+      await connect().eval(publish, 0, 'e');
+      await connect().eval(`${publish} redis.call("get", "k")`, 0, 'f');
+      expect(await heard()).to.deep.equal(['a', 'b', 'c', 'd', 'e', 'f']);
+    },
+  );
 
   it('pages through a database with SCAN while it deletes', async () => {
     const redis = connect(1);

@@ -3,7 +3,7 @@ import { expect } from 'chai';
 import { KvError } from '../../../src/runtime/errors.js';
 import { MemoryRedis } from '../support/memory-redis.js';
 import { isInstalled, RealRedis } from '../support/real-redis.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { cases, itAtFullSize } from '../../support/cases.js';
 
 const keys = ['k', 'z', 'none'];
 
@@ -163,13 +163,14 @@ describe('Redis Lua scripts', () => {
     );
   });
 
-  for (const endless of [
+  const endlessScripts = [
     'while true do end',
     'while true do pcall(function() while true do end end) end',
     'while true do pcall(error) end',
     'coroutine.wrap(function() while true do end end)()',
     'redis.call("set", KEYS[1], "new") while true do redis.call("get", KEYS[1]) for _ = 1, 1200 do end end',
-  ])
+  ];
+  for (const endless of endlessScripts.slice(0, cases(endlessScripts.length)))
     it(`are aborted without any effect if they do not terminate: ${endless}`, async () => {
       const redis = new MemoryRedis();
       await ask(redis, 'SET', 'k', 'old');
@@ -202,13 +203,13 @@ describe('Redis Lua scripts', () => {
     expect(await run(redis, 'return {ok="a\\r\\n+b"}')).to.equal('+a +b\r\n');
   });
 
-  it('are aborted when their result is too large to copy', async () => {
+  itAtFullSize('are aborted when their result is too large to copy', async () => {
     const script = 'local t = {string.rep("x", 1e6)} for _ = 1, 40 do t = {t, t} end return t';
     const problem: unknown = await run(new MemoryRedis(), script).catch((error: unknown) => error);
     expect(String(problem)).to.include('a value is over the limit of 67108864 bytes');
   });
 
-  it('have a memory limit, and release their memory for the next script', async () => {
+  itAtFullSize('have a memory limit, and release their memory for the next script', async () => {
     const redis = new MemoryRedis();
     const script = 'local text = "x" while true do text = text .. text end';
     const problem: unknown = await run(redis, script).catch((error: unknown) => error);

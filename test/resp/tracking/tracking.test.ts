@@ -7,7 +7,7 @@ import type { RespListenerOptions } from '../../../src/resp/connection/resp-list
 import { Tracker, type ChangeSink } from '../../../src/resp/tracking/tracker.js';
 import { isKeyChange, type KeyChange } from '../../../src/shard/history/shard-event.js';
 import { rightsOf, TestControl, tokenOf } from '../../auth/sample-permissions.js';
-import { cases } from '../../support/cases.js';
+import { cases, itAtFullSize } from '../../support/cases.js';
 import { RedisClient, type RedisValue } from '../../support/redis-client.js';
 import { isInstalled, RealRedis } from '../support/real-redis.js';
 import { ShardRedis } from '../support/shard-redis.js';
@@ -312,14 +312,17 @@ describe('client-side caching', () => {
     });
 
     for (const isRedirected of [false, true])
-      it(`disconnects when ${isRedirected ? 'redirected' : 'its'} invalidations pile up`, async () => {
-        const redirect = isRedirected ? ` REDIRECT ${String(await writer.ask('CLIENT ID'))}` : '';
-        await fillBuffer(` BCAST${redirect}`);
-        for (let n = 0; n < 1000; n++)
-          watch.sink?.onChanges([{ key: Buffer.alloc(4096, 'k'), revision: n + 1 }]);
-        await once(client.socket, 'end');
-        expect(await countClients()).to.equal(0);
-      });
+      itAtFullSize(
+        `disconnects when ${isRedirected ? 'redirected' : 'its'} invalidations pile up`,
+        async () => {
+          const redirect = isRedirected ? ` REDIRECT ${String(await writer.ask('CLIENT ID'))}` : '';
+          await fillBuffer(` BCAST${redirect}`);
+          for (let n = 0; n < 1000; n++)
+            watch.sink?.onChanges([{ key: Buffer.alloc(4096, 'k'), revision: n + 1 }]);
+          await once(client.socket, 'end');
+          expect(await countClients()).to.equal(0);
+        },
+      );
   });
 
   it('D169: reports a broken redirect in RESP3, and disconnects in RESP2', async () => {

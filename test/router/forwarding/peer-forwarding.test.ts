@@ -13,6 +13,7 @@ import { Call } from '../../../src/shard/base/call.js';
 import { CallChannel, type CallHandlers } from '../../../src/transport/call-channel.js';
 import { FrameKind } from '../../../src/transport/frame.js';
 import { rpc } from '../../../src/wire/rpc.js';
+import { itAtFullSize } from '../../support/cases.js';
 import {
   Stage,
   advanceUntil,
@@ -190,15 +191,18 @@ describe('requests that a node forwards on its peer connection to the leader', (
     expect([served.length, fallenBack.length, deadlines.size]).to.deep.equal([2, 0, 0]);
   });
 
-  it('are not dropped when the full queue of the connection drops Raft messages', async () => {
-    const { send, arrived, follower } = await connectNodes({ limits: { queueBytesMax: KiB } });
-    follower.send(2, 1, bulky(16 * MiB));
-    await Promise.resolve();
-    follower.send(2, 1, numbered(1));
-    send('kept');
-    await arrived(1);
-    expect(follower.figure('messagesDropped')).to.equal(1);
-  });
+  itAtFullSize(
+    'are not dropped when the full queue of the connection drops Raft messages',
+    async () => {
+      const { send, arrived, follower } = await connectNodes({ limits: { queueBytesMax: KiB } });
+      follower.send(2, 1, bulky(16 * MiB));
+      await Promise.resolve();
+      follower.send(2, 1, numbered(1));
+      send('kept');
+      await arrived(1);
+      expect(follower.figure('messagesDropped')).to.equal(1);
+    },
+  );
 
   it('take the HTTP/2 connection if they are large, or while too many bytes are unsent', async () => {
     const { send, arrived, fallenBack } = await connectNodes();
@@ -258,7 +262,7 @@ describe('requests that a node forwards on its peer connection to the leader', (
     expect(describeAnswers(blocked)).to.deep.equal(['BLPOP']);
   });
 
-  it('start only as fast as their large replies can be sent', async () => {
+  itAtFullSize('start only as fast as their large replies can be sent', async () => {
     const { send, served, follower } = await connectNodes();
     const sent = Array.from({ length: 100 }, () => send('get', { path: rpc.get.path }));
     let [answered, runningMax] = [0, 0];
@@ -274,31 +278,37 @@ describe('requests that a node forwards on its peer connection to the leader', (
     expect(follower.receiver.breaks).to.equal(0);
   });
 
-  it('D425: run again later if they are large reads and the connection is congested', async () => {
-    const { send, served, arrived, statuses } = await connectNodes();
-    const sent = ['first', 'failing', 'last', 'small', 'write'].map((text) => send(text));
-    await arrived(5);
-    const large = Buffer.alloc(32 * MiB);
-    const sizes = [32 * MiB, 32 * MiB, 2 * MiB, 10, 2 * MiB];
-    for (const [n, { text, call, done }] of served.entries()) {
-      call.isReadOnly = text !== 'write';
-      done(undefined, large.subarray(0, sizes[n]));
-    }
-    expect(statuses).to.have.length(3);
-    await allAnswered(...sent.slice(3));
-    await arrived(6);
-    // The first restarted read has reserved all the room, and frees it even though it fails.
-    expect(served).to.have.length(6);
-    served[5]?.done(new KvError('no', { code: 'KV_NOT_LEADER', outcome: 'notApplied' }), undefined);
-    await arrived(7);
-    served[6]?.done(undefined, Buffer.from('again'));
-    await allAnswered(...sent);
-    expect(served.slice(5).map(({ text }) => text)).to.deep.equal(['failing', 'last']);
-    expect(sent.slice(1, 3).flatMap(describeAnswers)).to.deep.equal([
-      'KV_NOT_LEADER notApplied',
-      'again',
-    ]);
-  });
+  itAtFullSize(
+    'D425: run again later if they are large reads and the connection is congested',
+    async () => {
+      const { send, served, arrived, statuses } = await connectNodes();
+      const sent = ['first', 'failing', 'last', 'small', 'write'].map((text) => send(text));
+      await arrived(5);
+      const large = Buffer.alloc(32 * MiB);
+      const sizes = [32 * MiB, 32 * MiB, 2 * MiB, 10, 2 * MiB];
+      for (const [n, { text, call, done }] of served.entries()) {
+        call.isReadOnly = text !== 'write';
+        done(undefined, large.subarray(0, sizes[n]));
+      }
+      expect(statuses).to.have.length(3);
+      await allAnswered(...sent.slice(3));
+      await arrived(6);
+      // The first restarted read has reserved all the room, and frees it even though it fails.
+      expect(served).to.have.length(6);
+      served[5]?.done(
+        new KvError('no', { code: 'KV_NOT_LEADER', outcome: 'notApplied' }),
+        undefined,
+      );
+      await arrived(7);
+      served[6]?.done(undefined, Buffer.from('again'));
+      await allAnswered(...sent);
+      expect(served.slice(5).map(({ text }) => text)).to.deep.equal(['failing', 'last']);
+      expect(sent.slice(1, 3).flatMap(describeAnswers)).to.deep.equal([
+        'KV_NOT_LEADER notApplied',
+        'again',
+      ]);
+    },
+  );
 
   it('D480: count as large replies until they are sent', async () => {
     const { send, served, arrived, replyMemory } = await connectNodes();

@@ -18,6 +18,7 @@ import type { LocalTransactionCalls } from '../../../src/shard/transactions/call
 import { slotOf } from '../../../src/slots/slot.js';
 import { CallChannel, type ChannelSocket } from '../../../src/transport/call-channel.js';
 import { FrameParser } from '../../../src/transport/frame.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { ManualClock } from '../../support/manual-clock.js';
 
 const shard = groupId(1);
@@ -186,17 +187,20 @@ describe('the link between the shards of a transaction', () => {
     expect(nodes.map(({ frames }) => frames)).to.eql([0, 0, 0, 0]);
   });
 
-  it('sends the calls of one tick in one frame, and answers past thousands that wait', async () => {
-    const calls = getNode(2).link.leaderOf(shard);
-    getNode(4).answer = (name) =>
-      name === 'status' ? Promise.resolve('aborted') : new Promise(() => undefined);
-    for (let n = 0; n < 2000; n++) {
-      void calls.reserve({ claim, keys: [key] });
-      void calls.awaitChange({ key, revision: 0, timeoutMs: 5000 });
-    }
-    expect(await settle(calls.status(round))).to.equal('aborted');
-    expect(getNode(2).frames).to.equal(1);
-  });
+  itAtFullSize(
+    'sends the calls of one tick in one frame, and answers past thousands that wait',
+    async () => {
+      const calls = getNode(2).link.leaderOf(shard);
+      getNode(4).answer = (name) =>
+        name === 'status' ? Promise.resolve('aborted') : new Promise(() => undefined);
+      for (let n = 0; n < 2000; n++) {
+        void calls.reserve({ claim, keys: [key] });
+        void calls.awaitChange({ key, revision: 0, timeoutMs: 5000 });
+      }
+      expect(await settle(calls.status(round))).to.equal('aborted');
+      expect(getNode(2).frames).to.equal(1);
+    },
+  );
 
   it('follows a hint to the leader, and goes there directly afterwards', async () => {
     const calls = getNode(1).link.leaderOf(shard);
@@ -212,20 +216,23 @@ describe('the link between the shards of a transaction', () => {
     expect(await settle(calls.status(round))).to.equal('pending');
   });
 
-  it('refuses calls while no leader is known, or its connection is congested', async () => {
-    const calls = getNode(2).link.leaderOf(shard);
-    getNode(2).leaderNode = undefined;
-    expect(await settle(calls.status(round))).to.equal('KV_UNAVAILABLE notApplied');
-    getNode(2).leaderNode = 4;
-    getNode(4).isSilent = true;
-    expect(await settle(calls.reserve({ claim, keys: [Buffer.alloc(17 * MiB)] }))).to.eql(
-      'waiting',
-    );
-    const large = calls.reserve({ claim, keys: [Buffer.alloc(MiB)] });
-    expect(await settle(large)).to.equal('KV_UNAVAILABLE notApplied');
-    // Small calls have reserved room (D304).
-    expect(await settle(calls.status(round))).to.equal('waiting');
-  });
+  itAtFullSize(
+    'refuses calls while no leader is known, or its connection is congested',
+    async () => {
+      const calls = getNode(2).link.leaderOf(shard);
+      getNode(2).leaderNode = undefined;
+      expect(await settle(calls.status(round))).to.equal('KV_UNAVAILABLE notApplied');
+      getNode(2).leaderNode = 4;
+      getNode(4).isSilent = true;
+      expect(await settle(calls.reserve({ claim, keys: [Buffer.alloc(17 * MiB)] }))).to.eql(
+        'waiting',
+      );
+      const large = calls.reserve({ claim, keys: [Buffer.alloc(MiB)] });
+      expect(await settle(large)).to.equal('KV_UNAVAILABLE notApplied');
+      // Small calls have reserved room (D304).
+      expect(await settle(calls.status(round))).to.equal('waiting');
+    },
+  );
 
   it('learns the new owner of a key before the slot map has it', async () => {
     const { link } = getNode(2);

@@ -17,7 +17,7 @@ import { errorOf } from '../../client/support/fake-cluster.js';
 import { bytes, put, remove, write } from '../../shard/support/command-texts.js';
 import { carryOf, pinAt, sayOfPin, unpinAt } from '../../shard/support/pinning.js';
 import { SimRandom } from '../../sim/random.js';
-import { cases } from '../../support/cases.js';
+import { cases, itAtFullSize } from '../../support/cases.js';
 import { Reader, TwoNodes } from './two-nodes.js';
 
 const slotOfTag = (tag: string): Slot => slotOf(bytes(tag));
@@ -171,7 +171,7 @@ async function retryOpenings(): Promise<void> {
 describe('a range over two nodes', () => {
   it('D155: equals a sorted model while slots move and pins change, with and without bitmaps', async function () {
     this.timeout(120_000);
-    for (let seed = 1; seed <= cases(20); seed++) {
+    for (let seed = 1; seed <= cases(20, 1); seed++) {
       nodes = new TwoNodes();
       const cluster = new RandomCluster(seed);
       for (let step = 0; step < 100; step++)
@@ -285,24 +285,27 @@ describe('the client of a range', () => {
     expect(await resume()).to.eql(keys);
   });
 
-  it('waits behind 64 stalled clients for a second, and not at all with a small tagged range', async () => {
-    const stalled = Array.from({ length: permitsMax }, () => startStalled());
-    await retryOpenings();
-    const [waiting, gone] = [nodes.range(braces), new Reader()];
-    const cancelled = errorOf(nodes.range(braces, gone));
-    gone.end();
-    expect(await nodes.range({ prefix: bytes('~{small}') })).to.eql(['~{small}']);
-    await nodes.local.pass(500);
-    expect(nodes.countOpen()).to.eql([permitsMax, 1, permitsMax]);
-    expect((await cancelled).code).to.equal('KV_CANCELLED');
-    await nodes.local.pass(600);
-    expect(await nodes.finish(waiting)).to.eql(keys);
-    expect(nodes.countOpen()).to.eql([permitsMax - 1, 0, permitsMax - 1]);
-    for (const { reader } of stalled.slice(2)) reader.end();
-    for (const { resume, reader } of stalled)
-      expect(await resume()).to.eql(reader.ended ? keys.slice(0, 2) : keys);
-    expect(nodes.countOpen()).to.eql([0, 0, 0]);
-  });
+  itAtFullSize(
+    'waits behind 64 stalled clients for a second, and not at all with a small tagged range',
+    async () => {
+      const stalled = Array.from({ length: permitsMax }, () => startStalled());
+      await retryOpenings();
+      const [waiting, gone] = [nodes.range(braces), new Reader()];
+      const cancelled = errorOf(nodes.range(braces, gone));
+      gone.end();
+      expect(await nodes.range({ prefix: bytes('~{small}') })).to.eql(['~{small}']);
+      await nodes.local.pass(500);
+      expect(nodes.countOpen()).to.eql([permitsMax, 1, permitsMax]);
+      expect((await cancelled).code).to.equal('KV_CANCELLED');
+      await nodes.local.pass(600);
+      expect(await nodes.finish(waiting)).to.eql(keys);
+      expect(nodes.countOpen()).to.eql([permitsMax - 1, 0, permitsMax - 1]);
+      for (const { reader } of stalled.slice(2)) reader.end();
+      for (const { resume, reader } of stalled)
+        expect(await resume()).to.eql(reader.ended ? keys.slice(0, 2) : keys);
+      expect(nodes.countOpen()).to.eql([0, 0, 0]);
+    },
+  );
 
   for (const key of ['{a}1', '{b}1'])
     it(`shares 64 permits with the other readers of the large value ${key}, until it has taken it`, async () => {

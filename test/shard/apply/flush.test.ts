@@ -7,6 +7,7 @@ import {
   UnknownCommand,
 } from '../../../src/shard/apply/codecs/command-codec.js';
 import { slotOf, toSlotOrPin } from '../../../src/slots/slot.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { ManualClock } from '../../support/manual-clock.js';
 import { bytes, increment, put, remove, session, write } from '../support/command-texts.js';
 import { birth, create } from '../support/expanded.js';
@@ -107,27 +108,30 @@ describe('a flush of a shard', () => {
     expect(await replica.get('{s}after')).to.include({ revision: 3 });
   });
 
-  it('D87: has the same result when it is replayed after a crash at any of its writes', async () => {
-    let replays = 0;
-    for (let lost = 1; ; lost++) {
-      const replica = Replica.fresh();
-      await fill(replica);
-      await replica.write(sessionWrites);
-      const { index } = replica;
-      await replica.apply([flush]);
-      const expected = await replica.hash();
-      const restarted = await replica.crash(lost);
-      if (restarted.index < index) break;
-      expect(restarted.index).to.equal(index);
-      if ((await restarted.get('z')) !== undefined)
-        expect(await restarted.count('z', KeyKind.element)).to.equal(1);
-      await restarted.apply([flush]);
-      expect(await restarted.hash()).to.deep.equal(expected);
-      replays++;
-    }
-    // The flush makes four range deletes, restores the expiry of three sessions, and has its batch.
-    expect(replays).to.equal(8);
-  });
+  itAtFullSize(
+    'D87: has the same result when it is replayed after a crash at any of its writes',
+    async () => {
+      let replays = 0;
+      for (let lost = 1; ; lost++) {
+        const replica = Replica.fresh();
+        await fill(replica);
+        await replica.write(sessionWrites);
+        const { index } = replica;
+        await replica.apply([flush]);
+        const expected = await replica.hash();
+        const restarted = await replica.crash(lost);
+        if (restarted.index < index) break;
+        expect(restarted.index).to.equal(index);
+        if ((await restarted.get('z')) !== undefined)
+          expect(await restarted.count('z', KeyKind.element)).to.equal(1);
+        await restarted.apply([flush]);
+        expect(await restarted.hash()).to.deep.equal(expected);
+        replays++;
+      }
+      // The flush makes four range deletes, restores the expiry of three sessions, and has its batch.
+      expect(replays).to.equal(8);
+    },
+  );
 
   it('D88: leaves a migrating slot alone on both shards, and does not report it as emptied', async () => {
     const slot = slotOf(bytes('{s}'));

@@ -5,6 +5,7 @@ import { expect } from 'chai';
 import { MemoryEngine } from '../../../storage/index.js';
 import { encodeExpire, encodeWrites } from '../../../src/shard/apply/codecs/command-codec.js';
 import type { WriteResult } from '../../../src/shard/apply/command.js';
+import { cases, itAtFullSize } from '../../support/cases.js';
 import { collectGarbage } from '../../support/garbage-collection.js';
 import { entryOf, Replica } from '../support/replica.js';
 import { get, put, remove, session, transaction, write } from '../support/command-texts.js';
@@ -83,21 +84,24 @@ describe('applying writes that overwrite or delete large values', () => {
     expect(results).to.have.nested.property(`[0].results[0].results[${count - 1}].existed`, true);
   });
 
-  it('reads the old values of many small overwrites in few lookups, which a slow disk serves in parallel', async () => {
-    const engine = new CountingEngine();
-    const replica = Replica.fresh(engine);
-    const overwriteAll = (value: string): Promise<unknown> =>
-      replica.apply([
-        encodeWrites(
-          Array.from({ length: 1500 }, (_, n) => write(put(`k${n}`, value))),
-          1000,
-        ),
-      ]);
-    await overwriteAll('v'.repeat(2000));
-    engine.lookups = 0;
-    await overwriteAll('w');
-    expect(engine.lookups).to.be.within(3, 6);
-  });
+  itAtFullSize(
+    'reads the old values of many small overwrites in few lookups, which a slow disk serves in parallel',
+    async () => {
+      const engine = new CountingEngine();
+      const replica = Replica.fresh(engine);
+      const overwriteAll = (value: string): Promise<unknown> =>
+        replica.apply([
+          encodeWrites(
+            Array.from({ length: 1500 }, (_, n) => write(put(`k${n}`, value))),
+            1000,
+          ),
+        ]);
+      await overwriteAll('v'.repeat(2000));
+      engine.lookups = 0;
+      await overwriteAll('w');
+      expect(engine.lookups).to.be.within(3, 6);
+    },
+  );
 
   it('yields while it removes expired keys', async () => {
     const world = await filled();
@@ -164,7 +168,8 @@ describe('the overwritten values that one command reads', () => {
       ),
     ],
   };
-  for (const [name, writes] of Object.entries(commands))
+  const namedCommands = Object.entries(commands);
+  for (const [name, writes] of namedCommands.slice(0, cases(namedCommands.length)))
     it(`stay in memory only if the caller wants them: ${name}`, async () => {
       const hashes: unknown[] = [];
       for (const taken of [0, 10]) {

@@ -4,7 +4,7 @@ import { idleMsMax } from '../../../src/shard/checking/check-runs.js';
 import { slotCount, slotOf } from '../../../src/slots/slot.js';
 import { countSlots } from '../../../src/slots/slot-spans.js';
 import { drawCommands } from '../../resp/support/random-commands.js';
-import { cases } from '../../support/cases.js';
+import { cases, itAtFullSize } from '../../support/cases.js';
 import { bytes, text } from '../support/command-texts.js';
 import { lock, persist } from '../support/planted-locks.js';
 import { encodeMigrationStep } from '../../../src/shard/apply/codecs/command-codec.js';
@@ -117,7 +117,7 @@ describe('the check of collections', function () {
     }
   });
 
-  it('finds nothing in a stream with unswept entries, consumers and groups', async () => {
+  itAtFullSize('finds nothing in a stream with unswept entries, consumers and groups', async () => {
     const read = (group: string, consumer: string): string =>
       `XREADGROUP GROUP ${group} ${consumer} COUNT 1500 STREAMS k >`;
     await shard.run(...fillStream(4600), 'XGROUP CREATE k g 0', 'XGROUP CREATE k h 0');
@@ -156,7 +156,7 @@ describe('the check of collections', function () {
     expect(await shard.redis.askAll(['HLEN k', 'HEXISTS k f99'])).to.deep.equal([100, 0]);
   });
 
-  it('finds nothing in a collection that changes whenever the check pauses', async () => {
+  itAtFullSize('finds nothing in a collection that changes whenever the check pauses', async () => {
     await shard.run(fillSortedSet(3000));
     let pauses = 0;
     const pause = async (): Promise<void> => {
@@ -239,7 +239,7 @@ describe('the check of collections', function () {
       expect(await shard.redis.ask('GET k')).to.equal('text');
     });
 
-    it('repairs the bounds of a large sorted set, but not its count', async () => {
+    itAtFullSize('repairs the bounds of a large sorted set, but not its count', async () => {
       for (let part = 0; part < 21; part++)
         await shard.run(`ZADD k ${words(1000, (n) => `${1000 * part + n} m${1000 * part + n}`)}`);
       await shard.hideMembersAbove('k', 9);

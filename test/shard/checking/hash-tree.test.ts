@@ -14,6 +14,7 @@ import {
   type Pair,
   type SlotInstance,
 } from '../../../storage/index.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { ManualClock } from '../../support/manual-clock.js';
 import { bytes } from '../support/command-texts.js';
 import { DamagedShard, range, words } from './damaged-shard.js';
@@ -129,14 +130,17 @@ describe('the hash tree of a replica', () => {
     expect(found.slots).to.deep.equal([]);
   });
 
-  it('reads a large slot in steps, and names at most 16 of its differing keys', async () => {
-    for (const n of range(300)) await shard.run(`SET {s}large${n} ${'x'.repeat(9000)}`);
-    const found = await compareAround(() => shard.run(`MSET ${words(200, (n) => `{s}${n} w`)}`));
-    expect(listDamage(found)).to.deep.equal(['', '']);
-    expect(found.keys).to.have.length(16);
-    for (const key of found.keys) expect(String(key)).to.match(/^\{s\}\d+$/);
-    expect(Math.max(...stepBytes)).to.be.within(2 ** 20, 1.1 * 2 ** 20);
-  });
+  itAtFullSize(
+    'reads a large slot in steps, and names at most 16 of its differing keys',
+    async () => {
+      for (const n of range(300)) await shard.run(`SET {s}large${n} ${'x'.repeat(9000)}`);
+      const found = await compareAround(() => shard.run(`MSET ${words(200, (n) => `{s}${n} w`)}`));
+      expect(listDamage(found)).to.deep.equal(['', '']);
+      expect(found.keys).to.have.length(16);
+      for (const key of found.keys) expect(String(key)).to.match(/^\{s\}\d+$/);
+      expect(Math.max(...stepBytes)).to.be.within(2 ** 20, 1.1 * 2 ** 20);
+    },
+  );
 
   it('D634: reports a bad block as damage without a hash', async () => {
     const found = await compareAround(() => {

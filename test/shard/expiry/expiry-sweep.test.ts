@@ -4,6 +4,7 @@ import { decodeCommand } from '../../../src/shard/apply/codecs/command-codec.js'
 import { sessionSweepPeriodMs } from '../../../src/shard/apply/state/next-expiry-times.js';
 import { slotOf, toSlotOrPin } from '../../../src/slots/slot.js';
 import { decodeSlotKey, EngineClosed, KeyKind, MemoryEngine } from '../../../storage/index.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { bytes, put, remove, session, write } from '../support/command-texts.js';
 import { birth, create, perform, storeExpanded } from '../support/expanded.js';
 import { HookedEngine } from '../support/hooked-engine.js';
@@ -61,7 +62,7 @@ describe("the expiry sweep (the leader's background removal of expired keys)", (
     expect(await replica.dueOf(slotOf(bytes('{s}')))).to.deep.equal([]);
   });
 
-  it('proposes growing batches without pausing while there is a backlog', async () => {
+  itAtFullSize('proposes growing batches without pausing while there is a backlog', async () => {
     const served = await withKeys(Array.from({ length: 3600 }, (_, n) => `{s}${n}`));
     await served.pass(100);
     await sweepAtOnce(served);
@@ -165,30 +166,33 @@ describe("the expiry sweep (the leader's background removal of expired keys)", (
     expect(await served.replica.count('k0', KeyKind.session)).to.equal(0);
   });
 
-  it('spreads the removal of sessions that expire together over one period, and reports no lag', async () => {
-    const served = new ServedShard();
-    served.group.lead();
-    served.level = featureTable.sessionBuffer.level - 1;
-    const keys = Array.from({ length: 2000 }, (_, n) => `k${n}`);
-    const notAfterMs = served.clock.wallMs() + 500;
-    await served.written(
-      ...keys.map((key, n) => write(put(key, 'v'), session(1, n, { notAfterMs }))),
-    );
-    const lags: (number | undefined)[] = [];
-    const propose = served.group.propose.bind(served.group);
-    served.group.propose = (...call) => {
-      lags.push(served.shard.timeSample?.expiryLagMs);
-      propose(...call);
-    };
-    for (let ms = 0; ms <= sessionSweepPeriodMs; ms += 1000) await served.pass(1000);
-    const lengths = lengthsOfEntries(served);
-    expect(lengths.reduce((a, b) => a + b)).to.equal(
-      new Set(keys.map((key) => slotOf(bytes(key)))).size,
-    );
-    expect(Math.max(...lengths)).to.be.below(60);
-    expect(new Set(lags)).to.deep.equal(new Set([0]));
-    expect(served.shard.hasExpiring).to.equal(false);
-  });
+  itAtFullSize(
+    'spreads the removal of sessions that expire together over one period, and reports no lag',
+    async () => {
+      const served = new ServedShard();
+      served.group.lead();
+      served.level = featureTable.sessionBuffer.level - 1;
+      const keys = Array.from({ length: 2000 }, (_, n) => `k${n}`);
+      const notAfterMs = served.clock.wallMs() + 500;
+      await served.written(
+        ...keys.map((key, n) => write(put(key, 'v'), session(1, n, { notAfterMs }))),
+      );
+      const lags: (number | undefined)[] = [];
+      const propose = served.group.propose.bind(served.group);
+      served.group.propose = (...call) => {
+        lags.push(served.shard.timeSample?.expiryLagMs);
+        propose(...call);
+      };
+      for (let ms = 0; ms <= sessionSweepPeriodMs; ms += 1000) await served.pass(1000);
+      const lengths = lengthsOfEntries(served);
+      expect(lengths.reduce((a, b) => a + b)).to.equal(
+        new Set(keys.map((key) => slotOf(bytes(key)))).size,
+      );
+      expect(Math.max(...lengths)).to.be.below(60);
+      expect(new Set(lags)).to.deep.equal(new Set([0]));
+      expect(served.shard.hasExpiring).to.equal(false);
+    },
+  );
 
   for (const sessions of [1, 16, 17, 40])
     it(`removes a key on time that follows ${sessions} sessions in the index`, async () => {
@@ -284,7 +288,7 @@ describe("the expiry sweep (the leader's background removal of expired keys)", (
       await expectSweptSoon();
     });
 
-    it('removes them after they have left the pin', async () => {
+    itAtFullSize('removes them after they have left the pin', async () => {
       await pinAt(replica, pin, 1);
       const ends = { pin: pin.slot, hashSlot: slotOf(pin.key) };
       await sayOfPin(replica, { kind: 'unpin', ...ends });

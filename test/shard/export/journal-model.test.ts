@@ -1,5 +1,6 @@
 /** Compares the key journal with full backups, while a shard executes random commands and suffers faults. */
 import { expect } from 'chai';
+import { cases } from '../../support/cases.js';
 import { expectJournalBetween, readPages } from './journaled-shard.js';
 import { RandomWorkload } from './random-workload.js';
 
@@ -11,7 +12,7 @@ describe('the key journal under random commands, expiry, flushes, pins and crash
       const world = new RandomWorkload(seed);
       let earlier = await world.shard.openSnapshot();
       let roundsWithChanges = 0;
-      for (let round = 0; round < 60; round++) {
+      for (let round = 0; round < cases(60); round++) {
         for (let n = 0; n < 6; n++) await world.step();
         const later = await world.shard.openSnapshot();
         const { appliedIndex } = earlier.journal.position;
@@ -24,7 +25,7 @@ describe('the key journal under random commands, expiry, flushes, pins and crash
           roundsWithChanges++;
         earlier = later;
       }
-      expect(roundsWithChanges).to.be.greaterThan(40);
+      expect(roundsWithChanges).to.be.greaterThan(cases(40, 3));
       expect(world.shard.logged).to.deep.equal([]);
     });
 });

@@ -10,6 +10,7 @@ import { encodeRecordKey, getStoreRange } from '../../../src/shard/history/store
 import { slotOf } from '../../../src/slots/slot.js';
 import { RocksEngine } from '../../../storage/index.js';
 import { replicaMarkerKey } from '../../../storage/keys.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { readAllPairs } from '../../support/engine-pairs.js';
 import { bytes, put, remove, write } from '../support/command-texts.js';
 import { numberKeys } from '../support/leases.js';
@@ -187,42 +188,45 @@ describe('the key journal', () => {
 describe('the key journal on RocksDB', function () {
   this.timeout(120_000);
 
-  it('D682: returns the records of the snapshot despite later writes, in bounded pages that can be read again', async () => {
-    const directory = mkdtempSync(join(tmpdir(), 'quorate-key-journal-'));
-    const engine = await RocksEngine.open({ directory, memoryBytesMax: 32 * MiB });
-    try {
-      const shard = new JournaledShard(engine);
-      const [small, large] = [numberKeys('{a}', 9000), numberKeys('{b}', 20)];
-      const removeKeys = (keys: readonly string[]): Promise<unknown> =>
-        shard.replica.write(keys.map((key) => write(remove(key))));
-      await shard.put(small.slice(0, 100), 'old');
-      const earlier = await shard.openSnapshot();
-      await shard.put(small.slice(50));
-      await shard.put(large, 'x'.repeat(100 * KiB));
-      await removeKeys(small.slice(0, 20));
-      // These long keys fill the first run, so that the second one overrides some of its entries.
-      await shard.put(numberKeys('{c}'.padEnd(1000, 'k'), 4200));
-      await shard.put(small.slice(10, 60), 'second run');
-      await removeKeys(small.slice(60, 70));
-      const later = await shard.openSnapshot();
-      await shard.put(small.slice(0, 200), 'too late');
-      await removeKeys(small.slice(200, 300));
-      await engine.write(engine.batch(), { sync: true });
+  itAtFullSize(
+    'D682: returns the records of the snapshot despite later writes, in bounded pages that can be read again',
+    async () => {
+      const directory = mkdtempSync(join(tmpdir(), 'quorate-key-journal-'));
+      const engine = await RocksEngine.open({ directory, memoryBytesMax: 32 * MiB });
+      try {
+        const shard = new JournaledShard(engine);
+        const [small, large] = [numberKeys('{a}', 9000), numberKeys('{b}', 20)];
+        const removeKeys = (keys: readonly string[]): Promise<unknown> =>
+          shard.replica.write(keys.map((key) => write(remove(key))));
+        await shard.put(small.slice(0, 100), 'old');
+        const earlier = await shard.openSnapshot();
+        await shard.put(small.slice(50));
+        await shard.put(large, 'x'.repeat(100 * KiB));
+        await removeKeys(small.slice(0, 20));
+        // These long keys fill the first run, so that the second one overrides some of its entries.
+        await shard.put(numberKeys('{c}'.padEnd(1000, 'k'), 4200));
+        await shard.put(small.slice(10, 60), 'second run');
+        await removeKeys(small.slice(60, 70));
+        const later = await shard.openSnapshot();
+        await shard.put(small.slice(0, 200), 'too late');
+        await removeKeys(small.slice(200, 300));
+        await engine.write(engine.batch(), { sync: true });
 
-      const pages = await expectJournalBetween(earlier, later);
-      expect(pages.filter(({ continuesRun }) => !continuesRun)).to.have.length(2);
-      const request = { slots: [...later.states.keys()], afterIndex: 1 };
-      for (const [n, { parts }] of [...pages.entries()].reverse()) {
-        expect(sumBy(parts, ({ records }) => records.length)).to.be.below(MiB + 101 * KiB);
-        const again = await readJournalPage(later, {
-          ...request,
-          cursor: pages[n - 1]?.next ?? noBytes,
-        });
-        deepStrictEqual(again, pages[n]);
+        const pages = await expectJournalBetween(earlier, later);
+        expect(pages.filter(({ continuesRun }) => !continuesRun)).to.have.length(2);
+        const request = { slots: [...later.states.keys()], afterIndex: 1 };
+        for (const [n, { parts }] of [...pages.entries()].reverse()) {
+          expect(sumBy(parts, ({ records }) => records.length)).to.be.below(MiB + 101 * KiB);
+          const again = await readJournalPage(later, {
+            ...request,
+            cursor: pages[n - 1]?.next ?? noBytes,
+          });
+          deepStrictEqual(again, pages[n]);
+        }
+      } finally {
+        await engine.close();
+        rmSync(directory, { recursive: true });
       }
-    } finally {
-      await engine.close();
-      rmSync(directory, { recursive: true });
-    }
-  });
+    },
+  );
 });

@@ -22,7 +22,7 @@ describe('the key index through migrations, pins, snapshots, flushes and crashes
         await world.run(steps);
         for (const situation of world.reached) reached.add(situation);
       }),
-      { numRuns: cases(30) },
+      { numRuns: cases(30, 1) },
     );
     const moves = [
       'a migrated slot',

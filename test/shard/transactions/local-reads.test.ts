@@ -4,6 +4,7 @@ import { catchUpMsMax } from '../../../src/shard/transactions/participant/replic
 import { defaultRoundLimits } from '../../../src/shard/transactions/round-limits.js';
 import { slotCount, slotOf, toSlotOrPin } from '../../../src/slots/slot.js';
 import { freezeScriptTime, WorldRedis } from '../../resp/support/world-redis.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { bytes, put, write } from '../support/command-texts.js';
 import { TextJob, type TextStore } from './text-jobs.js';
 import { keyOn, World } from './world.js';
@@ -83,12 +84,15 @@ describe('a round that reads from local replicas', function () {
     expect(countCalls('read')).to.equal(0);
   });
 
-  it('reads the keys of a heavy job locally too, instead of predicting them', async () => {
-    await evaluate(`for n = 1, 500 do redis.call('incr', 'key' .. n) end`);
-    expect(count('heavy_rounds')).to.equal(1);
-    expect(count('local_keys')).to.equal(lightKeysMax - declared.length + 500);
-    expect(await world.finalValues(['key1', 'key500'])).to.eql(['1', '1']);
-  });
+  itAtFullSize(
+    'reads the keys of a heavy job locally too, instead of predicting them',
+    async () => {
+      await evaluate(`for n = 1, 500 do redis.call('incr', 'key' .. n) end`);
+      expect(count('heavy_rounds')).to.equal(1);
+      expect(count('local_keys')).to.equal(lightKeysMax - declared.length + 500);
+      expect(await world.finalValues(['key1', 'key500'])).to.eql(['1', '1']);
+    },
+  );
 
   it('reads locally although a read index takes two long round trips', async () => {
     world.network.findRoundTripMs = () => 40;

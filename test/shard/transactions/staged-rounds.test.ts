@@ -5,6 +5,7 @@ import { readMachineRecords } from '../../../src/shard/apply/codecs/machine-reco
 import type { Stage } from '../../../src/shard/apply/transactions/stage.js';
 import { ReadOnlyRunner } from '../../../src/shard/transactions/coordinator/read-only-runner.js';
 import { KeyKind, stateMachineKey } from '../../../storage/index.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { bytes, put, write } from '../support/command-texts.js';
 import { besideKey, listLargeKeys, smallRounds } from './small-rounds.js';
 import { textExecutor, TextJob } from './text-jobs.js';
@@ -166,13 +167,16 @@ describe('staged rounds', () => {
     expect(read.answers).to.deep.equal([]);
   });
 
-  it('T11: commits a write of keys that keep expiring in one round, on the state at its lock', async () => {
-    const names = await storeExpiring();
-    const { conflicts } = transactionCounts;
-    const job = await world.outcome(world.submit(TextJob.appendAll([a, ...names], 'x')));
-    expect([job.executions, transactionCounts.conflicts]).to.deep.equal([2, conflicts]);
-    expect(await readAll(names)).to.deep.equal(['x', 'vx']);
-  });
+  itAtFullSize(
+    'T11: commits a write of keys that keep expiring in one round, on the state at its lock',
+    async () => {
+      const names = await storeExpiring();
+      const { conflicts } = transactionCounts;
+      const job = await world.outcome(world.submit(TextJob.appendAll([a, ...names], 'x')));
+      expect([job.executions, transactionCounts.conflicts]).to.deep.equal([2, conflicts]);
+      expect(await readAll(names)).to.deep.equal(['x', 'vx']);
+    },
+  );
 
   it('T11: answers a read of keys that keep expiring, under locks, after two conflicts', async () => {
     const names = await storeExpiring();
@@ -202,19 +206,22 @@ describe('staged rounds', () => {
     expect(await readAll([b, ...names])).to.deep.equal([undefined, 'x']);
   });
 
-  it('applies nothing if the caller leaves, or the time of the budget ends, before the decision', async () => {
-    world.link.transmit = (call) => {
-      if (call.name !== 'stage' || (call.request as Stage).number < 2) call.deliver();
-    };
-    const left = world.submit(TextJob.setAll(keys, 'x'));
-    await world.pass(100);
-    left.call.end();
-    expect((await world.outcome(left)).error.code).to.equal('KV_CANCELLED');
-    const slow = world.submit(TextJob.setAll(keys, 'x'));
-    await world.pass(jobBudget.milliseconds);
-    expect((await world.outcome(slow)).error.message).to.include('30000 milliseconds');
-    expect(await readAll()).to.deep.equal([undefined]);
-  });
+  itAtFullSize(
+    'applies nothing if the caller leaves, or the time of the budget ends, before the decision',
+    async () => {
+      world.link.transmit = (call) => {
+        if (call.name !== 'stage' || (call.request as Stage).number < 2) call.deliver();
+      };
+      const left = world.submit(TextJob.setAll(keys, 'x'));
+      await world.pass(100);
+      left.call.end();
+      expect((await world.outcome(left)).error.code).to.equal('KV_CANCELLED');
+      const slow = world.submit(TextJob.setAll(keys, 'x'));
+      await world.pass(jobBudget.milliseconds);
+      expect((await world.outcome(slow)).error.message).to.include('30000 milliseconds');
+      expect(await readAll()).to.deep.equal([undefined]);
+    },
+  );
 
   it('reads large values of one shard in several calls', async () => {
     const names = [1, 2, 3, 4].map((n) => besideKey(b, n));

@@ -1,6 +1,7 @@
 import { expect } from 'chai';
 import { Random } from '../../../raft/random.js';
 import { ListValue } from '../../../src/shard/values/list-value.js';
+import { cases, itAtFullSize } from '../../support/cases.js';
 import { StoredCollection } from './stored-collection.js';
 
 const bytesOf = (texts: readonly string[]): Buffer[] => texts.map((text) => Buffer.from(text));
@@ -47,7 +48,7 @@ describe('the value of a list', () => {
 
   it('matches a plain array when stored as one record per element', async () => {
     const random = new Random(16);
-    for (let list = 0; list < 4; list++) {
+    for (let list = 0; list < cases(4); list++) {
       const model = numbersTo(random.nextInt(2000));
       const collection = await storedList(model);
       for (let round = 0; round < 40; round++) {
@@ -115,7 +116,7 @@ describe('the value of a list', () => {
     expect((await popped.value.slice(0, 1)).map(String)).to.deep.equal(['11000']);
   });
 
-  it('trims and moves more elements than one log entry holds', async () => {
+  itAtFullSize('trims and moves more elements than one log entry holds', async () => {
     const list = await storedList(numbersTo(33_000));
     await list.value.trim(6000, 27_000);
     expect(await list.store()).to.equal(12_000);

@@ -1,4 +1,5 @@
 import { expect } from 'chai';
+import { itAtFullSize } from '../../support/cases.js';
 import { put, write } from '../support/command-texts.js';
 import { ServedShard } from '../support/served-shard.js';
 
@@ -53,15 +54,18 @@ describe('writes that arrive just after a batch of ten concurrent writes', () =>
     expect(await send(1)).to.equal(1);
   });
 
-  it('are delayed at most 7 times in 100 if each batch is smaller than the one before', async () => {
-    let waits = 0;
-    for (let count = 9 + 100; count > 9; count--) {
-      if ((await send(count)) > 0) continue;
-      waits++;
-      await served.pass(2);
-    }
-    expect(waits).to.be.within(1, 7);
-  });
+  itAtFullSize(
+    'are delayed at most 7 times in 100 if each batch is smaller than the one before',
+    async () => {
+      let waits = 0;
+      for (let count = 9 + 100; count > 9; count--) {
+        if ((await send(count)) > 0) continue;
+        waits++;
+        await served.pass(2);
+      }
+      expect(waits).to.be.within(1, 7);
+    },
+  );
 
   it('are rejected immediately when the leader steps down', async () => {
     const call = served.write(write(put('a', '1')));

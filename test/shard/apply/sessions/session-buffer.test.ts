@@ -184,7 +184,7 @@ describe('the session buffer', () => {
   });
 
   it('D192, R41: applies each write once among pins and migrations, however the log is batched', async () => {
-    for (let seed = 1; seed <= cases(200); seed++) await new RandomRun(seed).play();
+    for (let seed = 1; seed <= cases(200, 4); seed++) await new RandomRun(seed).play();
   });
 });
 

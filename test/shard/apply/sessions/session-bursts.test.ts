@@ -12,6 +12,7 @@ import {
 import { Overlay } from '../../../../src/shard/apply/state/overlay.js';
 import { slotOf } from '../../../../src/slots/slot.js';
 import { SimRandom } from '../../../sim/random.js';
+import { itAtFullSize } from '../../../support/cases.js';
 import {
   bytes,
   clientId,
@@ -69,20 +70,25 @@ describe('a burst of unacknowledged writes to one slot', () => {
     expect(await countEncodedBytes(buildBurst(1000))).to.be.within(1000, 1000 * single);
   });
 
-  it('D590: leaves the same record, size and checksum as one log entry for each write', async () => {
-    const burst = buildBurst(1200);
-    // The retries come both too late and in time.
-    const writes = [...burst, ...burst.slice(390, 410)];
-    const separate = Replica.fresh();
-    const applied = await separate.apply(writes.map((each) => encodeWrites([each], 1000)));
-    const expected = plain(applied.flatMap(({ results }) => results));
-    const frugal = Replica.fresh(undefined, 1, (...place) => new FrugalShard(...place));
-    for (const replica of [Replica.fresh(), frugal]) {
-      const first = await replica.write(writes.slice(0, 10));
-      expect(plain([...first, ...(await replica.write(writes.slice(10)))])).to.deep.equal(expected);
-      expect(await readSlot(replica)).to.deep.equal(await readSlot(separate));
-    }
-  });
+  itAtFullSize(
+    'D590: leaves the same record, size and checksum as one log entry for each write',
+    async () => {
+      const burst = buildBurst(1200);
+      // The retries come both too late and in time.
+      const writes = [...burst, ...burst.slice(390, 410)];
+      const separate = Replica.fresh();
+      const applied = await separate.apply(writes.map((each) => encodeWrites([each], 1000)));
+      const expected = plain(applied.flatMap(({ results }) => results));
+      const frugal = Replica.fresh(undefined, 1, (...place) => new FrugalShard(...place));
+      for (const replica of [Replica.fresh(), frugal]) {
+        const first = await replica.write(writes.slice(0, 10));
+        expect(plain([...first, ...(await replica.write(writes.slice(10)))])).to.deep.equal(
+          expected,
+        );
+        expect(await readSlot(replica)).to.deep.equal(await readSlot(separate));
+      }
+    },
+  );
 
   it('D21: judges a write out of order as the union of the session buffer and the record does', () => {
     const random = new SimRandom(1);

@@ -8,7 +8,7 @@ import {
 } from '../../../../src/shard/apply/codecs/command-codec.js';
 import type { LeaseId, Write } from '../../../../src/shard/apply/command.js';
 import { slotOf } from '../../../../src/slots/slot.js';
-import { cases } from '../../../support/cases.js';
+import { cases, itAtFullSize } from '../../../support/cases.js';
 import {
   bytes,
   ifAbsent,
@@ -139,34 +139,37 @@ describe('leases in the state machine', () => {
     expect(replica.machine.keys).to.equal(0);
   });
 
-  it('holds 1,000 keys, drops detached ones when full, and renews without reading them', async () => {
-    const replica = Replica.fresh();
-    const lease = await grantWithKeys(replica, '{a}lease', numberKeys('{a}', 1000));
-    const two = transaction([], [put('{a}x', 'v', { lease }), put('{a}y', 'v', { lease })]);
-    const results = await replica.write([
-      attach('{a}x', lease),
-      attach('{a}7', lease),
-      write(remove('{a}8')),
-      write(two),
-      attach('{a}x', lease),
-      attach('{a}y', lease),
-    ]);
-    expect(
-      results.map((each) => (each.kind === 'refused' ? each.refusal : each.kind)).join(),
-    ).to.equal('leaseFull,put,delete,leaseFull,put,leaseFull');
-    const { engine } = replica;
-    const read = engine.getManyWithinBytes.bind(engine);
-    let readBytes = 0;
-    engine.getManyWithinBytes = async (...args) => {
-      const values = await read(...args);
-      for (const value of values) readBytes += value?.length ?? 0;
-      return values;
-    };
-    await replica.one(renew(lease));
-    expect(readBytes).to.be.within(1, 100);
-    await replica.one(revoke(lease));
-    expect(replica.machine.slotState(slot)).to.include({ keys: 0, bytes: 0 });
-  });
+  itAtFullSize(
+    'holds 1,000 keys, drops detached ones when full, and renews without reading them',
+    async () => {
+      const replica = Replica.fresh();
+      const lease = await grantWithKeys(replica, '{a}lease', numberKeys('{a}', 1000));
+      const two = transaction([], [put('{a}x', 'v', { lease }), put('{a}y', 'v', { lease })]);
+      const results = await replica.write([
+        attach('{a}x', lease),
+        attach('{a}7', lease),
+        write(remove('{a}8')),
+        write(two),
+        attach('{a}x', lease),
+        attach('{a}y', lease),
+      ]);
+      expect(
+        results.map((each) => (each.kind === 'refused' ? each.refusal : each.kind)).join(),
+      ).to.equal('leaseFull,put,delete,leaseFull,put,leaseFull');
+      const { engine } = replica;
+      const read = engine.getManyWithinBytes.bind(engine);
+      let readBytes = 0;
+      engine.getManyWithinBytes = async (...args) => {
+        const values = await read(...args);
+        for (const value of values) readBytes += value?.length ?? 0;
+        return values;
+      };
+      await replica.one(renew(lease));
+      expect(readBytes).to.be.within(1, 100);
+      await replica.one(revoke(lease));
+      expect(replica.machine.slotState(slot)).to.include({ keys: 0, bytes: 0 });
+    },
+  );
 
   it('holds keys of 512 KiB in all', async () => {
     const replica = Replica.fresh();

@@ -6,6 +6,7 @@ import type { LeaseId } from '../../../../src/shard/apply/command.js';
 import { toEmptyStepArgs } from '../../../../src/shard/migration/migration-step.js';
 import { slotOf, toSlotOrPin } from '../../../../src/slots/slot.js';
 import { slotsToSpans } from '../../../../src/slots/slot-spans.js';
+import { itAtFullSize } from '../../../support/cases.js';
 import { bytes } from '../../support/command-texts.js';
 import {
   attach,
@@ -148,23 +149,26 @@ describe('the timers of leases', () => {
     await expectEndAfter(served, 100);
   });
 
-  it('ends leases that are due together in several log entries, and lets a waiting one be renewed', async () => {
-    const served = ServedShard.leading();
-    const { replica, group } = served;
-    for (const name of ['{a}1', '{a}2', '{a}3'])
-      await grantWithKeys(replica, name, numberKeys(`${name}/`, 1000));
-    const last = await grantWithKeys(replica, '{a}4');
-    group.atOnce = false;
-    await served.pass(ttlMs);
-    await replica.one(renew(last));
-    await group.applyWaiting();
-    expect(replica.machine.keys, 'keys after the first entry').to.equal(1002);
-    group.atOnce = true;
-    await served.settle();
-    await group.applyWaiting();
-    await served.until('the third expiry', () => replica.machine.keys === 1);
-    await expectEndAfter(served, ttlMs);
-  });
+  itAtFullSize(
+    'ends leases that are due together in several log entries, and lets a waiting one be renewed',
+    async () => {
+      const served = ServedShard.leading();
+      const { replica, group } = served;
+      for (const name of ['{a}1', '{a}2', '{a}3'])
+        await grantWithKeys(replica, name, numberKeys(`${name}/`, 1000));
+      const last = await grantWithKeys(replica, '{a}4');
+      group.atOnce = false;
+      await served.pass(ttlMs);
+      await replica.one(renew(last));
+      await group.applyWaiting();
+      expect(replica.machine.keys, 'keys after the first entry').to.equal(1002);
+      group.atOnce = true;
+      await served.settle();
+      await group.applyWaiting();
+      await served.until('the third expiry', () => replica.machine.keys === 1);
+      await expectEndAfter(served, ttlMs);
+    },
+  );
 
   it('drops the timers of flushed leases, but flushes no lease without its keys', async () => {
     const { served } = await leadWithLease();

@@ -14,6 +14,7 @@ import {
   type KeyRange,
 } from '../../../../storage/index.js';
 import { errorOf } from '../../../client/support/fake-cluster.js';
+import { itAtFullSize } from '../../../support/cases.js';
 import { bytes, put, remove, text, write } from '../../support/command-texts.js';
 import { HookedEngine } from '../../support/hooked-engine.js';
 import { pinAt, sayOfPin, unpinAt } from '../../support/pinning.js';
@@ -146,41 +147,44 @@ describe('a view of a shard', () => {
     expect(longestRun).to.be.at.most(4);
   });
 
-  it('reads large and small values from RocksDB in both directions, also after a write', async () => {
-    const directory = mkdtempSync(join(tmpdir(), 'quorate-view-'));
-    const rocks = await RocksEngine.open({ directory, memoryBytesMax: 16 * MiB });
-    try {
-      const onDisk = serve(Replica.fresh(rocks));
-      const keys = [
-        '{a}',
-        '{a}\0',
-        '{a}\0\0',
-        '{a}\xff',
-        '{a}b',
-        '{a}c',
-        '{b}1',
-        '{b}2',
-        'x',
-      ].sort();
-      const sizes = keys.map((_, n) => (n % 3 === 0 ? n : MiB));
-      for (const [n, key] of keys.entries())
-        await putAll(onDisk.replica, [key], 'v'.repeat(sizes[n] ?? 0));
-      const views = await Promise.all(
-        [false, true].map((reverse) => open(onDisk, '', { reverse })),
-      );
-      expect(await readKeys(open(onDisk, '', { reverse: true }))).to.eql(keys.toReversed());
-      await putAll(onDisk.replica, keys);
-      const wanted = keys.map((key, n) => [key, sizes[n]]);
-      for (const [n, view] of views.entries()) {
-        const { kvs } = await view.read(Infinity);
-        const found = kvs.map(({ key, value }) => [text(key), value.length]);
-        expect(found).to.eql(n === 0 ? wanted : wanted.toReversed());
+  itAtFullSize(
+    'reads large and small values from RocksDB in both directions, also after a write',
+    async () => {
+      const directory = mkdtempSync(join(tmpdir(), 'quorate-view-'));
+      const rocks = await RocksEngine.open({ directory, memoryBytesMax: 16 * MiB });
+      try {
+        const onDisk = serve(Replica.fresh(rocks));
+        const keys = [
+          '{a}',
+          '{a}\0',
+          '{a}\0\0',
+          '{a}\xff',
+          '{a}b',
+          '{a}c',
+          '{b}1',
+          '{b}2',
+          'x',
+        ].sort();
+        const sizes = keys.map((_, n) => (n % 3 === 0 ? n : MiB));
+        for (const [n, key] of keys.entries())
+          await putAll(onDisk.replica, [key], 'v'.repeat(sizes[n] ?? 0));
+        const views = await Promise.all(
+          [false, true].map((reverse) => open(onDisk, '', { reverse })),
+        );
+        expect(await readKeys(open(onDisk, '', { reverse: true }))).to.eql(keys.toReversed());
+        await putAll(onDisk.replica, keys);
+        const wanted = keys.map((key, n) => [key, sizes[n]]);
+        for (const [n, view] of views.entries()) {
+          const { kvs } = await view.read(Infinity);
+          const found = kvs.map(({ key, value }) => [text(key), value.length]);
+          expect(found).to.eql(n === 0 ? wanted : wanted.toReversed());
+        }
+      } finally {
+        await rocks.close();
+        rmSync(directory, { recursive: true, force: true });
       }
-    } finally {
-      await rocks.close();
-      rmSync(directory, { recursive: true, force: true });
-    }
-  });
+    },
+  );
 });
 
 describe('the slot bitmap of a prefix', () => {

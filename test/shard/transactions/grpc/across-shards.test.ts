@@ -137,19 +137,22 @@ describe('gRPC transactions across shards', () => {
 describe('leases with keys on several shards', () => {
   useWorld();
 
-  it('L1: expire with all their keys, not early, and also after an election', async () => {
-    const keys = numberKeys('key', 100);
-    const lease = await grantWithKeys('lease', keys, 2000);
-    await onSlot(2, write(put(b, 'v')));
-    await inRound(attach(b, lease));
-    await onSlot(2, write(put(b, 'detached')));
-    await world.pass(1000);
-    await world.elect(1, 2);
-    await world.pass(900);
-    expect(countKeys()).to.equal(102);
-    await world.until('the expiry', () => countKeys() === 1);
-    expect(await world.finalValues([b])).to.deep.equal(['detached']);
-  });
+  itAtFullSize(
+    'L1: expire with all their keys, not early, and also after an election',
+    async () => {
+      const keys = numberKeys('key', 100);
+      const lease = await grantWithKeys('lease', keys, 2000);
+      await onSlot(2, write(put(b, 'v')));
+      await inRound(attach(b, lease));
+      await onSlot(2, write(put(b, 'detached')));
+      await world.pass(1000);
+      await world.elect(1, 2);
+      await world.pass(900);
+      expect(countKeys()).to.equal(102);
+      await world.until('the expiry', () => countKeys() === 1);
+      expect(await world.finalValues([b])).to.deep.equal(['detached']);
+    },
+  );
 
   it('D174: are refused by the single-slot path, which stores no session result', async () => {
     const lease = await grantWithKeys('lease', [b], 60_000);
@@ -160,23 +163,26 @@ describe('leases with keys on several shards', () => {
     expect(await world.finalValues([b])).to.deep.equal([undefined]);
   });
 
-  it('wait for an unavailable shard, without holding up other leases or transactions', async () => {
-    for (const name of numberKeys('stuck', 5))
-      await grantWithKeys(name, [keyOn(2, name), keyOn(3, name)], 2000);
-    await grantWithKeys('free', [b], 3000);
-    await world.finalValues([]);
-    const calls = world.link.hold('any', 3);
-    await world.until('the other lease expires', () => countKeys() === 15);
-    for (let n = 0; n < 10; n++) {
-      const startMs = world.clock.monotonicMs();
-      await inRound(write(transaction([], [increment(a, 1), increment(b, 1)])));
-      expect(world.clock.monotonicMs() - startMs).to.be.at.most(400);
-      await world.pass(200);
-    }
-    expect(countKeys()).to.equal(17);
-    calls.release();
-    await world.until('all leases expire', () => countKeys() === 2);
-  });
+  itAtFullSize(
+    'wait for an unavailable shard, without holding up other leases or transactions',
+    async () => {
+      for (const name of numberKeys('stuck', 5))
+        await grantWithKeys(name, [keyOn(2, name), keyOn(3, name)], 2000);
+      await grantWithKeys('free', [b], 3000);
+      await world.finalValues([]);
+      const calls = world.link.hold('any', 3);
+      await world.until('the other lease expires', () => countKeys() === 15);
+      for (let n = 0; n < 10; n++) {
+        const startMs = world.clock.monotonicMs();
+        await inRound(write(transaction([], [increment(a, 1), increment(b, 1)])));
+        expect(world.clock.monotonicMs() - startMs).to.be.at.most(400);
+        await world.pass(200);
+      }
+      expect(countKeys()).to.equal(17);
+      calls.release();
+      await world.until('all leases expire', () => countKeys() === 2);
+    },
+  );
 
   itAtFullSize("neither fill the coordinator's queue nor the log while they wait", async () => {
     const names = numberKeys(`{${a}}`, expiriesInRoundsMax + 10);
@@ -230,18 +236,21 @@ describe('leases with keys on several shards', () => {
     expect(countKeys()).to.equal(0);
   });
 
-  it('drop detached keys of other slots when they are full, and then reject a further key', async () => {
-    const lease = await grantWithKeys('lease', [b, ...numberKeys(`{${c}}`, 999)], 60_000);
-    const local = `{${text(lease.key)}}key`;
-    expect(await onSlot(1, attach(local, lease))).to.include({ refusal: 'tooManySlots' });
-    expect(await inRound(attach(local, lease))).to.include({ refusal: 'leaseFull' });
-    await onSlot(2, write(put(b, 'detached')));
-    expect(await inRound(attach(local, lease))).to.include({ applied: true });
-    const shown = await world.resolve(
-      readLeaseInRound(world.leader(1).shard.transactions, lease, createCall()),
-    );
-    expect(shown?.keys.map(text)).to.have.length(1000).and.include(local).and.not.include(b);
-  });
+  itAtFullSize(
+    'drop detached keys of other slots when they are full, and then reject a further key',
+    async () => {
+      const lease = await grantWithKeys('lease', [b, ...numberKeys(`{${c}}`, 999)], 60_000);
+      const local = `{${text(lease.key)}}key`;
+      expect(await onSlot(1, attach(local, lease))).to.include({ refusal: 'tooManySlots' });
+      expect(await inRound(attach(local, lease))).to.include({ refusal: 'leaseFull' });
+      await onSlot(2, write(put(b, 'detached')));
+      expect(await inRound(attach(local, lease))).to.include({ applied: true });
+      const shown = await world.resolve(
+        readLeaseInRound(world.leader(1).shard.transactions, lease, createCall()),
+      );
+      expect(shown?.keys.map(text)).to.have.length(1000).and.include(local).and.not.include(b);
+    },
+  );
 
   itAtFullSize('end although their values exceed what a transaction may read', async () => {
     const lease = await grantWithKeys('lease', [b], 60_000);

@@ -246,7 +246,7 @@ describe('gRPC writes in rounds', function () {
       }
       expect(joined.listEvents()).to.deep.equal(direct.listEvents());
     });
-    await fc.assert(property, { numRuns: cases(200) });
+    await fc.assert(property, { numRuns: cases(200, 5) });
     if (isFullSize)
       for (const word of [
         'notInteger',
