@@ -17,7 +17,7 @@ import { createTxnWorld, txnCovered } from './txn-world.js';
  * draws the same numbers for it.
  */
 const fullDiskSeed = 20_270_122;
-/** `npm run verify` runs more seeds. */
+/** The release suite runs more seeds. */
 const seeds = [1, 2, 3, fullDiskSeed];
 
 describe('the simulation of transactions over any keys', function () {

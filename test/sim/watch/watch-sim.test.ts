@@ -8,7 +8,7 @@ import { watchKind } from './watch-sim.js';
  * draws the same numbers for it.
  */
 const migratingPinSeed = 20_270_125;
-/** The first four seeds have one flavour each. `npm run verify` runs more. */
+/** The first four seeds have one flavour each. The release suite runs more. */
 const seeds = [1, 2, 3, 4, migratingPinSeed];
 
 describe('the simulation of watches, ranges and leases', () => {
