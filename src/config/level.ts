@@ -185,6 +185,14 @@ export const featureTable = {
   readReplicas: { level: 7, summary: 'Nodes can join as read replicas' },
   restorePoints: { level: 7, summary: '`quorate backup run` can store restore points' },
   standby: { level: 7, summary: 'A new cluster can follow restore points as a standby' },
+  agreedOwnership: {
+    level: 8,
+    summary: 'A replica with damaged records follows every handover and promotion of a slot',
+  },
+  checkRequests: {
+    level: 8,
+    summary: 'A shard is checked at once if a migration or promotion meets a wrong checksum',
+  },
 } as const;
 
 export type Feature = keyof typeof featureTable;

@@ -1,4 +1,5 @@
 import { expect } from 'chai';
+import { commandVersion } from '../../src/meta/commands/schema.js';
 import { EntryKind, groupId, replicaId, type Entry } from '../../raft/index.js';
 import { MemoryEngine, replicaPrefix, type Engine } from '../../storage/index.js';
 import {
@@ -208,7 +209,10 @@ describe('state machine of the metadata group', () => {
 
   const bad: readonly (readonly [string, string])[] = [
     ['invalid JSON', '{"version":1'],
-    ['another version', textOf(initNamed('x')).replace('"version":1', '"version":8')],
+    [
+      'another version',
+      textOf(initNamed('x')).replace('"version":1', `"version":${commandVersion + 1}`),
+    ],
     ['no version', textOf(initNamed('x')).replace('"version":1,', '')],
     ['another kind', '{"version":1,"command":{"kind":"paint","node":1}}'],
     [

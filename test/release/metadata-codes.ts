@@ -51,6 +51,7 @@ export const metaCommands: { readonly [K in MetaCommand['kind']]: CommandOf<K> }
     nowMs,
   },
   requestRepair: { kind: 'requestRepair', shard: 1, fromNode: 2, nowMs },
+  requestCheck: { kind: 'requestCheck', shard: 1, nowMs },
   recoverGroup: {
     kind: 'recoverGroup',
     group: 1,

@@ -4,7 +4,7 @@
  * fails halfway, the next one simply checks the group again.
  */
 import { RepairAction, type HashTreeRoot } from '../../../proto/messages.js';
-import { hasOpenDifference } from '../../meta/commands/check-commands.js';
+import { findRepairRequest, hasOpenDifference } from '../../meta/commands/check-commands.js';
 import {
   storedKeyBytesMax,
   storedKeysMax,
@@ -188,7 +188,7 @@ export class GroupCheck {
       hasMixedVersions,
       recentRepair: state === 'repeated' || (isRecent && !isUnfinished) ? repaired : undefined,
       isAutopilotOn: getAutopilotMode(this.services.view.topology.settings) === 'on',
-      request: record.request,
+      request: findRepairRequest(record),
     };
   }
 

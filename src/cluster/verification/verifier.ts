@@ -5,7 +5,11 @@
  */
 import type { VerificationStatus } from '../../../proto/messages.js';
 import { hasFeature } from '../../config/level.js';
-import { hasOpenDifference, uncheckedRecord } from '../../meta/commands/check-commands.js';
+import {
+  findRepairRequest,
+  hasOpenDifference,
+  uncheckedRecord,
+} from '../../meta/commands/check-commands.js';
 import type { CheckRecord } from '../../meta/commands/check-schema.js';
 import { getAutopilotMode, getSetting } from '../../meta/topology/settings.js';
 import { metadataGroup } from '../../meta/topology/topology.js';
@@ -221,7 +225,7 @@ export class Verifier {
     const isRebuilding = group.leader?.status.voters.some(
       (node) => group.replicas.get(node)?.quarantine?.rebuildRequested,
     );
-    if (isRebuilding && this.getRecord(group.id).request === undefined) return false;
+    if (isRebuilding && findRepairRequest(this.getRecord(group.id)) === undefined) return false;
     const delay = delays.get(group.id);
     if (delay?.situation !== this.describeSituation(group)) return true;
     return this.services.clock.monotonicMs() >= delay.untilMs;
@@ -294,7 +298,7 @@ export class Verifier {
     const neededRate = (passesPerInterval * storedBytes * 1000) / (this.everyMs || Infinity);
     const perSecond = Math.max(bytesPerSecondMin, neededRate);
     const bucket = new TokenBucket(clock, { perSecond, burst: MiB });
-    const isRepair = this.getRecord(group.id).request !== undefined;
+    const isRepair = findRepairRequest(this.getRecord(group.id)) !== undefined;
     const isScheduled = !this.needsRepair(group);
     const hadRequests = this.hasRequests();
     return async (bytes) => {
@@ -302,7 +306,7 @@ export class Verifier {
       if (delayMs > 0) await sleep(clock, delayMs, signal);
       if (signal.aborted || !metadata.isLeader) throw new Error('the metadata leader has changed');
       if (isScheduled && bytes > 0 && (this.everyMs === 0 || (!hadRequests && this.hasRequests())))
-        throw new Error('an operator has turned the schedule off, or has requested a repair');
+        throw new Error('the schedule was turned off, or another check was requested');
     };
   }
 

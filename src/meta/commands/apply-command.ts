@@ -238,6 +238,7 @@ function applyTopologyCommand(
       return applyPinCommand(topology, command);
     case 'recordCheck':
     case 'requestRepair':
+    case 'requestCheck':
       return validateCheckCommand(topology, command);
     case 'recordBackup':
       return applyRecordBackup(topology, command);

@@ -40,6 +40,11 @@ export function hasOpenDifference({ difference }: Pick<CheckRecord, 'difference'
   return difference !== undefined && difference.state !== 'resolved';
 }
 
+/** Returns the pending request if an operator has made it, because only that one may force a repair. */
+export function findRepairRequest({ request }: CheckRecord): CheckRecord['request'] {
+  return request?.isAutomatic === true ? undefined : request;
+}
+
 /** Rejects a command for an unknown shard or replica. A valid one leaves the topology unchanged. */
 export function validateCheckCommand(topology: Topology, command: CheckCommand): CommandEffect {
   if (command.kind === 'recordCheck' && command.group === metadataGroup) return unchanged();
@@ -47,7 +52,7 @@ export function validateCheckCommand(topology: Topology, command: CheckCommand):
   const nodes = findShard(topology, id)?.replicas.map(({ node }): number => node);
   if (nodes === undefined)
     return rejected('unknownShard', `there is no shard ${id}: see quorate shard list`);
-  if (command.kind === 'recordCheck' || [0, ...nodes].includes(command.fromNode))
+  if (command.kind !== 'requestRepair' || [0, ...nodes].includes(command.fromNode))
     return unchanged();
   return rejected(
     'unknownReplica',
@@ -66,6 +71,12 @@ export function applyCheckCommand(
   if (command.kind === 'requestRepair') {
     const { shard, fromNode, nowMs: atMs } = command;
     records.set(shard, { ...(records.get(shard) ?? uncheckedRecord), request: { atMs, fromNode } });
+    return { ...results, records };
+  }
+  if (command.kind === 'requestCheck') {
+    const record = records.get(command.shard) ?? uncheckedRecord;
+    const automatic = { atMs: command.nowMs, fromNode: 0, isAutomatic: true } as const;
+    records.set(command.shard, { ...record, request: findRepairRequest(record) ?? automatic });
     return { ...results, records };
   }
   const { group, difference, collections, requestMs, nowMs } = command;

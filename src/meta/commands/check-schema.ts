@@ -53,9 +53,14 @@ export const checkRecordSchema = z
     checkedMs: countSchema,
     /** The Unix time at which a replica's rebuild was last requested, or 0 if none was. */
     repairedMs: countSchema,
-    /** The pending `quorate shard repair` request. It is cleared once a check has handled it. */
+    /** The pending request for a check. It is cleared once a check has handled it. */
     request: z
-      .strictObject({ atMs: countSchema, fromNode: countSchema })
+      .strictObject({
+        atMs: countSchema,
+        fromNode: countSchema,
+        /** This is set if a node has made the request, and absent for `quorate shard repair`. */
+        isAutomatic: z.literal(true).exactOptional(),
+      })
       .readonly()
       .exactOptional(),
     ...resultFields,
@@ -86,6 +91,8 @@ export const checkCommandSchemas = [
     fromNode: countSchema,
     nowMs: countSchema,
   }),
+  /** Asks the controller to check a shard now. The result is treated like that of a scheduled check. */
+  z.strictObject({ kind: z.literal('requestCheck'), shard: countSchema, nowMs: countSchema }),
 ] as const;
 
 export type CheckCommand = z.output<(typeof checkCommandSchemas)[number]>;
@@ -93,5 +100,5 @@ export type CheckRecord = z.output<typeof checkRecordSchema>;
 export type Difference = z.output<typeof differenceSchema>;
 
 export function isCheckCommand(command: { readonly kind: string }): command is CheckCommand {
-  return command.kind === 'recordCheck' || command.kind === 'requestRepair';
+  return ['recordCheck', 'requestRepair', 'requestCheck'].includes(command.kind);
 }

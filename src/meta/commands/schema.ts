@@ -27,9 +27,9 @@ import { messageOf } from '../../runtime/errors.js';
  * requires the cluster level with the same number. Version 5 added `replaceNode`, and `admin` in `init`.
  * Version 6 added `recordBackup`, `manualChange`, `automaticChange`, more settings, and the fields
  * with which the proposer chooses the nodes and slots of new shards. Version 7 added the verification
- * of replicas, leader priorities, read replicas and standby clusters.
+ * of replicas, leader priorities, read replicas and standby clusters. Version 8 added `requestCheck`.
  */
-export const commandVersion = 7;
+export const commandVersion = 8;
 
 const numberSchema = z.number();
 const stringSchema = z.string();
@@ -470,7 +470,7 @@ const commandsAddedInVersion4: ReadonlySet<string> = new Set<MetaCommand['kind']
 
 const envelopeSchema = z
   .strictObject({
-    version: z.literal([1, 2, 3, 4, 5, 6, commandVersion]),
+    version: z.literal([1, 2, 3, 4, 5, 6, 7, commandVersion]),
     /** If set, the command is applied only while the topology has exactly this map version. */
     ifVersion: numberSchema.int().nonnegative().exactOptional(),
     command: commandSchema,
@@ -596,6 +596,7 @@ export function encodeMetaCommand(command: MetaCommand, ifVersion?: number): Uin
 
 /** Returns the lowest format version that can express the command. */
 export function requiredCommandVersion(command: MetaCommand): number {
+  if (command.kind === 'requestCheck') return 8;
   if (requiresVersion7(command)) return 7;
   if (requiresVersion6(command)) return 6;
   if (requiresVersion5(command)) return 5;
