@@ -10,6 +10,7 @@ import { damageMutants } from './damage-mutants.js';
 import { dashboardMutants } from './dashboard-mutants.js';
 import { eventMutants } from './event-mutants.js';
 import { followMutants } from './follow-mutants.js';
+import { handoverMutants } from './handover-mutants.js';
 import { historyMutants } from './history-mutants.js';
 import { importMutants } from './import-mutants.js';
 import { journalMutants } from './journal-mutants.js';
@@ -55,6 +56,7 @@ export const allMutants: readonly Mutant[] = [
   ...raftMutants.map((bug) => ({ ...bug, section: 'raft' }) as const),
   ...storageMutants.map((bug) => ({ ...bug, section: 'storage' }) as const),
   ...serviceMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...handoverMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...autopilotMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...membershipMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...clientMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

@@ -154,8 +154,8 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'contents-not-compared',
     breaks: 'The target takes over a slot although its copy differs from the source (D32)',
     file: 'src/shard/apply/commands/apply-migration.ts',
-    find: 'if (slot.keys !== args.keys || slot.checksum !== args.checksum) {',
-    replace: 'if (slot.keys < 0) {',
+    find: 'if (hasSameTotals(slot, args)) {',
+    replace: 'if (slot.keys >= 0) {',
     checks: [migrationStepTests],
   },
   {

@@ -125,7 +125,7 @@ export interface LocalShard {
   readonly shard: Shard;
   readonly machine: Pick<
     ShardMachine,
-    'bytes' | 'locks' | 'decisions' | 'onRoundEvent' | 'keyIndex'
+    'bytes' | 'locks' | 'decisions' | 'onRoundEvent' | 'onMismatch' | 'keyIndex'
   > &
     CountedMachine;
 }

@@ -17,7 +17,7 @@ import { BackupService } from '../api/services/backup-service.js';
 import type { Shard } from '../shard/shard.js';
 import { ClusterAdmission, toInitOptions, toStandbyOptions } from './cluster-admission.js';
 import { LeaderCalls } from '../router/admin/leader-calls.js';
-import { createStepSender } from '../router/admin/migration-steps.js';
+import { createStepSender, parseSlotStates } from '../router/admin/migration-steps.js';
 import type { AdminMethods } from '../api/grpc/method-table.js';
 import { HttpEndpoint } from '../api/grpc/http-endpoint.js';
 import { defaultLimits } from '../config/limits.js';
@@ -40,10 +40,12 @@ import type { PreviewChangeReply, StatusReply } from '../../proto/messages.js';
 import type { Verifier } from '../cluster/verification/verifier.js';
 import {
   checkLocalReplica,
+  createCheckRequests,
   createVerifier,
   describeVerificationFor,
 } from './verification-setup.js';
 import { Controller } from '../cluster/controller.js';
+import type { CheckRequests } from '../cluster/verification/check-requests.js';
 import { MigrationDrivers, type MigrationDriversOptions } from '../cluster/migration/drivers.js';
 import { AddressAnnouncer } from '../cluster/address-announcer.js';
 import { PinDrivers } from '../cluster/migration/pin-drivers.js';
@@ -93,6 +95,7 @@ export class QuorateNode {
   private readonly priorityAnnouncer: PriorityAnnouncer;
   private readonly figureSource: FigureSource;
   private readonly leaderCalls: LeaderCalls;
+  private readonly checkRequests: CheckRequests;
   private readonly migrationDrivers: MigrationDrivers;
   private readonly pinDrivers: PinDrivers;
   private readonly backupService: BackupService;
@@ -114,12 +117,11 @@ export class QuorateNode {
       this.migrationDrivers.listStats(shard);
     this.status = new NodeStatus(components, listMigrationStats);
     this.replicaAdmin = new ReplicaAdmin(components, this.status, listMigrationStats);
-    const { link } = infrastructure;
     this.metadataCalls = new MetadataCalls({
       metadata,
       listAddresses: listClientAddresses,
       view,
-      link,
+      link: infrastructure.link,
       clock,
     });
     this.admission = new ClusterAdmission(components, this.metadataCalls);
@@ -128,7 +130,7 @@ export class QuorateNode {
       handlers: this.replicaAdmin,
       findGroup: (id) => this.replicaAdmin.findGroup(id),
       view,
-      link,
+      link: infrastructure.link,
       clock,
       findAddress: findClientAddress,
     });
@@ -138,6 +140,7 @@ export class QuorateNode {
     metadata.readSlotSizes = async (id) =>
       toSlotSizes((await this.figureSource.fetchSlots(id)).slots);
     metadata.getFigures = () => this.controller.figures;
+    this.checkRequests = createCheckRequests(components, this.metadataCalls);
     const driverOptions = this.buildDriverOptions();
     this.migrationDrivers = new MigrationDrivers(driverOptions);
     this.pinDrivers = new PinDrivers(driverOptions);
@@ -244,6 +247,7 @@ export class QuorateNode {
     this.seedWatcher.close();
     this.migrationDrivers.close();
     this.pinDrivers.close();
+    this.checkRequests.close();
     this.backupService.close();
     this.history.close();
     this.cpuLoad.close();
@@ -431,15 +435,23 @@ export class QuorateNode {
    * and move keys into and out of pins (dedicated slots for a key or prefix).
    */
   private buildDriverOptions(): MigrationDriversOptions<Shard> {
-    const { clock, log, view, shards, onFatal } = this.components;
+    const { clock, log, view, shards, onFatal, infrastructure, findClientAddress } =
+      this.components;
     return {
       clock,
       log,
       onFatal,
       topology: () => view.topology,
       shards: () => shards.all().map(({ shard }) => shard),
-      getDistanceMs: () => this.components.infrastructure.transport.distanceMs,
+      getDistanceMs: () => infrastructure.transport.distanceMs,
       stepAtTarget: createStepSender(this.leaderCalls),
+      readReplicaSlots: async (node, shardId, slots) => {
+        const address = findClientAddress(node) ?? '';
+        const request = { shardId, slots: [...slots] };
+        const { states } = await infrastructure.link.call(address, rpc.replicaSlots, request);
+        return parseSlotStates(slots, states);
+      },
+      requestCheck: (shard) => this.checkRequests.add(shard),
       proposeMetaCommand: async (command) => {
         await this.metadataCalls.submitJsonCommand(JSON.stringify(command), false);
       },
@@ -467,6 +479,7 @@ export class QuorateNode {
       stats: ({ afterMs }) => this.history.read(afterMs),
       repairReplica: (request) => this.replicaAdmin.repairReplica(request),
       replicaHash: (request) => this.replicaAdmin.replicaHash(request),
+      replicaSlots: (request) => this.replicaAdmin.replicaSlots(request),
       getTopology: (request) => buildTopologyUpdate(topologies, request),
       hotKeys: (_request, _forwarded, access) => keyStatistics.listHotKeys(access),
       bigKeys: (request, _forwarded, access) => keyStatistics.findBigKeys(request, access),

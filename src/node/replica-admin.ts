@@ -23,6 +23,8 @@ import type {
   RepairReplicaRequest,
   ReplicaHashReply,
   ReplicaHashRequest,
+  ReplicaSlotsReply,
+  ReplicaSlotsRequest,
   ShardFiguresReply,
   ShardFiguresRequest,
   ShardReplicationReply,
@@ -42,9 +44,11 @@ import type { HostedGroup } from '../group/host.js';
 import { readError } from '../shard/base/shard-errors.js';
 import type { CheckRuns } from '../shard/checking/check-runs.js';
 import { buildShardStats } from '../router/admin/shard-stats.js';
-import { applyStepsAtTarget } from '../router/admin/migration-steps.js';
+import { slotsPerEndStepMax } from '../cluster/migration/batch.js';
+import { encodeSlotState } from '../shard/migration/slot-state.js';
+import { applyStepsAtTarget, checkSlots } from '../router/admin/migration-steps.js';
 import { databaseCount } from '../slots/databases.js';
-import { pinSlotMax, slotCount } from '../slots/slot.js';
+import { pinSlotMax, slotCount, type Slot } from '../slots/slot.js';
 import { mergeSpans, type SlotSpan } from '../slots/slot-spans.js';
 
 const fenceIdLengthMax = 64;
@@ -113,6 +117,18 @@ export class ReplicaAdmin implements LeaderHandlers {
       `this replica of group ${id} has no hash of index ${atIndex}: it was restarted, skipped the index ` +
         'with a snapshot, has replaced the hash by newer ones, or was not asked for it in time: check again',
     );
+  }
+
+  /** Returns slot states of the local replica. This request is never forwarded. */
+  replicaSlots({ shardId, slots }: ReplicaSlotsRequest): Promise<ReplicaSlotsReply> {
+    if (slots.length > slotsPerEndStepMax)
+      throw invalid(`slots has at most ${slotsPerEndStepMax} entries`);
+    checkSlots(slots);
+    const local = this.components.shards.get(groupId(shardId));
+    if (local === undefined) throw invalid(`this node has no replica of shard ${shardId}`);
+    if (local.group.status().restoring) throw readError('restoring');
+    const states = slots.map((slot) => encodeSlotState(local.shard.slotState(slot as Slot)));
+    return Promise.resolve({ states });
   }
 
   /** Quarantines, rebuilds or releases the local replica. This request is never forwarded. */

@@ -9,11 +9,14 @@ import { groupId, nodeId } from '../../raft/index.js';
 import { buildOperatorReply } from '../api/services/admin-service.js';
 import type { UserPermissions } from '../auth/access.js';
 import type { FigureSource } from '../cluster/autopilot/sampler.js';
+import { CheckRequests } from '../cluster/verification/check-requests.js';
 import type { ReplicaRpc } from '../cluster/verification/group-check.js';
 import { Verifier } from '../cluster/verification/verifier.js';
 import { gatherOverview } from '../overview/overview.js';
 import type { LeaderCalls } from '../router/admin/leader-calls.js';
+import type { MetadataCalls } from '../router/admin/metadata-calls.js';
 import { invalid } from '../runtime/errors.js';
+import { formatSpans, toSortedSpans } from '../slots/slot-spans.js';
 import { rpc, type RpcReply, type RpcRequest } from '../wire/rpc.js';
 import type { NodeComponents } from './components.js';
 import type { ReplicaAdmin } from './replica-admin.js';
@@ -46,6 +49,31 @@ export function createVerifier(
         figureSource.fetchStatus(nodeId(node.nodeId)),
       ),
   });
+}
+
+/** Creates this node's requests for checks, and makes each local replica add one when its totals are contradicted. */
+export function createCheckRequests(
+  { clock, log, view, shards }: NodeComponents,
+  metadataCalls: MetadataCalls,
+): CheckRequests {
+  const requests = new CheckRequests({
+    clock,
+    log,
+    topology: () => view.topology,
+    propose: (command) => metadataCalls.submitJsonCommand(JSON.stringify(command), false),
+  });
+  shards.onShardOpened(({ id, machine }) => {
+    machine.onMismatch = (slots) => {
+      const fields = { group: id, slots: formatSpans(toSortedSpans(new Set(slots))) };
+      log(
+        'error',
+        fields,
+        'the totals of slots differ from those of the leader: a replica is damaged',
+      );
+      requests.add(id);
+    };
+  });
+  return requests;
 }
 
 /**

@@ -16,7 +16,7 @@ import {
 } from './apply/codecs/command-codec.js';
 import type { CommandResult } from './apply/command.js';
 import type { ShardMachine } from './apply/shard-machine.js';
-import type { MigrationStep } from './migration/migration-step.js';
+import { isFreeze, listStepSlots, type MigrationStep } from './migration/migration-step.js';
 import type { PinStep } from './migration/pin-step.js';
 import { isServing } from './migration/slot-state.js';
 import { notBootstrappedError, notLeadingError, writeError } from './base/shard-errors.js';
@@ -54,8 +54,8 @@ export class ShardCommands {
   }
 
   /**
-   * Proposes a migration step, and resolves when it is applied; an outdated step has no effect. The
-   * result's `mismatchedSlots` lists the slots that were not handed over. Rejects with KvError.
+   * Proposes a migration step, and resolves when it is applied; an outdated step has no effect.
+   * Rejects with KvError.
    */
   proposeMigrationStep(step: MigrationStep): Promise<CommandResult> {
     if (step.kind === 'checkpoints') {
@@ -65,9 +65,9 @@ export class ShardCommands {
       return this.propose((ms) => encodeMigrationStep({ ...step, checkpoints }, ms));
     }
     const encode = (logTimeMs: number): Uint8Array => encodeMigrationStep(step, logTimeMs);
-    if (step.kind !== 'freeze') return this.propose(encode);
+    if (!isFreeze(step)) return this.propose(encode);
     const fence = `migration ${step.id}`;
-    const slots = new Set(step.slots.map(({ slot }) => slot));
+    const slots = new Set(listStepSlots(step));
     return this.proposeWhenUnlocked(fence, slots, encode).finally(() => {
       this.options.fences.end(fence);
     });

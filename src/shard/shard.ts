@@ -2,7 +2,7 @@
  * The service interface of one shard replica. It follows the replica's leadership, and delegates
  * writes, reads, scans, jobs and transactions to their own classes.
  */
-import type { GroupId, LogIndex, NodeId } from '../../raft/index.js';
+import { isVoter, type GroupId, type LogIndex, type NodeId } from '../../raft/index.js';
 import type { BigKeysReply, BigKeysRequest, ShardUsage } from '../../proto/messages.js';
 import { toKvError } from '../wire/status.js';
 import type { ClusterFeatures } from '../config/level.js';
@@ -28,7 +28,7 @@ import { readBigKeysPage } from './reads/big-keys.js';
 import { beginKeyCheck, type KeyCheck } from './reads/key-check.js';
 import { KeyCounter, type ShardKeys } from './reads/key-counter.js';
 import { LogTime } from './base/log-time.js';
-import { listStepSlots, type MigrationStep } from './migration/migration-step.js';
+import { isFreeze, listStepSlots, type MigrationStep } from './migration/migration-step.js';
 import type { PinStep } from './migration/pin-step.js';
 import { BackupSnapshot, startScanThread } from './export/backup-snapshot.js';
 import { ReadGate, type ReadLevel } from './reads/read-gate.js';
@@ -266,6 +266,12 @@ export class Shard {
     return this.leadershipCount;
   }
 
+  /** The nodes that have a voter of the shard, including one that is about to leave. */
+  get voterNodes(): readonly NodeId[] {
+    const { membership } = this.group.membership;
+    return membership.members.filter(({ id }) => isVoter(membership, id)).map(({ node }) => node);
+  }
+
   get leaderNode(): NodeId | undefined {
     return this.group.leaderNode;
   }
@@ -417,7 +423,7 @@ export class Shard {
   // ---- Commands that manage the shard; see shard-commands.ts
 
   proposeMigrationStep(step: MigrationStep): Promise<CommandResult> {
-    if (step.kind === 'freeze') this.leases.saveBeforeMove(new Set(listStepSlots(step)));
+    if (isFreeze(step)) this.leases.saveBeforeMove(new Set(listStepSlots(step)));
     return this.commands.proposeMigrationStep(step);
   }
 

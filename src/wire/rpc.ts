@@ -103,6 +103,7 @@ export const rpc = {
   checkReplica: defineRpc('Admin/CheckReplica', { permission: 'operate', timeoutMs: 5000 }),
   takeHash: defineRpc('Admin/TakeHash', { permission: 'operate', leaderOf: 'groupId' }),
   replicaHash: defineRpc('Admin/ReplicaHash', { permission: 'operate' }),
+  replicaSlots: defineRpc('Admin/ReplicaSlots', { permission: 'node' }),
   shardFigures: defineRpc('Admin/ShardFigures', { permission: 'user', leaderOf: 'shardId' }),
   hotKeys: defineRpc('Admin/HotKeys', { permission: 'keys' }),
   bigKeys: defineRpc('Admin/BigKeys', { permission: 'keys', timeoutMs: 4000 }),

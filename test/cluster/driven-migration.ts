@@ -1,7 +1,8 @@
 /**
- * Test support: runs the migration driver between two single-replica shards, with a manual clock.
+ * Test support: runs the migration driver between two shards, with a manual clock. The target has one
+ * replica. The source's leader is on node 1, and tests can give it followers.
  */
-import { groupId } from '../../raft/index.js';
+import { groupId, nodeId, type NodeId } from '../../raft/index.js';
 import { MigrationDriver } from '../../src/cluster/migration/driver.js';
 import type { LeaseCheckpoint } from '../../src/shard/migration/lease-checkpoint.js';
 import type { MigrationSpec, SourceShard } from '../../src/cluster/migration/spec.js';
@@ -21,6 +22,7 @@ import {
 import type { SlotOwnership } from '../../src/shard/migration/slot-state.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { bytes, put } from '../shard/support/command-texts.js';
+import { Replica } from '../shard/support/replica.js';
 import { sourceShard, targetShard, TwoShards } from '../shard/support/two-shards.js';
 
 /** Interval at which a node checks its migrations. */
@@ -63,6 +65,12 @@ export class DrivenMigration {
   unapplied: MigrationStep[] = [];
   /** Called after each step that the target has executed. */
   afterTarget: () => Promise<void> = () => Promise.resolve();
+  /** The other voters of the source, by node. Each applies the leader's log when it is asked. */
+  readonly followers = new Map<NodeId, Replica>();
+  /** The errors with which followers answer, by node. */
+  readonly followerErrors = new Map<NodeId, KvError>();
+  /** The shards whose check the driver has requested. */
+  readonly checkedShards: number[] = [];
   ended = false;
   readonly driver: MigrationDriver;
 
@@ -91,6 +99,13 @@ export class DrivenMigration {
         this.bytesInFlight -= size;
         return new Map(slots.map((each) => [each, this.two.stateAt(this.two.target, each)]));
       },
+      readReplicaSlots: async (node, _shard, slots) => {
+        const error = this.followerErrors.get(node);
+        if (error !== undefined) throw error;
+        const { machine } = await this.catchUp(node);
+        return new Map(slots.map((each) => [each, machine.slotState(each)]));
+      },
+      requestCheck: (shard) => this.checkedShards.push(shard),
       proposeMetaCommand: (command) => {
         if (this.metadataIsAway) return Promise.reject(away('the metadata group'));
         this.told.push(command);
@@ -99,6 +114,20 @@ export class DrivenMigration {
         return Promise.resolve();
       },
     });
+  }
+
+  /** Adds a follower that has applied the source's log so far. */
+  addFollower(node: number): Promise<Replica> {
+    this.followers.set(nodeId(node), Replica.fresh());
+    return this.catchUp(node);
+  }
+
+  /** Lets a follower apply the rest of the source's log, and returns it. */
+  async catchUp(node: number): Promise<Replica> {
+    const follower = this.followers.get(nodeId(node));
+    if (follower === undefined) throw new Error(`node ${node} has no replica`);
+    await follower.apply(this.two.source.applied.slice(follower.index));
+    return follower;
   }
 
   change(changes: Partial<MigrationSpec>): void {
@@ -155,8 +184,13 @@ export class DrivenMigration {
     const at = (slot: Slot): ExportSource => {
       return { engine, prefix, slot, instance: machine.slotState(slot).instance };
     };
+    const { followers } = this;
     return {
       id: groupId(sourceShard),
+      leaderNode: nodeId(1),
+      get voterNodes() {
+        return [nodeId(1), ...followers.keys()];
+      },
       isLeader: true,
       leadership: 1,
       nowMs: 0,
@@ -178,6 +212,6 @@ export class DrivenMigration {
   }
 }
 
-function away(who: string): KvError {
+export function away(who: string): KvError {
   return new KvError(`${who} is away`, { code: 'KV_UNAVAILABLE', outcome: 'notApplied' });
 }

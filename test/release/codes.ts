@@ -295,7 +295,15 @@ const commitWithReceipt = encodeCommit({
   receipts: [{ kind: 'receipt', sessionId: Buffer.alloc(16, 7), sequence: 3, result: value }],
 });
 
-const terms = { slot: home, epoch: 1, change: 2, keys: 3, checksum: 4, logTimeMs: 5 };
+const terms = {
+  slot: home,
+  epoch: 1,
+  change: 2,
+  keys: 3,
+  checksum: 4,
+  logTimeMs: 5,
+  freezeIndex: 6,
+};
 const slotPin = { slot: pin, key, isPrefix: true, epoch: 1, change: 2 };
 const steps: Readonly<Record<SlotStepKind, object>> = {
   exportBegin: {},
@@ -310,6 +318,9 @@ const steps: Readonly<Record<SlotStepKind, object>> = {
   endImport: {},
   reimport: {},
   promote: {},
+  indexedFreeze: {},
+  indexedHandover: {},
+  unconditionalPromote: {},
 };
 const parts: readonly ChunkPart[] = [
   {
@@ -448,6 +459,10 @@ export function codesNow(): Codes {
         'with a replay cursor': {
           ...bootstrapSlotState,
           migration: { ...migration, replay: { id: 7, offset: 8 } },
+        },
+        'with a freeze index': {
+          ...bootstrapSlotState,
+          migration: { ...migration, freezeIndex: 7 },
         },
         'with a pin': { ...bootstrapSlotState, pins: [slotPin], lastPin: pin },
       },

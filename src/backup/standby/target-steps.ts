@@ -116,8 +116,8 @@ export class TargetSteps {
   /** Activates all slots. Each shard raises their change numbers, and its log time to `logTimeMs`. */
   async activate(logTimeMs: number): Promise<void> {
     await forEachSlotBatch(this.topology, await this.readSlots(), async (shardId, batch) => {
-      const args = batch.map(({ slot, state: { keys } }) =>
-        buildStepArgs(slot, { epoch: 1, keys, logTimeMs }),
+      const args = batch.map(({ slot, state: { keys, checksum } }) =>
+        buildStepArgs(slot, { epoch: 1, keys, checksum, logTimeMs }),
       );
       const step = { kind: 'promote', id: this.id, peer: sourceShardId, slots: args } as const;
       for (const [{ slot }, state] of await this.send(shardId, step, batch))

@@ -14,7 +14,6 @@ import { KvError, unavailableError } from '../../runtime/errors.js';
 import type { MetaCommand } from '../../meta/commands/schema.js';
 import { sleep } from '../../runtime/waits.js';
 import { iterateSlots, slotsToSpans } from '../../slots/slot-spans.js';
-import type { Clock } from '../../runtime/clock.js';
 import type { Log } from '../../observe/log.js';
 import type { Slot } from '../../slots/slot.js';
 import {
@@ -24,22 +23,25 @@ import {
   type SlotStepKind,
   type SlotStepArgs,
 } from '../../shard/migration/migration-step.js';
-import { isServing, SlotOwnership, type SlotState } from '../../shard/migration/slot-state.js';
+import {
+  hasSameTotals,
+  isServing,
+  SlotOwnership,
+  type SlotState,
+} from '../../shard/migration/slot-state.js';
 import type { Chunks, MigrationStats, MigrationSpec, SourceShard, StepAtTarget } from './spec.js';
 import { selectBatch, slotsPerEndStepMax, splitIntoSteps } from './batch.js';
 import { FreezeTimer } from './freeze-timer.js';
 import { MigrationCopy, noChunks } from './copy.js';
+import { OwnerConfirmation, type OwnerConfirmationOptions } from './owner-confirmation.js';
 import { ParallelScan } from './parallel-scan.js';
 import { MigrationTarget } from './target.js';
 import { ClientBackoff, Throttle } from './throttle.js';
 
-export interface MigrationDriverOptions {
-  /** The id of the migration. */
-  readonly id: number;
+export interface MigrationDriverOptions extends OwnerConfirmationOptions {
   readonly shard: SourceShard;
   /** Proposes migration steps to the target shard's Raft log. */
   readonly stepAtTarget: StepAtTarget;
-  readonly clock: Clock;
   readonly log: Log;
   /** Returns the desired state of the migration, or undefined when there is nothing left to do. */
   readonly spec: () => MigrationSpec | undefined;
@@ -67,6 +69,7 @@ export class MigrationDriver {
   private readonly copy: MigrationCopy;
   private readonly parallelScan: ParallelScan;
   private readonly freezeTimer: FreezeTimer;
+  private readonly ownerConfirmation: OwnerConfirmation;
   /**
    * The value of `shard.leadership` (which identifies one period as leader) when the driver last
    * confirmed that the whole log is applied. It is 0 if the driver must confirm that again.
@@ -88,6 +91,7 @@ export class MigrationDriver {
     this.copy = new MigrationCopy({ ...options, target: this.target });
     this.parallelScan = new ParallelScan(options);
     this.freezeTimer = new FreezeTimer(options.clock);
+    this.ownerConfirmation = new OwnerConfirmation(options);
     this.lastProgressMs = options.clock.monotonicMs();
   }
 
@@ -407,7 +411,8 @@ export class MigrationDriver {
     // Start the timer before proposing, because the freeze may take effect even if the reply is
     // lost.
     this.freezeTimer.restart();
-    await this.proposeAtSource(spec, 'freeze', toEmptyStepArgs(slots));
+    const kind = this.options.shard.features.has('agreedOwnership') ? 'indexedFreeze' : 'freeze';
+    await this.proposeAtSource(spec, kind, toEmptyStepArgs(slots));
     // The step may have waited long for a heavy transaction, which is no stall of the migration.
     this.lastProgressMs += this.freezeTimer.elapsedMs;
     this.freezeTimer.restart();
@@ -438,18 +443,27 @@ export class MigrationDriver {
       if (spec.canFail) await this.failMigration(wrong);
       return false;
     }
-    const terms = slots.map((slot): SlotStepArgs => {
-      const { change, keys, checksum, migration } =
-        this.target.getSlotState(slot) ?? shard.slotState(slot);
-      const logTimeMs = migration?.logTimeMs ?? 0;
-      return buildStepArgs(slot, { change, keys, checksum, logTimeMs });
+    // The totals are compared here and not in `apply`, where each replica would decide alone (D752).
+    const mismatched = slots.filter((slot) => {
+      const copy = this.target.getSlotState(slot);
+      return copy === undefined || !hasSameTotals(copy, shard.slotState(slot));
     });
-    const { mismatchedSlots: mismatchedSlots = [] } = await this.proposeAtSource(
-      spec,
-      'handover',
-      terms,
-    );
-    if (mismatchedSlots.length > 0) await this.reportCopyMismatch(spec, mismatchedSlots);
+    if (mismatched.length > 0) return this.rejectCopies(spec, mismatched);
+    return this.proposeHandover(spec, slots);
+  }
+
+  private async proposeHandover(spec: MigrationSpec, slots: readonly Slot[]): Promise<boolean> {
+    const { shard } = this.options;
+    const isIndexed = shard.features.has('agreedOwnership');
+    const terms = slots.map((slot): SlotStepArgs => {
+      const { change, keys, checksum, migration } = shard.slotState(slot);
+      const { logTimeMs = 0, freezeIndex = 0 } = migration ?? {};
+      return { ...buildStepArgs(slot, { change, keys, checksum, logTimeMs }), freezeIndex };
+    });
+    // A freeze from before the cluster's upgrade has no index, so it is repeated.
+    if (isIndexed && terms.some(({ freezeIndex }) => freezeIndex === 0))
+      return this.freeze(spec, slots);
+    await this.proposeAtSource(spec, isIndexed ? 'indexedHandover' : 'handover', terms);
     return true;
   }
 
@@ -467,11 +481,23 @@ export class MigrationDriver {
     );
   }
 
-  private async reportCopyMismatch(spec: MigrationSpec, slots: readonly Slot[]): Promise<void> {
-    const { log, id } = this.options;
-    const reason = `the copy of slots ${slots.join(', ')} differs from the original: a bug, please report it`;
+  /**
+   * Keeps the slots whose copies differ, and fails the migration. The leader of either shard may be
+   * the damaged one, so both shards are checked.
+   */
+  private async rejectCopies(spec: MigrationSpec, slots: readonly Slot[]): Promise<boolean> {
+    const { log, id, requestCheck } = this.options;
+    const shards = [this.sourceId, spec.target];
+    const reason =
+      `the copy of slot ${slots[0] ?? ''} differs from the original, so a replica of shard ${shards.join(' or ')} ` +
+      'may be damaged: run quorate shard repair for both, then start another migration';
     log('error', { migration: id, slots }, reason);
+    for (const shard of shards) requestCheck(shard);
+    // All frozen slots resume first, so that clients do not wait for a slow metadata group.
+    const frozen = this.listSlotsInState(SlotOwnership.frozen);
+    await this.proposeAtSource(spec, 'endExport', toEmptyStepArgs(frozen));
     if (spec.canFail) await this.failMigration(reason);
+    return true;
   }
 
   /**
@@ -568,8 +594,7 @@ export class MigrationDriver {
       const { ownership, lastEndedMigration, migration } = shard.slotState(slot);
       return lastEndedMigration >= id && ownership === SlotOwnership.owned && migration?.id !== id;
     });
-    for (const some of splitIntoSteps(leftAtSource))
-      await this.proposeAtTarget(spec, [this.buildStep('endImport', toEmptyStepArgs(some))], some);
+    for (const some of splitIntoSteps(leftAtSource)) await this.discardCopies(spec, some);
     if (spec.goal === 'drop')
       await this.proposeMetaCommand({
         kind: 'endMigration',
@@ -577,6 +602,15 @@ export class MigrationDriver {
         nowMs: Math.floor(clock.wallMs()),
       });
     return false;
+  }
+
+  /** Makes the target delete its copies of slots that the source has kept. */
+  private async discardCopies(spec: MigrationSpec, slots: readonly Slot[]): Promise<void> {
+    // The empty step goes through the target's log, so that its reply includes every earlier seal.
+    await this.proposeAtTarget(spec, [this.buildStep('endImport', [])], slots);
+    const sealed = slots.filter((slot) => this.target.wasSealed(slot));
+    if (sealed.length > 0) await this.ownerConfirmation.confirm(sealed);
+    await this.proposeAtTarget(spec, [this.buildStep('endImport', toEmptyStepArgs(slots))], slots);
   }
 
   /**

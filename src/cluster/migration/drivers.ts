@@ -15,7 +15,13 @@ import { isPin } from '../../slots/pins.js';
 import type { Slot } from '../../slots/slot.js';
 import { isMigrationSource } from '../../shard/migration/slot-state.js';
 import { MigrationDriver } from './driver.js';
-import type { MigrationStats, MigrationSpec, SourceShard, StepAtTarget } from './spec.js';
+import type {
+  MigrationStats,
+  MigrationSpec,
+  ReadReplicaSlots,
+  SourceShard,
+  StepAtTarget,
+} from './spec.js';
 
 export interface MigrationDriversOptions<S = SourceShard> {
   readonly clock: Clock;
@@ -27,6 +33,9 @@ export interface MigrationDriversOptions<S = SourceShard> {
   readonly shards: () => Iterable<S>;
   /** Proposes migration steps to the target shard's Raft log. */
   readonly stepAtTarget: StepAtTarget;
+  readonly readReplicaSlots: ReadReplicaSlots;
+  /** Requests a check of a shard whose replicas may be damaged. */
+  readonly requestCheck: (shard: GroupId) => void;
   readonly proposeMetaCommand: (command: MetaCommand) => Promise<void>;
   readonly onFatal: (error: Error) => void;
 }
@@ -90,24 +99,15 @@ export class MigrationDrivers {
       known.wakeUp();
       return;
     }
-    const { clock, log, stepAtTarget, proposeMetaCommand, onFatal } = this.options;
     const spec = (): MigrationSpec | undefined => this.buildSpec(id, shard);
-    const driver = new MigrationDriver({
-      id,
-      shard,
-      stepAtTarget,
-      clock,
-      log,
-      spec,
-      proposeMetaCommand,
-    });
+    const driver = new MigrationDriver({ ...this.options, id, shard, spec });
     this.drivers.set(id, driver);
     driver
       .run()
       .catch((error: unknown) => {
         // Errors are expected during shutdown, because the Raft log and the engine are already
         // closed.
-        if (!this.closed) onFatal(asError(error));
+        if (!this.closed) this.options.onFatal(asError(error));
       })
       .finally(() => {
         this.drivers.delete(id);

@@ -23,7 +23,10 @@ export type PinnedShard = Pick<
   'id' | 'isLeader' | 'slotState' | 'proposePinStep' | 'exports'
 >;
 
-export type PinDriversOptions = Omit<MigrationDriversOptions<PinnedShard>, 'stepAtTarget'>;
+export type PinDriversOptions = Omit<
+  MigrationDriversOptions<PinnedShard>,
+  'stepAtTarget' | 'readReplicaSlots' | 'requestCheck'
+>;
 
 const reconcileIntervalMs = 200;
 /**

@@ -2,7 +2,7 @@
  * Defines the inputs and outputs of a migration driver: the source shard, the desired state and the
  * progress stats.
  */
-import type { GroupId } from '../../../raft/index.js';
+import type { GroupId, NodeId } from '../../../raft/index.js';
 import type { Slot } from '../../slots/slot.js';
 import type { SlotSpan } from '../../slots/slot-spans.js';
 import type { MigrationStep } from '../../shard/migration/migration-step.js';
@@ -14,6 +14,8 @@ export type SourceShard = Pick<
   | 'id'
   | 'isLeader'
   | 'leadership'
+  | 'leaderNode'
+  | 'voterNodes'
   | 'nowMs'
   | 'operations'
   | 'slotState'
@@ -45,6 +47,13 @@ export type StepAtTarget = (
   slots: readonly Slot[],
   timeoutMs: number,
   source: { readonly logTimeMs: number; readonly hasExpiring: boolean },
+) => Promise<ReadonlyMap<Slot, SlotState>>;
+
+/** Returns the states that the replica of `shard` on `node` has applied. Rejects with KvError. */
+export type ReadReplicaSlots = (
+  node: NodeId,
+  shard: GroupId,
+  slots: readonly Slot[],
 ) => Promise<ReadonlyMap<Slot, SlotState>>;
 
 /**

@@ -74,6 +74,11 @@ export class MigrationTarget {
     return migration?.id === this.options.id ? migration : undefined;
   }
 
+  /** Returns true if the target has ever sealed its copy, so that a handover may have followed. */
+  wasSealed(slot: Slot): boolean {
+    return (this.getSlotMigration(slot)?.logTimeMs ?? 0) > 0;
+  }
+
   hasReportsFor(slots: readonly Slot[]): boolean {
     return slots.every((slot) => this.reportedSlotStates.has(slot));
   }

@@ -4,6 +4,7 @@
  */
 import { invalid, notAppliedError } from '../../runtime/errors.js';
 import type { StepMigrationReply, StepMigrationRequest } from '../../../proto/messages.js';
+import type { ClusterFeatures } from '../../config/level.js';
 import { ByteReader, ByteWriter } from '../../runtime/bytes.js';
 import type { StepAtTarget } from '../../cluster/migration/spec.js';
 import { pinSlotMax, type Slot } from '../../slots/slot.js';
@@ -41,13 +42,21 @@ export function createStepSender(leaderCalls: LeaderCalls): StepAtTarget {
   return async (shardId, steps, slots, timeoutMs, source) => {
     const request = { shardId, steps: steps.map(serializeStep), slots: [...slots], ...source };
     const { states } = await leaderCalls.call('stepMigration', request, { timeoutMs });
-    const reports = new Map<Slot, SlotState>();
-    for (const [n, slot] of slots.entries()) {
-      const state = states[n];
-      if (state !== undefined) reports.set(slot, parseSlotState(state));
-    }
-    return reports;
+    return parseSlotStates(slots, states);
   };
+}
+
+/** Pairs the slots of a request with the states in its reply. Throws KvError for an unknown format. */
+export function parseSlotStates(
+  slots: readonly Slot[],
+  states: readonly Uint8Array[],
+): ReadonlyMap<Slot, SlotState> {
+  const reports = new Map<Slot, SlotState>();
+  for (const [n, slot] of slots.entries()) {
+    const state = states[n];
+    if (state !== undefined) reports.set(slot, parseSlotState(state));
+  }
+  return reports;
 }
 
 /**
@@ -63,10 +72,9 @@ export async function applyStepsAtTarget(
   const { steps, slots } = request;
   // A leader that has not learned of the upgrade omits checkpoints, rather than delay the activation.
   const decoded = steps
-    .map(parseStep)
+    .map((bytes) => choosePromotion(parseStep(bytes), shard.features))
     .filter(({ kind }) => kind !== 'checkpoints' || shard.features.has('leaseCheckpoints'));
-  const invalidSlot = slots.find((slot) => slot > pinSlotMax);
-  if (invalidSlot !== undefined) throw invalid(`slot ${invalidSlot}: slots are 0 to ${pinSlotMax}`);
+  checkSlots(slots);
   const isPacked = decoded.some(({ kind }) => kind === 'packedChunk');
   if (isPacked) shard.features.require('packedChunks', 'a packed chunk');
   if (decoded.some(({ kind }) => standbySteps.has(kind)))
@@ -86,6 +94,15 @@ export async function applyStepsAtTarget(
   // include later steps, so the source must act on the states, not on the steps it sent.
   await Promise.all(decoded.map((step) => shard.proposeMigrationStep(step)));
   return { states: slots.map((slot) => encodeSlotState(shard.slotState(slot as Slot))) };
+}
+
+/**
+ * Gives a promotion the form that the cluster level allows. The leader chooses it, so that all
+ * replicas start serving even if the command comes from an earlier release (D751).
+ */
+function choosePromotion(step: MigrationStep, features: ClusterFeatures): MigrationStep {
+  if (step.kind !== 'promote' && step.kind !== 'unconditionalPromote') return step;
+  return { ...step, kind: features.has('agreedOwnership') ? 'unconditionalPromote' : 'promote' };
 }
 
 /** A promotion reads the slot states through a `replay` without parts, which a full disk must not block. */
@@ -127,7 +144,7 @@ function parseSlotState(bytes: Uint8Array): SlotState {
     return decodeSlotState(bytes);
   } catch (error) {
     throw invalid(
-      'this node cannot read the reply of the target, which may run a newer version: install the same version ' +
+      'this node cannot read the slot states of another node, which may run a newer version: install the same version ' +
         `on all nodes, then the migration continues (${String(error)})`,
     );
   }
@@ -152,7 +169,12 @@ function parseStep(bytes: Uint8Array): MigrationStep {
   }
   if (sourceSteps.has(step.kind))
     throw invalid(`only the source itself may request the step ${step.kind}`);
-  const invalidSlot = listStepSlots(step).find((slot) => slot > pinSlotMax);
-  if (invalidSlot !== undefined) throw invalid(`slot ${invalidSlot}: slots are 0 to ${pinSlotMax}`);
+  checkSlots(listStepSlots(step));
   return step;
+}
+
+/** Throws KV_INVALID unless all the numbers are those of hash slots or pins. */
+export function checkSlots(slots: readonly number[]): void {
+  const invalidSlot = slots.find((slot) => slot > pinSlotMax);
+  if (invalidSlot !== undefined) throw invalid(`slot ${invalidSlot}: slots are 0 to ${pinSlotMax}`);
 }

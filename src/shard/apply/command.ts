@@ -228,11 +228,6 @@ export interface CommandResult {
   readonly results: readonly WriteResult[];
   /** The outcome of each optimistic commit in the command. */
   readonly commitResults?: readonly CommitResult[];
-  /**
-   * Slots whose copy on the target did not match at handover. They stay on this shard, and their
-   * migration fails.
-   */
-  readonly mismatchedSlots?: readonly Slot[];
   /** The vote on each prepare in the command, or on its commit. */
   readonly votes?: readonly ('valid' | 'changed')[];
   /** The hash slots in which a flush has left no key. */

@@ -164,6 +164,8 @@ export class ShardMachine implements StateMachine<CommandResult> {
   onSlotsMoved: () => void = () => undefined;
   /** Called after a batch that deleted the streams at these keys, or with 'any' after a flush. */
   onStreamsDropped: (keys: readonly Uint8Array[] | 'any') => void = () => undefined;
+  /** Called after a batch in which the totals of these slots have contradicted a step. */
+  onMismatch: (slots: readonly Slot[]) => void = () => undefined;
   /** Called before this leader hands its leadership over. */
   beforeTransfer: () => void = () => undefined;
   /** Called right after a `verify` command. The state stays unchanged until the promise resolves. */
@@ -427,6 +429,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     for (const [n, { entry, command }] of decoded.entries()) {
       const room = budgets[n] ?? unlimitedBudget;
       state.entryTerm = entry.term;
+      state.entryIndex = entry.index;
       for (const slot of listSlotsToWriteBack(command))
         await writeBackSessions(state, overlay, slot);
       // Loading on demand may evict records, so all later commands must do the same.
@@ -513,7 +516,8 @@ export class ShardMachine implements StateMachine<CommandResult> {
     const { logTimeMs, keys, hasLevel4Records, hasJournal, initialSlots, changed, dueTimes } =
       this.unwrittenState;
     const dropped = this.isFlushing ? 'any' : this.unwrittenState.droppedStreams;
-    const { events, leaseChanges, hasLevel5Records, entryTerm } = this.unwrittenState;
+    const { events, leaseChanges, hasLevel5Records, entryTerm, mismatchedSlots } =
+      this.unwrittenState;
     const roundEvents = this.rounds.publish();
     for (const slot of this.unwrittenState.repairedSlots) this.ranks.dropSlot(slot);
     this.prefixBitmaps.onInserted(this.unwrittenState.insertedKeys);
@@ -545,6 +549,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
       this.leaseListener?.onSlotsMoved(moved);
     }
     if (dropped.length > 0) this.onStreamsDropped(dropped);
+    if (mismatchedSlots.length > 0) this.onMismatch(mismatchedSlots);
     this.dueTimes.mergeFrom(dueTimes);
     this.history.publish(events, appliedIndex);
     for (const event of roundEvents) this.reportRoundEvent(event);

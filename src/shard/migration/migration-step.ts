@@ -27,6 +27,9 @@
  * Also from level 7, a standby cluster uses reimport, replay and promote (apply-standby.ts).
  *
  *   replay = count u32, then each part: slot u16, offset u64, change u64, records
+ *
+ * From level 8, indexedFreeze, indexedHandover and unconditionalPromote replace freeze, handover and
+ * promote. The args of an indexedHandover end with: freeze index u64.
  */
 import type { ByteReader, ByteWriter } from '../../runtime/bytes.js';
 import type { Slot } from '../../slots/slot.js';
@@ -40,7 +43,7 @@ export interface SlotStepArgs {
   readonly epoch: number;
   /** The slot's change number, a counter that grows with each write. */
   readonly change: number;
-  /** The number of keys in the target's copy, which the handover verifies. */
+  /** The number of keys in the target's copy, which a replica compares with its own at the handover. */
   readonly keys: number;
   readonly checksum: number;
   readonly logTimeMs: number;
@@ -51,6 +54,8 @@ export interface SlotStepArgs {
   readonly pins?: readonly SlotPin[];
   /** The slot number of the latest pin that was split off the imported hash slot. */
   readonly lastPin?: number;
+  /** The log index of the `indexedFreeze` during which the target has sealed its copy. */
+  readonly freezeIndex?: number;
 }
 
 /** A record sent to the target. `stored` is undefined if the source removed the record. */
@@ -143,6 +148,15 @@ const stepCodes = {
   reimport: 16,
   /** A standby starts serving its copy. The args are epoch, change, key count and log time. */
   promote: 17,
+  /** The source freezes the slot, and records the log index of this step. */
+  indexedFreeze: 18,
+  /**
+   * The source irrevocably gives up the slot, if the step names the slot's last `indexedFreeze` and
+   * no thaw has followed it. Unlike `handover`, it has that effect on a damaged replica too.
+   */
+  indexedHandover: 19,
+  /** Like `promote`, but a replica with another key count also starts serving. */
+  unconditionalPromote: 20,
 } as const;
 const chunkCode = 11;
 /** The code of an `importBegin` step whose slots have pins. */
@@ -194,19 +208,26 @@ export function carriesRecords(
   return step.kind === 'chunk' || step.kind === 'packedChunk' || step.kind === 'replay';
 }
 
+export function isFreeze({ kind }: MigrationStep): boolean {
+  return kind === 'freeze' || kind === 'indexedFreeze';
+}
+
 /** Only the shards of a standby cluster apply these steps. */
 export const standbySteps: ReadonlySet<MigrationStep['kind']> = new Set<MigrationStep['kind']>([
   'reimport',
   'replay',
   'promote',
+  'unconditionalPromote',
 ]);
 
 /** The steps that the source shard applies. The target applies all others. */
 export const sourceSteps: ReadonlySet<MigrationStep['kind']> = new Set<MigrationStep['kind']>([
   'exportBegin',
   'freeze',
+  'indexedFreeze',
   'thaw',
   'handover',
+  'indexedHandover',
   'endExport',
   'collect',
 ]);
@@ -270,6 +291,7 @@ export function encodeStep(writer: ByteWriter, step: MigrationStep): void {
     writer.u64(args.keys);
     writer.u64(args.checksum);
     writer.u64(args.logTimeMs);
+    if (code === stepCodes.indexedHandover) writer.u64(args.freezeIndex ?? 0);
     if (!withPins) continue;
     writer.u16(args.lastPin ?? 0);
     encodePins(writer, args.pins ?? []);
@@ -306,13 +328,12 @@ export function decodeStep(reader: ByteReader): MigrationStep {
       peer,
       checkpoints: reader.list(() => decodeCheckpoint(reader)),
     };
-  const withPins = code === importPinsCode;
-  const kind = withPins ? 'importBegin' : kindsByCode.get(code);
+  const kind = code === importPinsCode ? 'importBegin' : kindsByCode.get(code);
   if (kind === undefined) throw new RangeError(`migration step ${code}: use a newer program`);
-  return { kind, id, peer, slots: reader.list(() => decodeStepArgs(reader, withPins)) };
+  return { kind, id, peer, slots: reader.list(() => decodeStepArgs(reader, code)) };
 }
 
-function decodeStepArgs(reader: ByteReader, withPins: boolean): SlotStepArgs {
+function decodeStepArgs(reader: ByteReader, code: number): SlotStepArgs {
   const args = {
     slot: reader.u16() as Slot,
     epoch: reader.u64(),
@@ -321,7 +342,9 @@ function decodeStepArgs(reader: ByteReader, withPins: boolean): SlotStepArgs {
     checksum: reader.u64(),
     logTimeMs: reader.u64(),
   };
-  return withPins ? { ...args, lastPin: reader.u16(), pins: decodePins(reader) } : args;
+  if (code === stepCodes.indexedHandover) return { ...args, freezeIndex: reader.u64() };
+  if (code === importPinsCode) return { ...args, lastPin: reader.u16(), pins: decodePins(reader) };
+  return args;
 }
 
 function encodePart(writer: ByteWriter, { slot, progress, records }: ChunkPart): void {

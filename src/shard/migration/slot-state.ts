@@ -10,12 +10,15 @@
  *               key (length u32, bytes)
  *   migration = id u64, peer u32, from u64, log time u64, copied u8, through u64,
  *               has tombstones u8, cursor (length u32, bytes);
- *               in version 5 also: replay id u64, replay offset u64
+ *               in version 5 also: replay id u64, replay offset u64;
+ *               in version 6 also: freeze index u64
  */
 import { ByteReader, ByteWriter } from '../../runtime/bytes.js';
 import type { PinRule } from '../../slots/pins.js';
 import type { Slot } from '../../slots/slot.js';
 
+/** Only a source's slot between an `indexedFreeze` and its end is written in this version. */
+const versionWithFreezeIndex = 6;
 /** Only the slots of a standby are written in this version, which adds the replay cursor. */
 const versionWithReplay = 5;
 const versionWithPins = 4;
@@ -62,6 +65,8 @@ export interface SlotMigration {
   readonly cursor: Uint8Array;
   /** On a standby cluster, this cursor records how much of a restore point the slot has applied. */
   readonly replay?: ReplayCursor;
+  /** On the source, the log index of the last `indexedFreeze`. A thaw or the handover removes it. */
+  readonly freezeIndex?: number;
 }
 
 export interface ReplayCursor {
@@ -234,6 +239,13 @@ export function hasImportedChanges({ from, through }: SlotMigration): boolean {
   return through > from;
 }
 
+type SlotTotals = Pick<SlotState, 'keys' | 'checksum'>;
+
+/** Returns whether two copies of a slot have the same key count and checksum. */
+export function hasSameTotals(a: SlotTotals, b: SlotTotals): boolean {
+  return a.keys === b.keys && a.checksum === b.checksum;
+}
+
 const validOwnershipCodes = new Set<number>(Object.values(SlotOwnership));
 
 export function encodeSlotState(state: SlotState): Uint8Array {
@@ -243,6 +255,7 @@ export function encodeSlotState(state: SlotState): Uint8Array {
 }
 
 function chooseFormatVersion({ migration, lastPin, pins }: SlotState): number {
+  if (migration?.freezeIndex !== undefined) return versionWithFreezeIndex;
   if (migration?.replay !== undefined) return versionWithReplay;
   return lastPin === 0 && pins.length === 0 ? versionWithoutPins : versionWithPins;
 }
@@ -276,6 +289,7 @@ function encodeMigration(writer: ByteWriter, migration: SlotMigration): void {
   writer.u64(migration.through);
   writer.bool(migration.hasTombstones);
   writer.lengthPrefixed(migration.cursor);
+  if (migration.freezeIndex !== undefined) writer.u64(migration.freezeIndex);
   if (migration.replay === undefined) return;
   writer.u64(migration.replay.id);
   writer.u64(migration.replay.offset);
@@ -313,8 +327,10 @@ export function decodeSlotState(stored: Uint8Array): SlotState {
 
 export function readSlotState(reader: ByteReader): SlotState {
   const found = reader.u8();
-  if (found < versionWithoutPins || found > versionWithReplay)
-    throw new RangeError(`slot state of version ${found}, this program knows ${versionWithReplay}`);
+  if (found < versionWithoutPins || found > versionWithFreezeIndex)
+    throw new RangeError(
+      `slot state of version ${found}, this program knows ${versionWithFreezeIndex}`,
+    );
   const ownership = reader.u8();
   if (!validOwnershipCodes.has(ownership)) throw new RangeError(`slot ownership ${ownership}`);
   return {
@@ -345,6 +361,7 @@ function decodeMigration(reader: ByteReader, version: number): SlotMigration {
     hasTombstones: reader.bool(),
     cursor: reader.lengthPrefixed(),
     ...(version === versionWithReplay && { replay: { id: reader.u64(), offset: reader.u64() } }),
+    ...(version === versionWithFreezeIndex && { freezeIndex: reader.u64() }),
   };
 }
 

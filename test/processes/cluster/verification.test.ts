@@ -20,7 +20,7 @@ interface Victims {
   readonly keys: readonly [added: string, changed: string, removed: string];
 }
 
-async function writeVictims({ client }: Fixture, shard: number): Promise<Victims> {
+async function writeVictims({ client }: Fixture, shard: number, prefix = ''): Promise<Victims> {
   const owned = (await client.topology()).slots.filter(({ shardId }) => shardId === shard);
   const findKey = (name: string): string => {
     for (let n = 0; ; n++) {
@@ -28,7 +28,11 @@ async function writeVictims({ client }: Fixture, shard: number): Promise<Victims
       if (owned.some(({ first, last }) => slot >= first && slot <= last)) return `${name}-${n}`;
     }
   };
-  const keys = [findKey('added'), findKey('changed'), findKey('removed')] as const;
+  const keys = [
+    findKey(`${prefix}added`),
+    findKey(`${prefix}changed`),
+    findKey(`${prefix}removed`),
+  ] as const;
   for (const key of keys.slice(1)) await client.put({ key: bytes(key), value: bytes('right') });
   return { shard, keys };
 }
@@ -200,6 +204,47 @@ describe('the scheduled verification of replicas', function () {
           /was repaired on nodes 1 and 3[^]*equal and intact/,
         );
       });
+      await quorate.expect('cluster check', 0, /^ok: 3 shards, 9 replicas/);
+    }));
+
+  it('D750 D752: loses no key of a slot that migrates away from a damaged leader or follower', () =>
+    withSharedCluster(async (fixture) => {
+      const { cluster, client } = fixture;
+      const quorate = new ReusedQuorateCommand(cluster.endpoints);
+      await configure(fixture, 'autopilot', autopilotModes.indexOf('off'));
+      await configure(fixture, 'checkEveryMs', 0);
+      for (const shard of [1, 2])
+        await client.changeCluster({ kind: 'setLeader', shard, node: shard });
+      const [onLeader, onFollower] = [
+        await writeVictims(fixture, 1, 'a'),
+        await writeVictims(fixture, 2, 'b'),
+      ];
+      await damage(fixture, 1, [onLeader, onFollower]);
+      await cluster.waitFor(
+        'node 1 leads only shard 1',
+        waitMsMax,
+        async () => (await cluster.leader(1)) === 1 && (await cluster.leader(2)) === 2,
+      );
+      // An overwrite leaves the right record on all replicas, and a wrong checksum on the damaged one.
+      const keys = [onLeader.keys[1], onFollower.keys[1]];
+      for (const key of keys) await client.put({ key: bytes(key), value: bytes('later') });
+      const [first, second] = keys.map(
+        (key) => `migration start --slots ${slotOf(bytes(key))} --to 3 --wait`,
+      );
+      await quorate.expect(
+        first ?? '',
+        3,
+        /differs from the original, so a replica of shard 1 or 3 may be damaged/,
+      );
+      await quorate.expect(second ?? '', 0, /./);
+      for (const victims of [onLeader, onFollower]) {
+        const finding = await waitForFinding(fixture, victims, /awaitsOperator|repeated/);
+        expect(finding.damagedNodes).to.deep.equal([1]);
+        await quorate.expect(`shard repair ${victims.shard}`, 0, /equal and intact/);
+      }
+      await quorate.expect(first ?? '', 0, /./);
+      for (const key of keys)
+        expect(text((await client.get({ key: bytes(key) })).kv?.value)).to.equal('later');
       await quorate.expect('cluster check', 0, /^ok: 3 shards, 9 replicas/);
     }));
 

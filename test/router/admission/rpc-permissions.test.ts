@@ -59,6 +59,7 @@ const expected: Readonly<Record<string, RpcPermission>> = {
   'Admin/ChangeCluster': 'operate',
   'Admin/GetRights': 'operate',
   'Admin/StepMigration': 'operate',
+  'Admin/ReplicaSlots': 'node',
   'Admin/AdvanceRevisions': 'operate',
   'Admin/RepairReplica': 'operate',
   'Admin/StartCollectionCheck': 'operate',

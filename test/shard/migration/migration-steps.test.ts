@@ -196,27 +196,27 @@ describe('each step of a slot migration', () => {
     },
     {
       behind: 'import-begin',
-      source: ['endExport', 'freeze'],
+      source: ['endExport', 'freeze', 'indexedFreeze'],
       target: ['changes', 'endImport', 'scan'],
     },
     {
       behind: 'the rest of the copy',
-      source: ['endExport', 'freeze'],
+      source: ['endExport', 'freeze', 'indexedFreeze'],
       target: ['changes', 'endImport', 'seal'],
     },
     {
       behind: 'a change after the copy',
-      source: ['endExport', 'freeze'],
+      source: ['endExport', 'freeze', 'indexedFreeze'],
       target: ['changes', 'endImport'],
     },
     {
       behind: 'last changes',
-      source: ['endExport', 'handover', 'thaw'],
+      source: ['endExport', 'handover', 'indexedFreeze', 'thaw'],
       target: ['changes', 'endImport', 'seal'],
     },
     {
       behind: 'seal',
-      source: ['endExport', 'handover', 'thaw'],
+      source: ['endExport', 'handover', 'indexedFreeze', 'thaw'],
       target: ['activate', 'changes', 'endImport'],
     },
     { behind: 'handover', source: ['collect'], target: ['activate', 'changes', 'endImport'] },

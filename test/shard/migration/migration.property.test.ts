@@ -29,6 +29,8 @@ const wanted = [
   'thaw',
   'seal',
   'handover',
+  'indexedFreeze',
+  'indexedHandover',
   'activate',
   'collect',
   'endExport',

@@ -1,4 +1,5 @@
 import { expect } from 'chai';
+import { sendSteps } from '../../../src/backup/import-steps.js';
 import { noBytes } from '../../../src/runtime/bytes.js';
 import { changeNumberGap } from '../../../src/shard/apply/commands/apply-advance.js';
 import {
@@ -103,10 +104,26 @@ for (const mode of ['in one batch', 'with a restart after each'] as const)
       expect(await apply(...steps)).to.equal('b=1');
     });
 
-    it('promote no copy that is incomplete or has another key count', async () => {
+    it('promote no copy that is incomplete or, with the step of level 7, has another key count', async () => {
       await apply(reimport(1), promote(1, { keys: 0 }), chunk(1, 'a=1'), promote(1, { keys: 2 }));
       expect(shard.slotState(slot).ownership).to.equal(SlotOwnership.importing);
     });
+
+    for (const [name, totals] of [
+      ['key count', { keys: 2 }],
+      ['checksum', { keys: 1, checksum: 1 }],
+    ] as const)
+      it(`D751: promote a replica whose ${name} differs from the leader's, and report it`, async () => {
+        await apply(reimport(1), chunk(1, 'a=1'));
+        await sendSteps(
+          { stepMigration: (request) => shard.execute(request) },
+          1,
+          [promote(1, totals)],
+          [],
+        );
+        expect(shard.slotState(slot).ownership).to.equal(SlotOwnership.owned);
+        expect(shard.replica.mismatchedSlots).to.deep.equal([slot]);
+      });
 
     it('D726: raise the change number above that of every target, and the log time to that of the point', async () => {
       const steps = [reimport(1), chunk(1), replay(2, 0, 'a=2'), reimport(3, 5), chunk(3)];

@@ -1,6 +1,7 @@
 /**
  * Simulates concurrent migration drivers that act on possibly stale state from lagging replicas. A
- * driver may send any step, subject to three rules:
+ * driver may send any step, subject to four rules:
+ * - `indexedHandover` only after the target has sealed an equal copy during that freeze.
  * - `activate` only after the source has handed over.
  * - `collect` only after the target serves the slot.
  * - `endImport` only after the source has ended the migration without a handover.
@@ -21,6 +22,7 @@ import {
 } from '../../../src/shard/migration/migration-step.js';
 import { readPackedChunk } from '../../../src/shard/export/packed-export.js';
 import {
+  hasSameTotals,
   SlotOwnership,
   type SlotMigration,
   type SlotState,
@@ -61,9 +63,20 @@ const isTaken = (plan: Plan, { source, target }: Ends): boolean =>
   target.lastEndedMigration >= plan.id &&
   target.epoch >= source.epoch;
 
-/** Returns whether the three driver rules allow a step. */
+const isEqualCopy = ({ source, target }: Ends): boolean =>
+  source.change === target.change && hasSameTotals(source, target);
+
+/** The steps of cluster level 8. A driver mixes both forms, as leaders do around an upgrade. */
+const indexedKinds: Partial<Record<StepKind, StepKind>> = {
+  freeze: 'indexedFreeze',
+  handover: 'indexedHandover',
+};
+
+/** Returns whether the four driver rules allow a step. */
 export function mayBeSaid(kind: StepKind, plan: Plan, ends: Ends): boolean {
   switch (kind) {
+    case 'indexedHandover':
+      return nextStep(plan, ends) === 'handover' && isEqualCopy(ends);
     case 'activate':
       return isGiven(plan, ends);
     case 'collect':
@@ -110,6 +123,8 @@ export function termsOf(kind: SlotStepKind, slot: Slot, { source, target }: Ends
       return { ...bare, change: source.change, logTimeMs: source.migration?.logTimeMs ?? 0 };
     case 'handover':
       return reportOf(slot, target);
+    case 'indexedHandover':
+      return { ...reportOf(slot, source), freezeIndex: source.migration?.freezeIndex ?? 0 };
     case 'activate':
       return { ...bare, epoch: source.epoch, change: source.change };
     default:
@@ -172,8 +187,9 @@ export class Driver {
     if (one === undefined) return undefined;
     const next = nextStep(plan, one.ends);
     const hesitates = (next === 'seal' || next === 'handover') && random.chance(0.15);
-    const kind = random.chance(0.15) ? random.pick(rashKinds) : hesitates ? 'thaw' : next;
-    if (kind === undefined) return undefined;
+    const chosen = random.chance(0.15) ? random.pick(rashKinds) : hesitates ? 'thaw' : next;
+    if (chosen === undefined) return undefined;
+    const kind = random.chance(0.6) ? (indexedKinds[chosen] ?? chosen) : chosen;
     const some = all
       .filter((each) => each === one || random.chance(0.5))
       .filter(({ ends }) => mayBeSaid(kind, plan, ends));
@@ -197,7 +213,7 @@ export class Driver {
   private told(terms: SlotStepArgs, kind: SlotStepKind): SlotStepArgs {
     const { world } = this;
     if (!world.lied || kind === 'activate' || !world.random.chance(0.1)) return terms;
-    const lie = kind === 'handover' ? 0 : world.random.integer(-1, 1);
+    const lie = kind === 'handover' || kind === 'indexedHandover' ? 0 : world.random.integer(-1, 1);
     return {
       ...terms,
       change: Math.max(0, terms.change + lie),

@@ -214,7 +214,7 @@ export class MigrationWorld {
       if (was?.ownership !== now.ownership || was.migration !== now.migration) this.note(step.kind);
       await this.lookAt(shard, slot);
     }
-    if ((result.mismatchedSlots ?? []).length > 0) {
+    if (shard.first.mismatchedSlots.length > 0) {
       this.note('differs');
       expect(this.lied, 'a copy differs though nobody lied').to.equal(true);
     }

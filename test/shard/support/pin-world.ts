@@ -174,7 +174,7 @@ export class PinWorld {
     if (sent.kind === 'run') this.judgeRun(shard, sent.run, result.commitResults?.[0]);
     if (sent.kind === 'flush') await this.judgeFlush(shard, sent.slots, result);
     if (sent.kind === 'step' || sent.kind === 'pin') {
-      expect(result.mismatchedSlots ?? [], 'a copy differs').to.deep.equal([]);
+      expect(shard.first.mismatchedSlots, 'a copy differs').to.deep.equal([]);
       const isNews = this.slots.some(
         (slot, n) =>
           shard.state(slot).ownership !== before[n]?.ownership ||

@@ -29,7 +29,7 @@ import { isExpired } from '../../../src/shard/apply/state/stored-values.js';
 import { readEarliestExpiries } from '../../../src/shard/apply/state/expiry-index.js';
 import { ShardMachine } from '../../../src/shard/apply/shard-machine.js';
 import { encodeSlotState, type SlotState } from '../../../src/shard/migration/slot-state.js';
-import { decodeValue } from '../../../src/shard/apply/codecs/value-codec.js';
+import { decodeValue, encodeValue } from '../../../src/shard/apply/codecs/value-codec.js';
 import { hashReplica } from '../../support/replica-hash.js';
 import { bytes } from './command-texts.js';
 import { readAllPairs } from '../../support/engine-pairs.js';
@@ -69,6 +69,8 @@ export class Replica {
   readonly applied: Uint8Array[] = [];
   /** The key ranges that the last batch deleted. */
   clears: readonly KeyRange[] = [];
+  /** The slots whose totals have contradicted one of the last commands. */
+  mismatchedSlots: readonly Slot[] = [];
   /** Decides whether a previous value fits into the results. */
   room: ResultBudget = () => true;
   private readonly number: number;
@@ -80,6 +82,9 @@ export class Replica {
     this.prefix = replicaPrefix(groupId(1), replicaId(number));
     this.make = make;
     this.machine = make(engine, this.prefix);
+    this.machine.onMismatch = (slots) => {
+      this.mismatchedSlots = [...this.mismatchedSlots, ...slots];
+    };
   }
 
   /** Makes a replica that has applied nothing yet. */
@@ -109,6 +114,7 @@ export class Replica {
   ): Promise<readonly CommandResult[]> {
     const entries = commands.map((data, n) => entryOf(data, this.index + n + 1, this.term));
     const results: CommandResult[] = [];
+    this.mismatchedSlots = [];
     const batches = splitIntoBatches(entries, {
       isHashRequest: () => false,
       needsOwnBatch: (command) => this.machine.needsOwnBatch(command),
@@ -215,6 +221,17 @@ export class Replica {
     await machine.load();
     copy.index = this.index;
     return copy;
+  }
+
+  /** Damages a key silently: replaces the bytes of its value, or drops its record. */
+  async damage(key: string, wrong?: string): Promise<void> {
+    const engineKey = this.machine.valueKey(this.machine.findSlot(bytes(key)), bytes(key));
+    const [stored] = await this.engine.getMany([engineKey]);
+    if (stored === undefined) throw new Error(`${key} is not stored`);
+    const batch = this.engine.batch();
+    if (wrong === undefined) batch.delete(engineKey);
+    else batch.put(engineKey, encodeValue({ ...decodeValue(stored), bytes: bytes(wrong) }));
+    await this.engine.write(batch, { sync: true });
   }
 
   /** Writes the state of a slot into the engine, as a migration would have left it. */

@@ -35,6 +35,8 @@ export function reportOf(
   };
 }
 
+type StepResult = CommandResult & Pick<Replica, 'mismatchedSlots'>;
+
 /** State machine of a shard that starts without slots. */
 class EmptyShard extends ShardMachine {
   protected override initialSlots = [];
@@ -57,10 +59,10 @@ export class TwoShards {
     return replica.machine.slotState(slot);
   }
 
-  async step(replica: Replica, step: MigrationStep, logTimeMs = 1000): Promise<CommandResult> {
+  async step(replica: Replica, step: MigrationStep, logTimeMs = 1000): Promise<StepResult> {
     const [result] = await replica.apply([encodeMigrationStep(step, logTimeMs)]);
     if (result === undefined) throw new Error('a step without a result');
-    return result;
+    return { ...result, mismatchedSlots: replica.mismatchedSlots };
   }
 
   private peerOf(replica: Replica): number {
@@ -68,19 +70,15 @@ export class TwoShards {
   }
 
   /** Applies a step whose only arguments are its slots. */
-  say(replica: Replica, kind: SlotStepKind, slots = this.slots): Promise<CommandResult> {
+  say(replica: Replica, kind: SlotStepKind, slots = this.slots): Promise<StepResult> {
     return this.tell(replica, kind, toEmptyStepArgs(slots));
   }
 
-  tell(
-    replica: Replica,
-    kind: SlotStepKind,
-    slots: readonly SlotStepArgs[],
-  ): Promise<CommandResult> {
+  tell(replica: Replica, kind: SlotStepKind, slots: readonly SlotStepArgs[]): Promise<StepResult> {
     return this.step(replica, { kind, id: this.id, peer: this.peerOf(replica), slots });
   }
 
-  chunk(parts: readonly ChunkPart[]): Promise<CommandResult> {
+  chunk(parts: readonly ChunkPart[]): Promise<StepResult> {
     return this.step(this.target, { kind: 'chunk', id: this.id, peer: sourceShard, parts });
   }
 
@@ -123,7 +121,7 @@ export class TwoShards {
     for (const slot of this.slots) await this.copy(slot, bytesMax);
   }
 
-  freeze(logTimeMs: number): Promise<CommandResult> {
+  freeze(logTimeMs: number): Promise<StepResult> {
     const slots = toEmptyStepArgs(this.slots);
     const step = { kind: 'freeze', id: this.id, peer: targetShard, slots } as const;
     return this.step(this.source, step, logTimeMs);
@@ -141,7 +139,7 @@ export class TwoShards {
   }
 
   /** Hands the slots over with the target's report. */
-  handover(): Promise<CommandResult> {
+  handover(): Promise<StepResult> {
     return this.tell(
       this.source,
       'handover',

@@ -55,6 +55,8 @@ export interface NodeRunResult {
 
 /** A scripted scenario, whose end ends the fault phase of a run. */
 export interface Script {
+  /** True if the state hashes of replicas may differ until `conclude` has ended. */
+  readonly damagesReplicas?: boolean;
   play(): Promise<void>;
   /** Called after each event, once all promises that it triggered have settled. */
   afterEvent?(): void;
@@ -273,10 +275,12 @@ class NodeSim implements NodeWorld {
   ): void {
     const { coverage, trace } = this;
     if (trace.isRead) trace.line(`node ${node.id} ${level} ${message} ${JSON.stringify(fields)}`);
+    const hasDamage = (this.companion?.damagesReplicas ?? this.script?.damagesReplicas) === true;
     // A node survives these faults of its own, for example by giving up a migration whose copy differs.
-    if (/a bug, please report it|a collection is damaged/.test(message))
+    const isFalseAlarm = !hasDamage && /a replica .*damaged/.test(message);
+    if (isFalseAlarm || /a bug, please report it|a collection is damaged/.test(message))
       this.fail(new Error(`node ${node.id}: ${message} ${JSON.stringify(fields)}`));
-    if (message === 'hashed its state' && this.companion?.damagesReplicas !== true) {
+    if (message === 'hashed its state' && !hasDamage) {
       const { group, index, hash } = fields;
       this.guard(() => this.checks.hashed(group as never, Number(index), String(hash)));
     } else if (message === 'snapshot installed') coverage.count('snapshot installed');

@@ -4,6 +4,9 @@
  *
  * Steps are idempotent: a step for another ownership state or migration id changes nothing. For
  * example, a `freeze` that is retried after the handover is ignored.
+ *
+ * From cluster level 8, a handover does not depend on a replica's records or totals, so that a
+ * damaged replica agrees with the others on who owns the slot (D750).
  */
 import { groupId } from '../../../../raft/index.js';
 import { isPin } from '../../../slots/pins.js';
@@ -21,6 +24,7 @@ import type {
 import {
   createMigrationState,
   hasImportedChanges,
+  hasSameTotals,
   SlotOwnership,
   type MutableSlotState,
   type SlotMigration,
@@ -36,32 +40,32 @@ export interface StepContext {
   readonly peer: number;
 }
 
-/** Applies one step. Returns the slots whose copy did not match the source in a handover. */
-export function applyMigrationStep(state: WorkingState, step: MigrationStep): readonly Slot[] {
-  const { id, peer } = step;
-  if (step.kind === 'chunk') {
+export function applyMigrationStep(state: WorkingState, step: MigrationStep): void {
+  const { id, peer, kind } = step;
+  if (kind === 'chunk') {
     for (const part of step.parts) importChunkPart({ state, slot: part.slot, id, peer }, part);
-    return [];
+    return;
   }
   // `CommandApplier` imports lease checkpoints itself, because it yields between them.
-  if (step.kind === 'checkpoints') return [];
+  if (kind === 'checkpoints') return;
   // `ShardMachine` applies a packed chunk itself, because it must wait for a worker thread.
-  if (step.kind === 'packedChunk') return [];
+  if (kind === 'packedChunk') return;
   // `CommandApplier` passes the steps of a standby to apply-standby.ts.
-  if (step.kind === 'replay' || step.kind === 'reimport' || step.kind === 'promote') return [];
-  const apply = stepHandlers[step.kind];
-  return step.slots
-    .filter((args) => apply({ state, slot: args.slot, id, peer }, args) === 'differs')
-    .map(({ slot }) => slot);
+  if (kind === 'replay' || kind === 'reimport') return;
+  if (kind === 'promote' || kind === 'unconditionalPromote') return;
+  for (const args of step.slots) stepHandlers[kind]({ state, slot: args.slot, id, peer }, args);
 }
 
-type StepHandler = (target: StepContext, args: SlotStepArgs) => 'differs' | undefined;
+type StepHandler = (target: StepContext, args: SlotStepArgs) => void;
+type HandledKind = Exclude<SlotStepKind, 'reimport' | 'promote' | 'unconditionalPromote'>;
 
-const stepHandlers: Readonly<Record<Exclude<SlotStepKind, 'reimport' | 'promote'>, StepHandler>> = {
+const stepHandlers: Readonly<Record<HandledKind, StepHandler>> = {
   exportBegin: applyExportBegin,
   freeze: applyFreeze,
+  indexedFreeze: applyIndexedFreeze,
   thaw: applyThaw,
   handover: applyHandover,
+  indexedHandover: applyIndexedHandover,
   endExport: applyEndExport,
   collect: dropHandedOverData,
   importBegin: applyImportBegin,
@@ -116,17 +120,56 @@ function applyFreeze(target: StepContext): undefined {
   slot.migration = { ...migration, logTimeMs: target.state.logTimeMs };
 }
 
+/**
+ * Records the index even if the slot is locked or already frozen. Locks depend on records, so a
+ * damaged replica may have one that the others lack.
+ */
+function applyIndexedFreeze(target: StepContext): undefined {
+  applyFreeze(target);
+  const found = editIfInMigration(target, SlotOwnership.exporting, SlotOwnership.frozen);
+  if (found === undefined) return;
+  found.slot.migration = { ...found.migration, freezeIndex: target.state.entryIndex };
+}
+
+/**
+ * Removes the index of the slot's last freeze, so that no handover of that freeze can follow. A
+ * replica on which the freeze has met a lock has that index too, although its slot is not frozen.
+ */
+function removeFreezeIndex({ state, slot, id }: StepContext): void {
+  const { migration } = state.slot(slot);
+  if (migration?.id !== id || migration.freezeIndex === undefined) return;
+  const { freezeIndex: _, ...rest } = migration;
+  state.getMutableSlotState(slot).migration = rest;
+}
+
 function applyThaw(target: StepContext): undefined {
+  removeFreezeIndex(target);
   const found = editIfInMigration(target, SlotOwnership.frozen);
   if (found === undefined) return;
   found.slot.ownership = SlotOwnership.exporting;
   recheckExpiry(target, found.slot);
 }
 
+/** Transfers ownership, whatever the totals of this replica are. Totals that differ are only reported. */
+function applyIndexedHandover(target: StepContext, args: SlotStepArgs): undefined {
+  const found = editIfInMigration(target, SlotOwnership.exporting, SlotOwnership.frozen);
+  if (found === undefined || found.migration.freezeIndex !== args.freezeIndex) return;
+  const { slot, migration } = found;
+  const isAsExpected =
+    slot.ownership === SlotOwnership.frozen &&
+    slot.change === args.change &&
+    hasSameTotals(slot, args);
+  if (!isAsExpected) target.state.mismatchedSlots.push(target.slot);
+  // This replica may lead next. Its `activate` step must then name the target's change number.
+  slot.change = args.change;
+  giveSlotAway(target, slot, migration);
+}
+
 /**
- * Transfers ownership. This is the migration's commit point: afterwards only the target can serve.
+ * Transfers ownership below cluster level 8. A replica whose totals differ keeps the slot, because
+ * an entry must have the effect that it has on the nodes of earlier releases (D16).
  */
-function applyHandover(target: StepContext, args: SlotStepArgs): 'differs' | undefined {
+function applyHandover(target: StepContext, args: SlotStepArgs): undefined {
   const found = editIfInMigration(target, SlotOwnership.frozen);
   // Ignore the step unless its change number and log time match the current freeze. Even with no
   // write between two freezes, the earlier freeze's log time would make expired keys visible again
@@ -134,17 +177,22 @@ function applyHandover(target: StepContext, args: SlotStepArgs): 'differs' | und
   const { logTimeMs } = found?.migration ?? {};
   if (found?.slot.change !== args.change || logTimeMs !== args.logTimeMs) return undefined;
   const { slot, migration } = found;
-  slot.lastEndedMigration = target.id;
-  if (slot.keys !== args.keys || slot.checksum !== args.checksum) {
-    target.state.dropChangeIndex(target.slot, migration);
-    resumeOwnership(target, slot);
-    return 'differs';
+  if (hasSameTotals(slot, args)) {
+    giveSlotAway(target, slot, migration);
+    return;
   }
+  target.state.mismatchedSlots.push(target.slot);
+  applyEndExport(target);
+}
+
+/** This is the migration's commit point: afterwards only the target can serve. */
+function giveSlotAway(target: StepContext, slot: MutableSlotState, migration: SlotMigration): void {
+  removeFreezeIndex(target);
+  slot.lastEndedMigration = target.id;
   // Requests are waiting for this slot, so its data is deleted later, once the target serves it.
   slot.ownership = SlotOwnership.handedOver;
   slot.epoch++;
   markTransfer(target, 'handover', migration);
-  return undefined;
 }
 
 /** Aborts the export. If the export has not begun yet, this prevents it from beginning. */

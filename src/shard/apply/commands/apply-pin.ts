@@ -113,8 +113,10 @@ function beginUnpin(state: WorkingState, pin: Slot, home: Slot): void {
 
 /** Removes an emptied pin, so that the hash slot `home` serves its keys again. */
 function finishUnpin(state: WorkingState, pin: Slot, home: Slot): void {
-  const { ownership, migration, change, pins } = state.slot(pin);
+  const { ownership, migration, change, pins, keys } = state.slot(pin);
   if (ownership !== SlotOwnership.draining || migration?.copied !== true) return;
+  // A key remains only if this replica or the leader, which has listed the keys, is damaged.
+  if (keys > 0) state.mismatchedSlots.push(pin);
   const hashSlotState = state.getMutableSlotState(home);
   hashSlotState.pins = hashSlotState.pins.filter(({ slot }) => slot !== pin);
   // Future revisions must exceed every revision that the pin has assigned.

@@ -24,8 +24,9 @@ export function* applyStandbyStep(state: WorkingState, step: MigrationStep): App
     for (const part of step.parts) yield* replayPart({ state, slot: part.slot, id, peer }, part);
   if (step.kind === 'reimport')
     for (const args of step.slots) restartImport({ state, slot: args.slot, id, peer }, args);
-  if (step.kind === 'promote')
-    for (const args of step.slots) promoteSlot({ state, slot: args.slot, id, peer }, args);
+  if (step.kind === 'promote' || step.kind === 'unconditionalPromote')
+    for (const args of step.slots)
+      promoteSlot({ state, slot: args.slot, id, peer }, args, step.kind);
 }
 
 /**
@@ -76,13 +77,23 @@ function* replayPart(
 }
 
 /**
- * Seals and activates a complete copy that has the expected number of keys. The change number
- * jumps, because the primary may have issued more revisions and fencing tokens after the point (D726).
+ * Seals and activates a complete copy. The change number jumps, because the primary may have issued
+ * more revisions and fencing tokens after the point (D726).
  */
-function promoteSlot(context: StepContext, args: SlotStepArgs): void {
+function promoteSlot(
+  context: StepContext,
+  args: SlotStepArgs,
+  kind: 'promote' | 'unconditionalPromote',
+): void {
   const { state, slot, id } = context;
   const migration = findOpenImport(context);
-  if (migration?.copied !== true || state.slot(slot).keys !== args.keys) return;
+  if (migration?.copied !== true) return;
+  const { keys, checksum } = state.slot(slot);
+  // The CLI of 0.5.0 sends no checksum.
+  if (keys !== args.keys || (args.checksum !== 0 && checksum !== args.checksum))
+    state.mismatchedSlots.push(slot);
+  // The step of cluster level 7 must have the effect that it has on the nodes of 0.5.0 (D16).
+  if (kind === 'promote' && keys !== args.keys) return;
   const sealed = state.getMutableSlotState(slot);
   sealed.ownership = SlotOwnership.ready;
   sealed.change = Math.max(args.change, migration.through) + changeNumberGap;

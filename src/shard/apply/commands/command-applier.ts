@@ -112,7 +112,8 @@ export class CommandApplier {
         this.state.initialSlots ??= command.slots;
         return { logTimeMs, results: [] };
       case 'step':
-        return { logTimeMs, results: [], mismatchedSlots: yield* this.applyStep(command.step) };
+        yield* this.applyStep(command.step);
+        return { logTimeMs, results: [] };
       case 'advance':
         return { logTimeMs, results: [], advancedSlots: applyAdvance(this.state, command.slots) };
       case 'checkpoints':
@@ -139,11 +140,11 @@ export class CommandApplier {
     }
   }
 
-  private *applyStep(step: MigrationStep): ApplySteps<readonly Slot[]> {
+  private *applyStep(step: MigrationStep): ApplySteps<void> {
     if (step.kind === 'checkpoints')
       yield* this.state.leaseCheckpoints.applyImport(this.state, step);
     if (standbySteps.has(step.kind)) yield* applyStandbyStep(this.state, step);
-    return applyMigrationStep(this.state, step);
+    applyMigrationStep(this.state, step);
   }
 
   // ---- single writes

@@ -136,6 +136,8 @@ export class WorkingState {
   hasLevel5Records: boolean;
   /** The Raft term of the entry that is being applied. */
   entryTerm = 0;
+  /** The log index of the entry that is being applied. */
+  entryIndex = 0;
   readonly rounds: StoredRounds;
   readonly keyIndex: KeyIndex;
   readonly sessionBuffer: SessionBuffer;
@@ -152,6 +154,8 @@ export class WorkingState {
   readonly droppedStreams: Uint8Array[] = [];
   /** The slots in which this batch may have repaired a sorted set, whose cached ranks are then wrong. */
   readonly repairedSlots: Slot[] = [];
+  /** The slots whose totals on this replica contradict a step of this batch, which suggests damage. */
+  readonly mismatchedSlots: Slot[] = [];
   /** Collects the batch's events for watchers. Undefined if this node has no use for them. */
   readonly events: EventBatch | undefined;
   /** Collects the batch's entries for the key journal. It is undefined while restore points are off. */
@@ -465,15 +469,18 @@ export class WorkingState {
   ): void {
     if (old === undefined) return;
     const state = this.getMutableSlotState(slot);
-    state.bytes -= key.length + old.length;
+    // A damaged record can be larger than the one that was counted, and no total may become negative.
+    state.bytes = Math.max(0, state.bytes - key.length - old.length);
     state.checksum = subtractChecksum(
       state.checksum,
       checksum ?? computeRecordChecksum(kind, key, old),
     );
     if (kind === KeyKind.element) this.updateScoreIndex(slot, key, old, -1);
     if (kind !== KeyKind.value) return;
-    state.keys--;
-    this.keys--;
+    if (state.keys > 0) {
+      state.keys--;
+      this.keys--;
+    }
     tallyValue(this.tallyChanges, slot, key, old, -1);
   }
 
