@@ -58,6 +58,7 @@ const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
       'sim/node/backups',
       'sim/node/restore-points',
       'sim/node/repairs',
+      'sim/node/damaged-records',
       'sim/node/wiped-disks',
       'sim/node/read-replicas',
       'sim/core-sim',
