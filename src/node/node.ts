@@ -448,7 +448,9 @@ export class QuorateNode {
       readReplicaSlots: async (node, shardId, slots) => {
         const address = findClientAddress(node) ?? '';
         const request = { shardId, slots: [...slots] };
-        const { states } = await infrastructure.link.call(address, rpc.replicaSlots, request);
+        const { states } = await (node === infrastructure.node
+          ? this.replicaAdmin.replicaSlots(request)
+          : infrastructure.link.call(address, rpc.replicaSlots, request));
         return parseSlotStates(slots, states);
       },
       requestCheck: (shard) => this.checkRequests.add(shard),

@@ -3,7 +3,8 @@ import { nodeId } from '../../raft/index.js';
 import { notAppliedError } from '../../src/runtime/errors.js';
 import { SlotOwnership } from '../../src/shard/migration/slot-state.js';
 import { put } from '../shard/support/command-texts.js';
-import type { Replica } from '../shard/support/replica.js';
+import { Replica } from '../shard/support/replica.js';
+import { EmptyShard } from '../shard/support/two-shards.js';
 import { away, DrivenMigration } from './driven-migration.js';
 
 describe('a migration whose source has a damaged replica', () => {
@@ -88,6 +89,29 @@ describe('a migration whose source has a damaged replica', () => {
     });
   }
 
+  it('D752: fails and requests checks if the copy has a change that this leader has not made', async () => {
+    const { two, slot } = migration;
+    await two.begin();
+    await two.copyAll();
+    await two.chunk([{ slot, progress: { kind: 'changes', after: 3, through: 4 }, records: [] }]);
+    await run();
+    expect(listCommands()).to.deep.equal(['failMigration', 'endMigration']);
+    expect(migration.checkedShards).to.deep.equal([1, 2]);
+  });
+
+  it('activates a replica of the target whose totals differ from those of the source, which reports that', async () => {
+    const { target } = migration.two;
+    await run();
+    expect(target.mismatchedSlots).to.deep.equal([]);
+    const replica = Replica.fresh(undefined, 2, (...at) => new EmptyShard(...at));
+    await replica.apply(target.applied.slice(0, -1));
+    const state = replica.machine.slotState(migration.slot);
+    await replica.setSlotState(migration.slot, { ...state, checksum: state.checksum + 1 });
+    await replica.apply(target.applied.slice(-1));
+    expect(migration.two.stateAt(replica).ownership).to.equal(SlotOwnership.owned);
+    expect(replica.mismatchedSlots).to.deep.equal([migration.slot]);
+  });
+
   it('D750: repeats a freeze from before the upgrade, so that a damaged follower obeys the handover', async () => {
     await follower.damage('{a}0', 'wrong');
     await migration.write(1, 20);
@@ -110,6 +134,15 @@ describe('a migration whose source has a damaged replica', () => {
     expect(migration.checkedShards).to.deep.equal([1]);
     expect(migration.driver.stats.stallReason).to.include('run quorate shard repair 1');
     expect(listCommands()).to.deep.equal(['failMigration']);
+  });
+
+  it('D753: asks every voter, so that a new leader which has handed the slot over is not skipped', async () => {
+    await seal();
+    migration.followerErrors.set(nodeId(1), away('node 1'));
+    migration.change({ goal: 'drop', canFail: false });
+    migration.begin();
+    await migration.pass(3000);
+    expect(migration.atTarget).to.equal(SlotOwnership.ready);
   });
 
   const silences = {

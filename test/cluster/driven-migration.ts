@@ -102,7 +102,7 @@ export class DrivenMigration {
       readReplicaSlots: async (node, _shard, slots) => {
         const error = this.followerErrors.get(node);
         if (error !== undefined) throw error;
-        const { machine } = await this.catchUp(node);
+        const { machine } = node === 1 ? this.two.source : await this.catchUp(node);
         return new Map(slots.map((each) => [each, machine.slotState(each)]));
       },
       requestCheck: (shard) => this.checkedShards.push(shard),
@@ -187,7 +187,6 @@ export class DrivenMigration {
     const { followers } = this;
     return {
       id: groupId(sourceShard),
-      leaderNode: nodeId(1),
       get voterNodes() {
         return [nodeId(1), ...followers.keys()];
       },

@@ -88,7 +88,7 @@ export class Promotion {
     // No slot may be activated unless this very target has been fixed (D736).
     if (standby?.state !== 'promoting' || standby.target?.id !== target.id) return false;
     await configure(configuration);
-    await (await this.follower.createSteps(target)).activate(logTimeMs);
+    await (await this.follower.createSteps(target)).activate(logTimeMs, keys);
     const finished = await client.promoteStandby({ targetId: target.id, finished: true });
     if (finished.standby?.state === 'promoted') return true;
     throw new Unhealthy(

@@ -7,7 +7,9 @@
 import assert from 'node:assert/strict';
 import type { TopologyReply } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
+import { decodeClusterLevel, hasFeature } from '../../config/level.js';
 import { ByteReader } from '../../runtime/bytes.js';
+import { sumBy } from '../../runtime/collections.js';
 import { Unhealthy } from '../../runtime/command-errors.js';
 import {
   buildStepArgs,
@@ -113,9 +115,14 @@ export class TargetSteps {
     return states;
   }
 
-  /** Activates all slots. Each shard raises their change numbers, and its log time to `logTimeMs`. */
-  async activate(logTimeMs: number): Promise<void> {
-    await forEachSlotBatch(this.topology, await this.readSlots(), async (shardId, batch) => {
+  /**
+   * Activates all slots. Each shard raises their change numbers, and its log time to `logTimeMs`.
+   * `pointKeys` is the number of keys that the point has, if that is known.
+   */
+  async activate(logTimeMs: number, pointKeys: number | undefined): Promise<void> {
+    const slots = await this.readSlots();
+    if (pointKeys !== undefined) this.rejectDamagedLeader(slots, pointKeys);
+    await forEachSlotBatch(this.topology, slots, async (shardId, batch) => {
       const args = batch.map(({ slot, state: { keys, checksum } }) =>
         buildStepArgs(slot, { epoch: 1, keys, checksum, logTimeMs }),
       );
@@ -124,6 +131,20 @@ export class TargetSteps {
         if (!isActivated(state))
           throw new Unhealthy(`slot ${slot} is incomplete: restore a backup into new nodes`);
     });
+  }
+
+  /**
+   * Below cluster level 8, only the replicas with the leader's key counts obey a promotion. So these
+   * counts must be right, or a damaged leader would serve alone. They change once a slot serves.
+   */
+  private rejectDamagedLeader(slots: readonly StandbySlot[], pointKeys: number): void {
+    if (hasFeature(decodeClusterLevel(this.topology.level), 'agreedOwnership')) return;
+    const keys = sumBy(slots, ({ state }) => state.keys);
+    if (keys !== pointKeys && !slots.some(({ state }) => isActivated(state)))
+      throw new Unhealthy(
+        `the leaders of the standby have ${keys} keys, and its point has ${pointKeys}: find the damaged replica with ` +
+          'quorate cluster check, run quorate shard repair, and repeat this command',
+      );
   }
 
   private async copySlots(

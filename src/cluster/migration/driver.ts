@@ -425,6 +425,9 @@ export class MigrationDriver {
     if (await this.unfreezeIfOverdue(spec.freezeMsMax)) return false;
     // If a previous leader froze the slots, first fetch the target's progress.
     if (!this.target.hasReportsFor(slots)) return this.beginImport(spec, slots);
+    // The totals are compared here and not in `apply`, where each replica would decide alone (D752).
+    const mismatched = slots.filter((slot) => this.differsAtTarget(slot));
+    if (mismatched.length > 0) return this.rejectCopies(spec, mismatched);
     if (!slots.every((slot) => this.isSealedAtTarget(slot))) {
       const chunks = await this.copy.readNextChunks(slots, spec.bytesPerSecond);
       const seal = this.buildStep(
@@ -443,26 +446,19 @@ export class MigrationDriver {
       if (spec.canFail) await this.failMigration(wrong);
       return false;
     }
-    // The totals are compared here and not in `apply`, where each replica would decide alone (D752).
-    const mismatched = slots.filter((slot) => {
-      const copy = this.target.getSlotState(slot);
-      return copy === undefined || !hasSameTotals(copy, shard.slotState(slot));
-    });
-    if (mismatched.length > 0) return this.rejectCopies(spec, mismatched);
     return this.proposeHandover(spec, slots);
   }
 
   private async proposeHandover(spec: MigrationSpec, slots: readonly Slot[]): Promise<boolean> {
     const { shard } = this.options;
-    const isIndexed = shard.features.has('agreedOwnership');
     const terms = slots.map((slot): SlotStepArgs => {
       const { change, keys, checksum, migration } = shard.slotState(slot);
       const { logTimeMs = 0, freezeIndex = 0 } = migration ?? {};
       return { ...buildStepArgs(slot, { change, keys, checksum, logTimeMs }), freezeIndex };
     });
+    const isIndexed = terms.every(({ freezeIndex }) => freezeIndex !== 0);
     // A freeze from before the cluster's upgrade has no index, so it is repeated.
-    if (isIndexed && terms.some(({ freezeIndex }) => freezeIndex === 0))
-      return this.freeze(spec, slots);
+    if (!isIndexed && shard.features.has('agreedOwnership')) return this.freeze(spec, slots);
     await this.proposeAtSource(spec, isIndexed ? 'indexedHandover' : 'handover', terms);
     return true;
   }
@@ -482,20 +478,31 @@ export class MigrationDriver {
   }
 
   /**
+   * Returns true if the target's copy contradicts this leader's slot. A copy can have more changes
+   * than the slot only if it comes from an earlier leader whose records differed.
+   */
+  private differsAtTarget(slot: Slot): boolean {
+    const [own, copy] = [this.options.shard.slotState(slot), this.target.getSlotState(slot)];
+    if ((this.target.getSlotMigration(slot)?.through ?? 0) > own.change) return true;
+    return copy !== undefined && this.isSealedAtTarget(slot) && !hasSameTotals(copy, own);
+  }
+
+  /**
    * Keeps the slots whose copies differ, and fails the migration. The leader of either shard may be
    * the damaged one, so both shards are checked.
    */
   private async rejectCopies(spec: MigrationSpec, slots: readonly Slot[]): Promise<boolean> {
     const { log, id, requestCheck } = this.options;
+    // All frozen slots resume first, so that clients do not wait for a slow metadata group. This
+    // step also fails on a deposed leader, whose outdated states prove nothing.
+    const frozen = this.listSlotsInState(SlotOwnership.frozen);
+    await this.proposeAtSource(spec, 'endExport', toEmptyStepArgs(frozen));
     const shards = [this.sourceId, spec.target];
     const reason =
       `the copy of slot ${slots[0] ?? ''} differs from the original, so a replica of shard ${shards.join(' or ')} ` +
       'may be damaged: run quorate shard repair for both, then start another migration';
     log('error', { migration: id, slots }, reason);
     for (const shard of shards) requestCheck(shard);
-    // All frozen slots resume first, so that clients do not wait for a slow metadata group.
-    const frozen = this.listSlotsInState(SlotOwnership.frozen);
-    await this.proposeAtSource(spec, 'endExport', toEmptyStepArgs(frozen));
     if (spec.canFail) await this.failMigration(reason);
     return true;
   }
@@ -534,7 +541,9 @@ export class MigrationDriver {
       await this.proposeAtSource(spec, 'collect', toEmptyStepArgs(slots));
       return true;
     }
-    const terms = states.map(({ slot, change, epoch }) => buildStepArgs(slot, { change, epoch }));
+    const terms = states.map(({ slot, change, epoch, keys, checksum }) =>
+      buildStepArgs(slot, { change, epoch, keys, checksum }),
+    );
     const steps = [...this.buildCheckpointSteps(slots), this.buildStep('activate', terms)];
     await this.proposeAtTarget(spec, steps, slots);
     this.checkpointBytes = checkpointBytesMax;

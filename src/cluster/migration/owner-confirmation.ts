@@ -17,7 +17,7 @@ import type { ReadReplicaSlots, SourceShard } from './spec.js';
 export interface OwnerConfirmationOptions {
   /** The id of the migration. */
   readonly id: number;
-  readonly shard: Pick<SourceShard, 'id' | 'leaderNode' | 'voterNodes'>;
+  readonly shard: Pick<SourceShard, 'id' | 'voterNodes'>;
   readonly clock: Clock;
   readonly readReplicaSlots: ReadReplicaSlots;
   /** Requests a check of a shard whose replicas may be damaged. */
@@ -35,14 +35,15 @@ export class OwnerConfirmation {
     this.options = options;
   }
 
-  /** Rejects with a KvError that names a voter which has not confirmed. The caller tries again later. */
+  /** Rejects with a KvError that names a voter which has not confirmed. */
   async confirm(slots: readonly Slot[]): Promise<void> {
     const { clock, shard } = this.options;
     let obstacle: string | undefined;
     await pollUntil(clock, polling, async () => {
       // The voters are listed each time, so that the replacement of a lost node ends the wait.
-      const followers = shard.voterNodes.filter((node) => node !== shard.leaderNode);
-      const obstacles = await Promise.all(followers.map((node) => this.findObstacle(node, slots)));
+      // The leader is asked too, because another node may have taken over during the wait.
+      const voters = shard.voterNodes;
+      const obstacles = await Promise.all(voters.map((node) => this.findObstacle(node, slots)));
       obstacle = obstacles.find((each) => each !== undefined);
       return obstacle === undefined;
     });

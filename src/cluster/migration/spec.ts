@@ -14,7 +14,6 @@ export type SourceShard = Pick<
   | 'id'
   | 'isLeader'
   | 'leadership'
-  | 'leaderNode'
   | 'voterNodes'
   | 'nowMs'
   | 'operations'

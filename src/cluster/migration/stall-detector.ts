@@ -77,6 +77,6 @@ function describeStall({ id, state, source, target, slots }: MigrationRecord, ms
   const first = slots[0]?.first ?? 0;
   return (
     `migration ${id} (from slot ${first} on, shard ${source} to shard ${target}) is ${state} and has ` +
-    `made no progress for ${Math.round(ms / 1000)} s: check the leaders of both shards`
+    `made no progress for ${Math.round(ms / 1000)} s: check the leaders of both shards, and see quorate migration show ${id}`
   );
 }

@@ -140,7 +140,7 @@ const stepCodes = {
    * The target confirms that it has all changes up to the freeze. The args are change and log time.
    */
   seal: 8,
-  /** The target starts serving, at the epoch in the args. Sent only after the handover. */
+  /** The target starts serving, at the epoch in the args, which also has the source's totals. Sent only after the handover. */
   activate: 9,
   /** The target discards its copy. Sent only after the source has ended the export. */
   endImport: 10,

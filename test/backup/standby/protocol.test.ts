@@ -13,6 +13,7 @@ import {
 import { Promotion } from '../../../src/backup/standby/promotion.js';
 import { noLimit, StandbySource, type Limit } from '../../../src/backup/standby/source.js';
 import { messageOf } from '../../../src/runtime/errors.js';
+import { decodeSlotState, encodeSlotState } from '../../../src/shard/migration/slot-state.js';
 import { sourceIdentity, StandbyCluster } from '../../sim/standby/standby-cluster.js';
 import { PointSite } from '../retention/point-site.js';
 
@@ -249,6 +250,20 @@ describe('the follower and the promotion of a standby', () => {
     };
     await promote(1, { stepMigration, promoteStandby }, false);
     await expectPoint(2);
+  });
+
+  it('promotes nothing at level 7 if a leader with a wrong key count takes over after the count', async () => {
+    cluster.topology = { ...cluster.topology, level: 7 };
+    const miscount = (stored: Uint8Array): Uint8Array =>
+      encodeSlotState({ ...decodeSlotState(stored), keys: decodeSlotState(stored).keys + 1 });
+    const stepMigration: StandbyClient['stepMigration'] = async (request) => {
+      const { states } = await cluster.client.stepMigration(request);
+      return { states: cluster.record.state === 'promoting' ? states.map(miscount) : states };
+    };
+    expect(await readFailure(promote(1, { stepMigration }))).to.include('run quorate shard repair');
+    expect(cluster.servingSlots).to.equal(0);
+    await promote(1);
+    await expectPoint(1);
   });
 
   it('refuses a forced promotion at an applied point that is marked as wrong', async () => {

@@ -350,7 +350,7 @@ describe('the cluster controller (the repair loop on the metadata leader)', () =
       await stage.pass(10);
       expect(stage.warnings).to.deep.equal([
         'migration 1 (from slot 0 on, shard 1 to shard 2) is running and has made no progress for 10 s: ' +
-          'check the leaders of both shards',
+          'check the leaders of both shards, and see quorate migration show 1',
       ]);
       expect(stage.controller.describeAutopilot()?.problems[0]).to.include({
         kind: 'migration_blocked',

@@ -38,7 +38,7 @@ export function reportOf(
 type StepResult = CommandResult & Pick<Replica, 'mismatchedSlots'>;
 
 /** State machine of a shard that starts without slots. */
-class EmptyShard extends ShardMachine {
+export class EmptyShard extends ShardMachine {
   protected override initialSlots = [];
 }
 

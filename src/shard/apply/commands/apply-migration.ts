@@ -339,18 +339,19 @@ function markImportComplete(target: StepContext, { change, logTimeMs }: SlotStep
   slot.migration = { ...migration, logTimeMs };
 }
 
-export function activateImportedSlot(
-  target: StepContext,
-  { epoch, change }: SlotStepArgs,
-): undefined {
+export function activateImportedSlot(target: StepContext, args: SlotStepArgs): undefined {
   const found = editIfInMigration(target, SlotOwnership.ready);
-  if (found?.slot.change !== change) return;
+  if (found?.slot.change !== args.change) return;
   const { slot, migration } = found;
+  // A step of a restore or of release 0.5.0 has no checksum, and a promotion then has only the key count.
+  const hasTotals = args.keys !== 0 || args.checksum !== 0;
+  if (hasTotals && !hasSameTotals(slot, { ...args, checksum: args.checksum || slot.checksum }))
+    target.state.mismatchedSlots.push(target.slot);
   // Keys that had expired at the source's log time must stay expired on this shard.
   target.state.logTimeMs = Math.max(target.state.logTimeMs, migration.logTimeMs);
   if (migration.hasTombstones) target.state.dropTombstones(target.slot);
   slot.ownership = SlotOwnership.owned;
-  slot.epoch = epoch;
+  slot.epoch = args.epoch;
   target.state.journalBatch?.markReplaced(target.slot);
   markTransfer(target, 'activate', migration);
   slot.lastEndedMigration = target.id;

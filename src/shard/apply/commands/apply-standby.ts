@@ -88,12 +88,8 @@ function promoteSlot(
   const { state, slot, id } = context;
   const migration = findOpenImport(context);
   if (migration?.copied !== true) return;
-  const { keys, checksum } = state.slot(slot);
-  // The CLI of 0.5.0 sends no checksum.
-  if (keys !== args.keys || (args.checksum !== 0 && checksum !== args.checksum))
-    state.mismatchedSlots.push(slot);
   // The step of cluster level 7 must have the effect that it has on the nodes of 0.5.0 (D16).
-  if (kind === 'promote' && keys !== args.keys) return;
+  if (kind === 'promote' && state.slot(slot).keys !== args.keys) return;
   const sealed = state.getMutableSlotState(slot);
   sealed.ownership = SlotOwnership.ready;
   sealed.change = Math.max(args.change, migration.through) + changeNumberGap;
