@@ -146,7 +146,7 @@ export class DamagedRecords implements Script {
       const wrong = random.pick([
         undefined,
         { ...value, bytes: Buffer.alloc(random.pick([1, 5000]) ?? 1, '?') },
-        { ...value, revision: value.revision - 1 },
+        { ...value, revision: Math.max(1, value.revision - 1) },
       ]);
       const batch = node.engine.batch();
       if (wrong === undefined) batch.delete(engineKey);
