@@ -2,9 +2,9 @@
  * The state engine: an ordered key-value store that holds the state machines of all replicas on this node. It
  * has two implementations, RocksDB and memory, which share one contract test suite.
  *
- * A crash may lose the latest writes without `sync`, in whole batches. The Raft log can replay
- * them, because data and applied index are written in one batch, and the log keeps all entries after the
- * durably applied index.
+ * After a crash, the engine holds a prefix of its batches, which includes all that were written up to the
+ * last `sync` (R84; RocksDB needs wal-gaps.ts for that). The Raft log can replay the rest, because data and
+ * applied index are written in one batch, and the log keeps all entries after the durably applied index.
  *
  * A failed write breaks the engine: every later call rejects with `EngineFailure`, and the node must stop.
  */

@@ -41,7 +41,7 @@ import { SampleFile } from './reads/sample-file.js';
 import { SnapshotIterator } from './reads/snapshot-iterator.js';
 import { TombstoneSamples } from './reads/tombstone-samples.js';
 import { RecordCache } from './record-cache.js';
-import { createOpenError, createOperationError } from './rocks-errors.js';
+import { createOpenError, createOperationError, isRefusedByOptions } from './rocks-errors.js';
 import {
   endPageAt,
   RocksEngineIterator,
@@ -56,6 +56,7 @@ import {
   SpaceReclaimer,
   type ReclaimHost,
 } from './rocks-reclaim.js';
+import { markWalGaps } from './wal-gaps.js';
 import { writeBackWal } from './wal-write-back.js';
 import { WriteBuffer } from './write-buffer.js';
 
@@ -84,6 +85,23 @@ const reusableBatchBytesMax = 1024 * 1024;
 const firstSentinel = Buffer.alloc(7);
 /** This sentinel sorts after 9 bytes of 0xFF, where every release ends its search for replicas. */
 const lastSentinel = Buffer.alloc(10, 0xff);
+
+/**
+ * Rejects if a database is open in the directory, in this process or in another of any release.
+ * Node.js cannot take RocksDB's file lock, and would release it by closing the file. So RocksDB is
+ * given options that no directory meets, which it checks right after it has taken the lock.
+ */
+async function assertUnlocked(
+  Database: typeof RocksLevel,
+  options: RocksEngineOptions,
+): Promise<void> {
+  const unmet = { ...toBindingOptions(options), createIfMissing: false, errorIfExists: true };
+  try {
+    await new Database(options.directory, unmet).open();
+  } catch (error) {
+    if (!isRefusedByOptions(error)) throw error;
+  }
+}
 
 export class RocksEngine implements Engine {
   readonly tombstones = new TombstoneSamples();
@@ -161,8 +179,10 @@ export class RocksEngine implements Engine {
     const { directory } = options;
     // The binding is an optional dependency, so it is loaded only when a database is opened.
     const { default: rocksdb } = await import('rocksdb');
-    const db = new rocksdb.RocksLevel(directory, toBindingOptions(options));
+    let db: RocksLevel;
     try {
+      await markWalGaps(directory, () => assertUnlocked(rocksdb.RocksLevel, options));
+      db = new rocksdb.RocksLevel(directory, toBindingOptions(options));
       await db.open();
     } catch (error) {
       throw createOpenError(directory, error);

@@ -31,6 +31,11 @@ export function findCorruption(cause: unknown): ScanCorrupt | undefined {
   return /\bCorruption\b/.test(text) ? new ScanCorrupt(text, { cause }) : undefined;
 }
 
+/** Returns true if RocksDB did not open a database only because it exists, or because it does not. */
+export function isRefusedByOptions(error: unknown): boolean {
+  return /\((error_if_exists is true|create_if_missing is false)\)/.test(describeError(error));
+}
+
 export function createLockedError(directory: string, options?: ErrorOptions): EngineLocked {
   const pid = findLockHolder(join(directory, 'LOCK'));
   const holder = pid === undefined ? 'another process' : `another process (pid ${pid})`;

@@ -5,6 +5,7 @@
 declare module 'rocksdb' {
   export interface RocksOptions {
     readonly createIfMissing: boolean;
+    readonly errorIfExists?: boolean;
     readonly keyEncoding: 'buffer';
     readonly valueEncoding: 'buffer';
     /** The memtable budget in bytes. One memtable is a quarter of it. */

@@ -8,6 +8,7 @@ const logFailureTests = tests('storage/raft-log-failure');
 const logRecoveryTests = tests('storage/raft-log-recovery');
 const logModelTests = tests('storage/raft-log-model');
 const logSegmentTests = tests('storage/raft-log-segments');
+const walGapTests = tests('storage/engine/wal-gaps');
 const groupRecoveryTests = tests('group/recovery');
 const snapshotInstallTests = tests('group/snapshot-install');
 
@@ -29,6 +30,30 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     replace:
       'await engine.write(batch, { sync: false });\n    const late = engine.batch();\n    putAppliedMarker(late, prefix, last);\n    await engine.write(late, { sync: false });',
     checks: [groupRecoveryTests],
+  },
+  {
+    name: 'gap-between-wal-files',
+    breaks: 'RocksDB recovers past the lost end of an older WAL file (R84)',
+    file: 'storage/wal-gaps.ts',
+    find: 'if (name !== names.at(-1)) markEnd(file);',
+    replace: 'if (names.length === 0) markEnd(file);',
+    checks: [walGapTests],
+  },
+  {
+    name: 'hole-in-a-wal-file',
+    breaks: 'RocksDB recovers past a block of zeros in a WAL file (R84)',
+    file: 'storage/wal-gaps.ts',
+    find: 'if (hole !== undefined) return hole;',
+    replace: '',
+    checks: [walGapTests],
+  },
+  {
+    name: 'wal-of-a-running-node-marked',
+    breaks: 'A second start changes the WAL files of a running node (R85)',
+    file: 'storage/wal-gaps.ts',
+    find: 'await assertUnlocked();',
+    replace: 'await assertUnlocked().catch(() => undefined);',
+    checks: [walGapTests],
   },
   {
     name: 'checksum-off',
