@@ -10,6 +10,7 @@ export class EngineLocked extends Error {
 
 const isDiskFullError = (text: string): boolean => /no space left|quota exceeded/i.test(text);
 const diskFullRemedy = 'disk (or quota) is full: free space there, then start the node again';
+const isCorruptionError = (text: string): boolean => /\bCorruption\b/.test(text);
 const isTooManyOpenFilesError = (text: string): boolean => text.includes('Too many open files');
 
 /**
@@ -20,6 +21,12 @@ export const fileLimitRemedy =
   'allow this process more open files (systemd: LimitNOFILE, shell: ulimit -n), or give it a larger ' +
   '--engine-memory-mib, with which tables are larger and fewer';
 
+/** The remedy for damaged files. It keeps the Raft log, and with it the node's votes (D744). */
+const damagedFilesRemedy =
+  'rename only the directory `state` while the node is stopped, and start it again. Do so on one node at a ' +
+  'time, and only if each of its groups, including the metadata group, has an intact voter on another ' +
+  'node; otherwise restore a backup. Keep the old directory until `quorate cluster check` passes';
+
 function describeError(error: unknown): string {
   if (!(error instanceof Error)) return String(error);
   return error.cause instanceof Error ? `${error.message}: ${error.cause.message}` : error.message;
@@ -28,7 +35,7 @@ function describeError(error: unknown): string {
 /** Returns a `ScanCorrupt` if RocksDB has reported a bad block, and otherwise undefined. */
 export function findCorruption(cause: unknown): ScanCorrupt | undefined {
   const text = describeError(cause);
-  return /\bCorruption\b/.test(text) ? new ScanCorrupt(text, { cause }) : undefined;
+  return isCorruptionError(text) ? new ScanCorrupt(text, { cause }) : undefined;
 }
 
 /** Returns true if RocksDB did not open a database only because it exists, or because it does not. */
@@ -52,6 +59,7 @@ export function createOpenError(directory: string, error: unknown): Error {
   let remedy = '';
   if (isDiskFullError(text)) remedy = `. The ${diskFullRemedy}`;
   else if (isTooManyOpenFilesError(text)) remedy = `: ${fileLimitRemedy}`;
+  else if (isCorruptionError(text)) remedy = `. Its files are damaged: ${damagedFilesRemedy}`;
   return new EngineFailure(`state engine in ${directory} cannot be opened: ${text}${remedy}`, {
     cause: error,
   });
@@ -63,8 +71,7 @@ export function createOperationError(
   cause: unknown,
 ): EngineFailure {
   const text = describeError(cause);
-  let remedy =
-    'if the files are damaged, move the data directory away and add the node as a new one. Keep the directory until `quorate cluster check` passes';
+  let remedy = `if the files are damaged, ${damagedFilesRemedy}`;
   if (isDiskFullError(text)) remedy = `the ${diskFullRemedy}`;
   else if (isTooManyOpenFilesError(text)) remedy = fileLimitRemedy;
   return new EngineFailure(

@@ -2,6 +2,7 @@
  * The admin RPCs that act on one of this node's replicas. Each handler has the name of its row in
  * `wire/rpc.ts`.
  */
+import { badBlockRemedy } from '../overview/verification.js';
 import { invalid } from '../runtime/errors.js';
 import { groupId, isReader } from '../../raft/index.js';
 import type { NodeComponents } from './components.js';
@@ -108,7 +109,7 @@ export class ReplicaAdmin implements LeaderHandlers {
     const found = group.hashAt(atIndex);
     if (found.kind === 'hash') return toHashReply(found.hash);
     if (found.kind === 'unreadable')
-      throw invalid(`a file of this replica of group ${id} has a bad block: replace the node`);
+      throw invalid(`a file of this replica of group ${id} has a bad block. ${badBlockRemedy}`);
     if (found.kind === 'pending') {
       const { appliedIndex, hashedBytes } = found;
       return { appliedIndex, hashedBytes, hash: '', keys: 0, pending: true };

@@ -103,6 +103,11 @@ const rebuildConditions =
 
 const replaceNodeRemedy =
   'Replace the node: stop it, move its data directory away, and start it on an empty one.';
+/** This remedy keeps the node's Raft log, and with it its votes (D744). */
+export const badBlockRemedy =
+  'Stop the node, rename only the directory `state` in its data directory, and start it again. Do so on ' +
+  'one node at a time, and only if each of its groups, including the metadata group, has an intact voter ' +
+  'on another node; otherwise restore a backup.';
 const damagedLeaderWarning =
   ' A damaged replica was the leader, so it may have served wrong reads and computed Redis writes from them.';
 
@@ -141,7 +146,7 @@ function chooseRemedy(finding: CheckFinding): readonly [VerificationProblem['kin
     case 'unreadable':
       return [
         'replica_damaged',
-        `The damaged copy is out of service, and its disk may be failing. ${replaceNodeRemedy}`,
+        `The damaged copy is out of service, and its disk may be failing. ${badBlockRemedy}`,
       ];
     case 'resolved':
       return [

@@ -29,6 +29,8 @@ export class FakeCluster {
   readonly isLeader = true;
   /** The replicas whose hash differs from the rest, each as `group@node`, such as `1@3`. */
   readonly differing = new Set<string>();
+  /** The replicas whose check meets a bad block, named as in `differing`. */
+  readonly badBlocks = new Set<string>();
   readonly quarantines = new Map<string, { readonly rebuildRequested: boolean }>();
   readonly stoppedNodes = new Set<number>();
   readonly checkedGroups: number[] = [];
@@ -130,7 +132,10 @@ export class FakeCluster {
     const { shardId = 0 } = request as Partial<CheckReplicaRequest>;
     const hash = this.differing.has(`${shardId}@${node}`) ? `wrong on ${node}` : 'right';
     const damage = shardId === 1 && this.inconsistentNodes.includes(node) ? 'wrong checksum' : '';
-    const root = { hash, damage, damagedSlots: [], collections: Number(shardId === 1) };
+    const found = this.badBlocks.has(`${shardId}@${node}`)
+      ? { hash: '', damage: 'a file has a bad block' }
+      : { hash, damage };
+    const root = { ...found, damagedSlots: [], collections: Number(shardId === 1) };
     return key === 'replicaHash' ? { hash, pending: false } : { root, nodes: [], readBytes: 1 };
   }
 }

@@ -168,6 +168,14 @@ describe('the schedule of verification', () => {
     expect(cluster.quarantines.size).to.equal(0);
   });
 
+  it('D744: advises to rename only `state` for a bad block, and says when that is safe', async () => {
+    cluster.badBlocks.add('1@3');
+    await cluster.pass(10 * minuteMs);
+    expect(await cluster.describeProblems()).to.match(
+      /bad block.*rename only the directory `state`.*one node at a time.*intact voter.*restore a backup/,
+    );
+  });
+
   it('only reports a difference between releases, or in the metadata group', async () => {
     cluster.versions.set(3, 'newer');
     await damage('1@3', '0@2');

@@ -1,8 +1,14 @@
 import { expect } from 'chai';
-import { existsSync } from 'node:fs';
+import { randomBytes } from 'node:crypto';
+import { existsSync, readdirSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { ReadLevel, type CheckFinding, type VerificationStatus } from '../../../proto/messages.js';
+import {
+  ReadLevel,
+  type CheckFinding,
+  type GetReply,
+  type VerificationStatus,
+} from '../../../proto/messages.js';
 import { groupId, replicaId } from '../../../raft/index.js';
 import { autopilotModes } from '../../../src/config/autopilot.js';
 import { slotOf } from '../../../src/slots/slot.js';
@@ -67,6 +73,21 @@ async function damage(fixture: Fixture, node: number, all: readonly Victims[]): 
   await cluster.waitUntilReady(waitMsMax);
 }
 
+/** Flips a bit of `value` in the SST file that holds it. Random bytes are stored uncompressed. */
+function flipStoredBit(state: string, value: Buffer): void {
+  const tables = readdirSync(state).filter((name) => name.endsWith('.sst'));
+  const found = tables.flatMap((name) => {
+    const content = readFileSync(join(state, name));
+    const at = content.indexOf(value.subarray(1000, 1032));
+    return at === -1 ? [] : [{ name, content, at }];
+  });
+  expect(found.length, 'the SST files with the value').to.be.above(0);
+  for (const { name, content, at } of found) {
+    content.writeUInt8(content.readUInt8(at) ^ 1, at);
+    writeFileSync(join(state, name), content);
+  }
+}
+
 /** Reads the keys at a level that lets the node answer from its own replica. */
 async function readAt(
   { cluster, client }: Fixture,
@@ -125,7 +146,7 @@ const configure = ({ client }: Fixture, name: string, value: number): Promise<un
 
 describe('the scheduled verification of replicas', function () {
   this.timeout(300_000);
-  const withSharedCluster = shareCluster({ nodes: 3, shards: 3 });
+  const withSharedCluster = shareCluster({ nodes: 3, shards: 3, flags: { 'log-kept-mib': '1' } });
 
   it('names the damaged keys of a leader and of a follower, and repairs both under load', () =>
     withSharedCluster(async (fixture) => {
@@ -263,5 +284,50 @@ describe('the scheduled verification of replicas', function () {
         (status) => status.checks >= before.checks + 10 && status.uncheckedGroups === 0 && status,
       );
       expect(after.differences).to.equal(before.differences);
+    }));
+
+  it('D744: rebuilds a node with a bad block whose operator renames only `state`, as its error advises', () =>
+    withSharedCluster(async (fixture) => {
+      const { cluster, client } = fixture;
+      await configure(fixture, 'checkEveryMs', 0);
+      // These writes compact the log of one shard. The metadata group still has its whole log.
+      const [key, value] = [bytes('{bad}0'), randomBytes(200_000)];
+      await client.put({ key, value });
+      for (let n = 1; n < 15; n++)
+        await client.put({ key: bytes(`{bad}${n}`), value: randomBytes(200_000) });
+      const quorate = new ReusedQuorateCommand(cluster.endpoints);
+      await quorate.json('cluster check');
+      const listReplicas = async (): Promise<readonly string[] | undefined> =>
+        (await cluster.status(2))?.groups.map((each) => `${each.groupId}/${each.replicaId}`).sort();
+      const replicas = await listReplicas();
+      const groups = (await cluster.status(2))?.groups ?? [];
+      expect(groups.some(({ firstIndex }) => firstIndex > 1)).to.equal(true);
+      await cluster.terminate(2);
+      const state = join(cluster.node(2).directory, 'state');
+      // Opening the engine moves the records of its WAL into an SST file.
+      await (await RocksEngine.open({ directory: state, memoryBytesMax: 16 * 2 ** 20 })).close();
+      flipStoredBit(state, value);
+
+      // The node stops when a compaction or this read meets the block.
+      const read = (): Promise<GetReply> =>
+        client.at(cluster.node(2).clientAddress, rpc.get, { key, level: ReadLevel.AT_LEAST }, {});
+      cluster.allowExit(2, true);
+      cluster.startNode(2);
+      await cluster.waitFor('node 2 stops', waitMsMax, async () => {
+        await Promise.allSettled([read()]);
+        return !cluster.isRunning(2);
+      });
+      expect(cluster.logTail(2)).to.match(/Corruption.*rename only the directory `state`/);
+
+      renameSync(state, `${state}.damaged`);
+      cluster.allowExit(2, false);
+      cluster.startNode(2);
+      await cluster.waitUntilReady(waitMsMax);
+      await cluster.waitFor('the cluster is healthy', waitMsMax, async () => {
+        return (await quorate.run(['cluster', 'status'])).code === 0;
+      });
+      await quorate.expect('cluster check', 0, /^ok: /);
+      expect(value.equals((await read()).kv?.value ?? bytes(''))).to.equal(true);
+      expect(await listReplicas(), 'the node has kept its replicas').to.eql(replicas);
     }));
 });

@@ -10,6 +10,7 @@ import { EngineFailure, EngineLocked, MemoryEngine, RocksEngine } from '../../..
 import { bytes, engineContract, everything, get, list, put } from './engine-contract.js';
 
 const memoryBytesMax = 16 << 20;
+const badBlockAdvice = /rename only .*one node at a time.*intact voter.*restore a backup/;
 const extension = import.meta.filename.endsWith('.ts') ? 'ts' : 'js';
 
 function child(program: string, directory: string): ChildProcess {
@@ -167,6 +168,16 @@ describe('the storage engine on RocksDB', function () {
     expect(err).to.contain(path);
     expect(err).to.match(/EngineFailure|cannot be opened/);
     expect(err).to.match(/orruption|checksum/);
+    expect(err).to.match(badBlockAdvice);
+  });
+
+  it('gives the same remedy if it cannot open because of a corrupt file', async () => {
+    const path = directory();
+    await (await open(path)).close();
+    writeFileSync(join(path, 'CURRENT'), 'MANIFEST');
+    expect(await open(path).catch(String))
+      .to.match(/cannot be opened/)
+      .and.match(badBlockAdvice);
   });
 
   it('rejects all calls after it has read corrupt data', async () => {
