@@ -107,6 +107,10 @@ describe('the S3 client', () => {
       'https://s3.a.amazonaws.com/bucket',
     );
     expect(() => url({ AWS_ENDPOINT_URL: 'http://' })).to.throw(/not a valid S3 endpoint/);
+    for (const endpoint of ['ftp://key:secret@host', 'key:secret@127.0.0.1'])
+      expect(() => url({ AWS_ENDPOINT_URL: endpoint, QUORATE_S3_ADDRESSING: 'virtual' })).to.throw(
+        /'(ftp:\/\/)?\*\*\*@/,
+      );
     expect(() => open('s3://bucket/a/../b')).to.throw(/must be s3:/);
   });
 

@@ -1,6 +1,7 @@
 /** Turns s3://BUCKET/PATH and the environment variables of docs/operate/s3.md into the settings of requests. */
 import { isIP } from 'node:net';
 import { UsageError } from '../../runtime/command-errors.js';
+import { hideCredentials } from '../../runtime/hide-credentials.js';
 
 export type Environment = Readonly<Record<string, string | undefined>>;
 
@@ -19,7 +20,7 @@ export function parseS3Settings(location: string, environment: Environment): S3S
   const [, bucket, path = ''] = /^s3:\/\/([a-z0-9][a-z0-9.-]+)(?:\/(.*))?$/.exec(location) ?? [];
   // Paths with '.' or '..' are rejected, because URLs resolve these segments and listings do not.
   if (bucket === undefined || /(^|\/)\.\.?(\/|$)|^\//.test(path))
-    throw new UsageError(`'${location}' must be s3://BUCKET or s3://BUCKET/PATH`);
+    throw new UsageError(`'${hideCredentials(location)}' must be s3://BUCKET or s3://BUCKET/PATH`);
   const region = readVariable(environment, 'AWS_REGION', 'AWS_DEFAULT_REGION') ?? 'us-east-1';
   return {
     bucketUrl: buildBucketUrl(bucket, region, environment),
@@ -60,7 +61,7 @@ function buildBucketUrl(bucket: string, region: string, environment: Environment
   const endpoint = parseHttpUrl(service, 'https');
   if (endpoint === undefined)
     throw new UsageError(
-      `'${service}' is not a valid S3 endpoint: check AWS_ENDPOINT_URL and AWS_REGION`,
+      `'${hideCredentials(service)}' is not a valid S3 endpoint: check AWS_ENDPOINT_URL and AWS_REGION`,
     );
   const { protocol, host, hostname } = endpoint;
   const path = endpoint.pathname.replace(/\/+$/, '');
@@ -68,7 +69,7 @@ function buildBucketUrl(bucket: string, region: string, environment: Environment
     return `${protocol}//${host}${path}/${bucket}`;
   if (isIP(hostname) !== 0 || hostname.startsWith('['))
     throw new UsageError(
-      `QUORATE_S3_ADDRESSING=virtual needs an endpoint with a host name, unlike '${service}'`,
+      `QUORATE_S3_ADDRESSING=virtual needs an endpoint with a host name, unlike '${hideCredentials(service)}'`,
     );
   return `${protocol}//${bucket}.${host}${path}`;
 }

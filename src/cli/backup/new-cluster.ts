@@ -21,7 +21,9 @@ import {
 import { Unhealthy } from '../output.js';
 import {
   bootstrapPermissionsIfEmpty,
+  bootstrapPermissionsWithoutToken,
   formatAdminTokenNotice,
+  hasCertificate,
   readCertificateUser,
   type CreatedToken,
 } from '../security/auth-steps.js';
@@ -54,7 +56,8 @@ export function parseLayout(flags: LayoutFlags): RestoreOptions {
 
 /**
  * With TLS, calls `createCluster` and enables permissions, as `cluster init` does. Returns the first
- * user's token if this call has created it.
+ * user's token if this call has created it. The output of a service goes to a log, so a service with
+ * any certificate creates no token (D743).
  */
 export async function enablePermissions(
   flags: ClientFlags,
@@ -63,16 +66,17 @@ export async function enablePermissions(
 ): Promise<CreatedToken | undefined> {
   const { tls } = readCredentials(flags);
   if (typeof tls !== 'string') return undefined;
-  const user = readCertificateUser(tls);
+  const user = readCertificateUser(tls) ?? 'admin';
   const first = await withClient(flags, async (client) => {
     await createCluster(client);
-    return bootstrapPermissionsIfEmpty(client, user ?? 'admin', {
-      evenWithTokens: true,
-    });
+    if (!isService || !hasCertificate(tls))
+      return bootstrapPermissionsIfEmpty(client, user, { evenWithTokens: true });
+    await bootstrapPermissionsWithoutToken(client, user);
+    return undefined;
   });
   // The token is printed immediately, because a user without a certificate needs it to continue an
-  // interrupted command. A service prints it only for such a user, because its output goes to a log.
-  if (first !== undefined && !(isService && user !== undefined))
+  // interrupted command.
+  if (first !== undefined)
     (flags.output === 'json' ? console.error : console.log)(formatAdminTokenNotice(first));
   return first;
 }

@@ -3,6 +3,7 @@
  */
 import { once } from 'node:events';
 import { sumBy } from '../../runtime/collections.js';
+import { hideCredentials } from '../../runtime/hide-credentials.js';
 import {
   ExitCode,
   formatBytes,
@@ -41,7 +42,7 @@ export async function openRepository(
   // s3:// that a tool has normalized to s3:/.
   if (path === '' || /^([a-z][a-z0-9+.-]*:\/\/|s3:)/i.test(path))
     throw new UsageError(
-      `'${path}' is neither a directory nor s3://BUCKET/PATH: for an S3-compatible service, use s3:// ` +
+      `'${hideCredentials(path)}' is neither a directory nor s3://BUCKET/PATH: for an S3-compatible service, use s3:// ` +
         'and set AWS_ENDPOINT_URL',
     );
   return new BackupRepository(new DirectoryStore(path));

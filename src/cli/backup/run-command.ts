@@ -7,6 +7,7 @@ import type { ScheduledCluster } from '../../backup/scheduler.js';
 import { DirectoryStore } from '../../backup/stores/store.js';
 import type { QuorateClient } from '../../client/index.js';
 import { decodeClusterLevel, featureTable, hasFeature } from '../../config/level.js';
+import { hideCredentials } from '../../runtime/hide-credentials.js';
 import { fetchTopology } from '../cluster/cluster-overview.js';
 import { parseDurationMs } from '../duration.js';
 import { withClient, type ClientFlags } from '../options.js';
@@ -46,7 +47,7 @@ export async function runSchedule(path: string, flags: RunFlags): Promise<void> 
       pointIntervalMs === undefined
         ? ''
         : `, with a restore point every ${formatDuration(pointIntervalMs)}`;
-    log(`backing up to ${path} every ${formatDuration(intervalMs)}${points}`);
+    log(`backing up to ${hideCredentials(path)} every ${formatDuration(intervalMs)}${points}`);
     await runScheduleLoops({
       ...retention,
       intervalMs,

@@ -91,17 +91,38 @@ export async function bootstrapPermissions(
   user: string,
   { evenWithTokens = false }: BootstrapOptions = {},
 ): Promise<CreatedToken | undefined> {
-  const { level = 0 } = await client.topology();
-  if (!hasFeature(level, 'permissions')) return undefined;
-  const { enabled, tokens, version } = await client.rights();
-  // The token of an unfinished attempt stays valid, because that attempt may still be running.
-  const isUnfinished = tokens.some(({ id }) => id.endsWith(formatVersionSuffix(version)));
-  if (enabled || (tokens.length > 0 && !isUnfinished && !evenWithTokens)) return undefined;
-  if ((await findNodesWithoutTls(client)).length > 0) return undefined;
+  if (!(await canBootstrap(client, evenWithTokens))) return undefined;
   await client.changeCluster({ kind: 'setRole', ...adminRole });
   const token = await addFirstToken(client, user, adminRole.name);
   await client.changeCluster({ kind: 'enableRights', enabled: true });
   return token;
+}
+
+/**
+ * Enables permissions in a cluster without keys, as `--bootstrap-admin` does: the first user gets no
+ * token, and logs in with a certificate. An interrupted attempt is completed.
+ */
+export async function bootstrapPermissionsWithoutToken(
+  client: Parameters<typeof bootstrapPermissionsIfEmpty>[0],
+  user: string,
+): Promise<void> {
+  if ((await hasKeys(client)) || !(await canBootstrap(client, true))) return;
+  await client.changeCluster({ kind: 'setRole', ...adminRole });
+  await client.changeCluster({ kind: 'setUser', name: user, roles: [adminRole.name] });
+  await client.changeCluster({ kind: 'enableRights', enabled: true });
+}
+
+async function canBootstrap(
+  client: Pick<QuorateClient, 'topology' | 'status' | 'rights'>,
+  evenWithTokens: boolean,
+): Promise<boolean> {
+  const { level = 0 } = await client.topology();
+  if (!hasFeature(level, 'permissions')) return false;
+  const { enabled, tokens, version } = await client.rights();
+  // The token of an unfinished attempt stays valid, because that attempt may still be running.
+  const isUnfinished = tokens.some(({ id }) => id.endsWith(formatVersionSuffix(version)));
+  if (enabled || (tokens.length > 0 && !isUnfinished && !evenWithTokens)) return false;
+  return (await findNodesWithoutTls(client)).length === 0;
 }
 
 /**
@@ -135,11 +156,18 @@ export async function bootstrapPermissionsIfEmpty(
   user: string,
   options: BootstrapOptions = {},
 ): Promise<CreatedToken | undefined> {
+  return (await hasKeys(client)) ? undefined : bootstrapPermissions(client, user, options);
+}
+
+async function hasKeys(client: Pick<QuorateClient, 'topology' | 'shardFigures'>): Promise<boolean> {
   const { shards } = await client.topology();
   const stats = await Promise.all(shards.map(({ shardId }) => client.shardFigures({ shardId })));
-  return stats.some(({ keys }) => keys > 0)
-    ? undefined
-    : bootstrapPermissions(client, user, options);
+  return stats.some(({ keys }) => keys > 0);
+}
+
+/** Returns true if a TLS directory has a certificate of its own, whether a user's or a node's. */
+export function hasCertificate(directory: string): boolean {
+  return existsSync(join(directory, 'tls.crt'));
 }
 
 /**
@@ -147,9 +175,8 @@ export async function bootstrapPermissionsIfEmpty(
  * user certificate.
  */
 export function readCertificateUser(directory: string): string | undefined {
-  const file = join(directory, 'tls.crt');
-  if (!existsSync(file)) return undefined;
-  const identity = parseIdentity(new X509Certificate(readFileSync(file)));
+  if (!hasCertificate(directory)) return undefined;
+  const identity = parseIdentity(new X509Certificate(readFileSync(join(directory, 'tls.crt'))));
   return identity?.kind === 'user' ? identity.name : undefined;
 }
 

@@ -306,8 +306,7 @@ describe('as processes', function () {
       await Promise.all(pods.slice(3).map((pod) => platform.stop(pod)));
       expect(await quorate(pods[0], 'cluster check')).to.match(/^ok: 2 shards, 6 replicas/m);
       const check = { ...pods[0], ...(await readUpgradeCheck('tls.secretName=tls')) };
-      const allowsUpgrade = (): Promise<boolean> =>
-        platform.exec(check, check.argv).then(Boolean, () => false);
+      const allowsUpgrade = (): Promise<boolean> => platform.runJob(check);
       await platform.waitFor('the check before an upgrade passes', allowsUpgrade);
       await platform.stop(pods[1], 'SIGKILL');
       await quorate(pods[0], 'cluster settings spreadMax 1');

@@ -21,6 +21,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { projectRoot } from '../../../scripts/project-root.js';
 import { freePorts } from '../../../src/testing/ports.js';
 import { deployDirectory, execute, isInstalled } from './deploy-files.js';
+import { expectNoSecret } from './secrets.js';
 
 interface ImageConfig {
   readonly User: string;
@@ -133,7 +134,8 @@ describe('the image of the Dockerfile', function () {
     const server = spawn('buildah', toArgs([...run, ...command]), { env });
     const closed = once(server, 'close');
     let log = '';
-    server.stderr.on('data', (piece) => (log += String(piece)));
+    for (const stream of [server.stdout, server.stderr])
+      stream.on('data', (piece) => (log += String(piece)));
     const [pid] = (await once(createInterface(server.stdout), 'line')) as [string];
     try {
       const deadline = performance.now() + 90_000;
@@ -148,5 +150,6 @@ describe('the image of the Dockerfile', function () {
       await closed;
     }
     expect(server.exitCode, log).to.equal(0);
+    expectNoSecret('the image', log);
   });
 });

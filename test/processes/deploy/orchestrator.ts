@@ -16,6 +16,7 @@ import { quorate } from '../support/quorate-command.js';
 import { isolatedAwsEnvironment } from '../../support/aws-environment.js';
 import { execute, type Probe, type Variables, type Workload } from './deploy-files.js';
 import { resolveThrough } from './private-network.js';
+import { expectNoSecret, secretVariables } from './secrets.js';
 
 const waitMsMax = 90_000;
 const pollIntervalMs = 200;
@@ -79,7 +80,8 @@ export class Orchestrator {
     const temporary = `${volume}.tmp`;
     mkdirSync(temporary, { recursive: true });
     const writable = [temporary, workload.isVolumeReadOnly === true ? temporary : volume] as const;
-    const argv = this.toArgv(workload, workload.argv);
+    // Every platform logs standard output too.
+    const argv = ['sh', '-c', 'exec "$@" >&2', 'sh', ...this.toArgv(workload, workload.argv)];
     this.processes.start(this.findProcess(workload), {
       argv: this.canMount ? withReadOnlyRoot(writable, argv) : argv,
       env: this.toEnvironment(workload),
@@ -120,6 +122,22 @@ export class Orchestrator {
     return (await execute(program, args, { env: this.toEnvironment(workload) })).stdout;
   }
 
+  /** Runs the command of a Job to its end, and returns whether it has succeeded. */
+  async runJob(job: Workload): Promise<boolean> {
+    const [program = '', ...args] = this.toArgv(job, job.argv);
+    const { stdout, stderr, hasSucceeded } = await execute(program, args, {
+      env: this.toEnvironment(job),
+    }).then(
+      (output) => ({ ...output, hasSucceeded: true }),
+      (error: unknown) => ({
+        ...(error as { stdout: string; stderr: string }),
+        hasSucceeded: false,
+      }),
+    );
+    expectNoSecret(job.argv.join(' '), stdout + stderr);
+    return hasSucceeded;
+  }
+
   async passes(workload: Workload, which: 'readiness' | 'liveness'): Promise<boolean> {
     const probe = workload[which];
     if (probe === undefined) throw new Error(`${workload.host} has no ${which} probe`);
@@ -157,10 +175,15 @@ export class Orchestrator {
     }
   }
 
+  /** Stops all workloads, and rejects if one of them has ever printed a secret. */
   async close(): Promise<void> {
     await this.processes.stopAll('SIGKILL');
     this.restoreResolver();
-    rmSync(this.directory, { recursive: true, force: true });
+    try {
+      for (const host of this.addresses.keys()) expectNoSecret(host, this.readLog({ host }));
+    } finally {
+      rmSync(this.directory, { recursive: true, force: true });
+    }
   }
 
   private async runProbe(workload: Workload, probe: Probe): Promise<boolean> {
@@ -203,6 +226,7 @@ export class Orchestrator {
       ...(this.canMount ? {} : { TMPDIR: join(this.directory, 'missing') }),
       ...(workload.hasTemporarySpace === true && { TMPDIR: `${this.findVolume(workload)}.tmp` }),
       ...isolatedAwsEnvironment,
+      ...secretVariables,
       PATH: process.env['PATH'] ?? '',
       TEST_HOSTS_FILE: this.hostsFile,
       TEST_OWN_ADDRESS: this.findAddress(workload),

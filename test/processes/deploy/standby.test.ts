@@ -11,6 +11,7 @@ import {
   type Workload,
 } from './deploy-files.js';
 import { Orchestrator } from './orchestrator.js';
+import { expectNoSecret } from './secrets.js';
 
 interface Status {
   readonly restorePoints: { readonly newest: { readonly number: number } | null } | null;
@@ -90,6 +91,8 @@ describe('a standby from the files of docs/deploy, after the loss of its primary
     expect(await quorate(agent, `standby promote ${agent.volume}`)).to.contain('promoted at point');
     expect(await quorate(node, 'get greeting')).to.contain('hello');
     expect(await quorate(node, 'cluster status')).to.contain('was promoted');
+    expect(platform.readLog(agent), 'its standard output').to.contain('applied point');
+    expectNoSecret('the agent', platform.readLog(agent));
   }
 
   it('runs from the Helm chart, with TLS and a read-only location', async () => {

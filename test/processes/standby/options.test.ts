@@ -3,7 +3,7 @@ import { rejects } from 'node:assert/strict';
 import { QuorateClient } from '../../../src/client/index.js';
 import { Certificates } from '../../auth/certificates.js';
 import { bytes, text } from '../support/fixture.js';
-import { argv } from '../support/quorate-command.js';
+import { argv, QuorateCommand } from '../support/quorate-command.js';
 import { RecoverySites } from '../support/recovery-sites.js';
 import { askRedis, follow, readAppliedPoint, waitUntilApplied } from './standby-sites.js';
 
@@ -58,7 +58,7 @@ describe('the options of a standby', function () {
       ]);
       const agent = follow(sites, standby, 1, tls);
       await waitUntilApplied(standby, agent, await sites.waitForFreshPoint(points));
-      expect((await standby.client.rights()).enabled).to.equal(true);
+      expect(await standby.client.rights()).to.deep.include({ enabled: true, tokens: [] });
       expect(agent.output).not.to.contain('qt-');
 
       // These changes follow the backup, so only a point has them.
@@ -84,6 +84,48 @@ describe('the options of a standby', function () {
     } finally {
       for (const client of clients) client.close();
       certificates.remove();
+    }
+  });
+
+  it('D743: creates a token only for an agent without a certificate, and lets an operator revoke it', async () => {
+    const certificates = await Certificates.make();
+    try {
+      const { anyNode, directory: onlyCa } = certificates;
+      const options = { nodes: 1, flags: { tls: anyNode }, clientTls: anyNode };
+      const asNode = argv`--tls ${anyNode}`;
+      const primary = await sites.startPrimary(options);
+      const [points, withCertificate, withoutCertificate] = await Promise.all([
+        sites.takePoints(primary, asNode),
+        sites.startEmptyNodes('first', options),
+        sites.startEmptyNodes('second', options),
+      ]);
+      const quiet = follow(sites, withCertificate, 1, asNode);
+      const printing = follow(sites, withoutCertificate, 1, argv`--tls ${onlyCa}`);
+      const point = await sites.waitForFreshPoint(points);
+      await waitUntilApplied(withCertificate, quiet, point);
+      expect(quiet.output).not.to.contain('qt-');
+      const rights = await withCertificate.client.rights();
+      expect(rights).to.deep.include({ enabled: true, tokens: [] });
+      expect(rights.users).to.eql([{ name: 'admin', roles: ['admin'] }]);
+
+      await waitUntilApplied(withoutCertificate, printing, point);
+      const [token = '', id = ''] = /qt-(\w+)-\w+/.exec(printing.output) ?? [];
+      await printing.stop();
+      const { quorate } = withoutCertificate;
+      const list = argv`auth list --tls ${onlyCa} --auth-token ${token}`;
+      await quorate.expect(list, 0, new RegExp(id));
+      await quorate.expect(argv`auth token revoke ${id} ${asNode}`, 0, /^ok/);
+      expect((await withoutCertificate.client.rights()).tokens).to.eql([]);
+    } finally {
+      certificates.remove();
+    }
+  });
+
+  it('D743: does not repeat the password of a URL that it rejects', async () => {
+    const quorate = new QuorateCommand(['127.0.0.1:1']);
+    for (const scheme of ['s3', 'https']) {
+      const line = `standby follow ${scheme}://key:se/cr@t@bucket/path`;
+      await quorate.expect(line, 2, new RegExp(`'${scheme}://\\*\\*\\*@bucket/path'`));
     }
   });
 });
