@@ -25,7 +25,8 @@ export const fileLimitRemedy =
 const damagedFilesRemedy =
   'rename only the directory `state` while the node is stopped, and start it again. Do so on one node at a ' +
   'time, and only if each of its groups, including the metadata group, has an intact voter on another ' +
-  'node; otherwise restore a backup. Keep the old directory until `quorate cluster check` passes';
+  'node; otherwise restore a backup. Keep the old directory until `quorate cluster check` passes. If the ' +
+  'error returns, the disk is failing: replace the node';
 
 function describeError(error: unknown): string {
   if (!(error instanceof Error)) return String(error);
@@ -59,6 +60,8 @@ export function createOpenError(directory: string, error: unknown): Error {
   let remedy = '';
   if (isDiskFullError(text)) remedy = `. The ${diskFullRemedy}`;
   else if (isTooManyOpenFilesError(text)) remedy = `: ${fileLimitRemedy}`;
+  else if (/permission denied/i.test(text))
+    remedy = ": give the files to the node's user, with chown -R";
   else if (isCorruptionError(text)) remedy = `. Its files are damaged: ${damagedFilesRemedy}`;
   return new EngineFailure(`state engine in ${directory} cannot be opened: ${text}${remedy}`, {
     cause: error,

@@ -46,15 +46,12 @@ export async function markWalGaps(
   if (names.length === 0) return;
   await assertUnlocked();
   for (const name of names) {
+    const path = join(directory, name);
     // A node that has just started may have deleted the file. Its lock will then refuse this caller.
-    const file = unlessMissing(() => openSync(join(directory, name), 'r+'));
-    if (file === undefined) continue;
-    try {
-      markHole(file);
-      if (name !== names.at(-1)) markEnd(file);
-    } finally {
-      closeSync(file);
-    }
+    unlessMissing(() => {
+      markHole(path);
+      if (name !== names.at(-1)) markEnd(path);
+    });
   }
 }
 
@@ -62,18 +59,34 @@ export async function markWalGaps(
  * Extends a file with zeros until its last block has one byte, which RocksDB takes for a torn header.
  * The zeros are sparse, so they need no space on a full disk.
  */
-function markEnd(file: number): void {
-  const blocks = Math.ceil((fstatSync(file).size - 1) / blockBytes);
-  ftruncateSync(file, blocks * blockBytes + 1);
-  fdatasyncSync(file);
+function markEnd(path: string): void {
+  withFile(path, 'r+', (file) => {
+    const blocks = Math.ceil((fstatSync(file).size - 1) / blockBytes);
+    ftruncateSync(file, blocks * blockBytes + 1);
+    fdatasyncSync(file);
+  });
 }
 
-/** Turns the first header of zeros into an invalid one, if records follow it. */
-function markHole(file: number): void {
-  const hole = findHole(file);
+/**
+ * Turns the first header of zeros into an invalid one, if records follow it. A file without a hole is
+ * only read, because it may belong to root after `sudo quorate recover`.
+ */
+function markHole(path: string): void {
+  const hole = withFile(path, 'r', findHole);
   if (hole === undefined) return;
-  writeSync(file, Buffer.of(wholeBatchType), 0, 1, hole + typeOffset);
-  fdatasyncSync(file);
+  withFile(path, 'r+', (file) => {
+    writeSync(file, Buffer.of(wholeBatchType), 0, 1, hole + typeOffset);
+    fdatasyncSync(file);
+  });
+}
+
+function withFile<T>(path: string, flags: 'r' | 'r+', use: (file: number) => T): T {
+  const file = openSync(path, flags);
+  try {
+    return use(file);
+  } finally {
+    closeSync(file);
+  }
 }
 
 /**

@@ -35,8 +35,8 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'gap-between-wal-files',
     breaks: 'RocksDB recovers past the lost end of an older WAL file (R84)',
     file: 'storage/wal-gaps.ts',
-    find: 'if (name !== names.at(-1)) markEnd(file);',
-    replace: 'if (names.length === 0) markEnd(file);',
+    find: 'if (name !== names.at(-1)) markEnd(path);',
+    replace: 'if (names.length === 0) markEnd(path);',
     checks: [walGapTests],
   },
   {

@@ -107,7 +107,7 @@ const replaceNodeRemedy =
 export const badBlockRemedy =
   'Stop the node, rename only the directory `state` in its data directory, and start it again. Do so on ' +
   'one node at a time, and only if each of its groups, including the metadata group, has an intact voter ' +
-  'on another node; otherwise restore a backup.';
+  'on another node; otherwise restore a backup. If the damage returns, replace the node.';
 const damagedLeaderWarning =
   ' A damaged replica was the leader, so it may have served wrong reads and computed Redis writes from them.';
 

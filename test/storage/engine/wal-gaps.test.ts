@@ -3,7 +3,7 @@ import { expect } from 'chai';
 import { rejects } from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
 import { cpSync, existsSync, linkSync, mkdirSync, mkdtempSync, readdirSync } from 'node:fs';
-import { readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
+import { chmodSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import rocksdb from 'rocksdb';
@@ -63,8 +63,11 @@ describe('RocksDB after a power failure', function () {
   /** Writes numbered batches until the third WAL file has three of them. */
   async function record(isSynced: (number: number) => boolean): Promise<History> {
     const [start, end, links] = [nameDirectory(), nameDirectory(), nameDirectory()];
+    // The copy is made of a closed database, because an open one deletes files in the background.
+    await (await open(end)).close();
+    cpSync(end, start, { recursive: true, filter: (path) => !path.endsWith('.log') });
     const engine = await open(end);
-    cpSync(end, start, { recursive: true });
+    await waitUntil('the first WAL file is deleted', () => listWals(end).length === 1);
     mkdirSync(links);
     const ends = new Map<string, number[]>();
     const findNewest = (): string => listWals(end).at(-1) ?? '';
@@ -226,6 +229,22 @@ describe('RocksDB after a power failure', function () {
     expect(existsSync(join(directory, name))).to.equal(false);
     cpSync(join(recovered, name), join(directory, name));
     await expectPrefix(directory, 2);
+  });
+
+  it('needs no permission to write the only WAL file, which a command with sudo leaves to root', async () => {
+    const directory = crash(synced, keepAll(synced));
+    await (await open(directory)).close();
+    const [name = '', ...others] = listWals(directory);
+    expect(others).to.deep.equal([]);
+    chmodSync(base, 0o755);
+    chmodSync(join(directory, name), 0o444);
+    // Root may write any file, so the test then acts as the user nobody.
+    const isRoot = process.geteuid?.() === 0;
+    if (isRoot) process.seteuid?.(65_534);
+    await markWalGaps(directory, () => Promise.resolve()).finally(() => {
+      if (isRoot) process.seteuid?.(0);
+    });
+    await expectPrefix(directory, countAll(synced));
   });
 
   it('R85: leaves the files and the lock of an open engine alone, in this process and in another', async () => {
