@@ -62,6 +62,9 @@ const listpackBytesMax = 4 * KiB;
 /**
  * Writes a stream's entries as they arrive. Consumer groups are buffered, because the file stores them
  * after the stream's metadata, which arrives last, in the HEAD row.
+ *
+ * A consumer or pending entry belongs to the group that its row names (D747). That need not be the latest
+ * group, because a snapshot lists all groups before the members of the first.
  */
 export class StreamWriter {
   listpackCount = 0;
@@ -73,7 +76,8 @@ export class StreamWriter {
   needsShortBackLength = false;
   private readonly emit: Emit;
   private readonly target: 'file' | 'payload';
-  private readonly groups: Group[] = [];
+  /** The groups, by their names in Latin-1. */
+  private readonly groups = new Map<string, Group>();
   private entries: Entry[] = [];
   private entryBytes = 0;
   private length = 0;
@@ -86,14 +90,15 @@ export class StreamWriter {
   }
 
   addRow(row: Element): void {
-    const [kind, first, second, third] = row;
+    const [kind, first = noBytes, second, third] = row;
     if (String(kind) === 'ENTRY') this.addEntry({ id: parseId(first), fields: row.slice(2) });
     else if (String(kind) === 'HEAD')
       this.finish(parseId(first), parseCounter(second), parseId(third));
-    else if (String(kind) === 'CONSUMER') this.findOrAddConsumer(second, third, row[4]);
-    else if (String(kind) === 'PENDING') this.addPending(row.slice(2));
+    else if (String(kind) === 'CONSUMER')
+      this.findOrAddConsumer(this.requireGroup(first), second, third, row[4]);
+    else if (String(kind) === 'PENDING') this.addPending(this.requireGroup(first), row.slice(2));
     else
-      this.groups.push({
+      this.groups.set(first.toString('latin1'), {
         head: [encodeString(first), ...parseId(second).map(encodeInteger)],
         entriesRead: parseCounter(third),
         pending: new CountedList(),
@@ -134,14 +139,18 @@ export class StreamWriter {
     [this.entries, this.entryBytes] = [[], 0];
   }
 
-  private get currentGroup(): Group {
-    const group = this.groups.at(-1);
+  private requireGroup(name: Buffer): Group {
+    const group = this.groups.get(name.toString('latin1'));
     if (group === undefined) throw new RangeError('a row of a stream precedes its group');
     return group;
   }
 
-  private findOrAddConsumer(name = noBytes, seen = noBytes, active = seen): Consumer {
-    const { consumers } = this.currentGroup;
+  private findOrAddConsumer(
+    { consumers }: Group,
+    name = noBytes,
+    seen = noBytes,
+    active = seen,
+  ): Consumer {
     const known = consumers.get(name.toString('latin1'));
     if (known !== undefined) return known;
     const [seenMs, activeMs] = [Number(seen), Number(active)];
@@ -151,14 +160,10 @@ export class StreamWriter {
     return consumer;
   }
 
-  private addPending([idText, consumer, count, timeMs]: Element): void {
+  private addPending(group: Group, [idText, consumer, count, timeMs]: Element): void {
     const id = encodeBinaryId(parseId(idText));
-    this.currentGroup.pending.add(
-      id,
-      encodeTime(Number(timeMs)),
-      encodeInteger(parseCounter(count)),
-    );
-    this.findOrAddConsumer(consumer, timeMs).pendingIds.add(id);
+    group.pending.add(id, encodeTime(Number(timeMs)), encodeInteger(parseCounter(count)));
+    this.findOrAddConsumer(group, consumer, timeMs).pendingIds.add(id);
   }
 
   private finish(lastId: Id, entriesAdded: bigint, deletedIdMax: Id): void {
@@ -166,14 +171,14 @@ export class StreamWriter {
     // `stream1` stores neither entries-added, entries-read nor the highest deleted id. A server derives
     // them correctly only for a stream without groups that has never lost an entry.
     const needsCounters =
-      groups.length > 0 || entriesAdded !== BigInt(length) || deletedIdMax.some(Boolean);
+      groups.size > 0 || entriesAdded !== BigInt(length) || deletedIdMax.some(Boolean);
     if (needsCounters && this.encoding === 'stream1') this.encoding = 'stream2';
     this.emitListpack();
     emit(...[length, ...lastId].map(encodeInteger));
     if (this.encoding !== 'stream1')
       emit(...[...this.firstId, ...deletedIdMax, entriesAdded].map(encodeInteger));
-    emit(encodeInteger(groups.length));
-    for (const group of groups) this.emitGroup(group, entriesAdded);
+    emit(encodeInteger(groups.size));
+    for (const group of groups.values()) this.emitGroup(group, entriesAdded);
     this.isComplete = true;
   }
 

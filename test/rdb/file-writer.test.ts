@@ -25,7 +25,7 @@ async function writeFile(
 }
 
 function buildKey(type: KeyToWrite['type'], texts: readonly string[]): KeyToWrite {
-  const elements = texts.map((text) => text.split(' ').map(toBytes));
+  const elements = texts.map((text) => text.split(' ').map((word) => Buffer.from(word, 'latin1')));
   return { database: 1, key: toBytes('k'), expiresAtMs: 5, type, elements };
 }
 
@@ -47,6 +47,24 @@ describe('the writer of RDB files', () => {
         expect(file.toString('latin1', 0, 9)).to.equal(header);
         expect((await decodeFile(file))['1 k']?.slice(1)).to.deep.equal([5, ...texts]);
       }
+  });
+
+  it('D747: keeps each consumer and pending entry in its group if all groups come first, as in a snapshot', async () => {
+    const entries = ['ENTRY 1-0 f v', 'ENTRY 2-0 f v'];
+    // The first two names are equal if they are decoded as UTF-8.
+    const groups = ['GROUP \xfe 2-0 2', 'GROUP \xff 1-0 1', 'GROUP unused 0-0 -1'];
+    const members = [
+      ['CONSUMER \xfe ann 9', 'PENDING \xfe 1-0 ann 2 8', 'PENDING \xfe 2-0 ann 1 7'],
+      ['CONSUMER \xff ann 6', 'CONSUMER \xff idle 5', 'PENDING \xff 1-0 ann 3 4'],
+    ];
+    const head = 'HEAD 2-0 2 0-0';
+    const key = buildKey('stream', [...entries, ...groups, ...members.flat(), head]);
+    const file = await writeFile((writer) => writer.writeKey(key));
+    expect((await decodeFile(file))['1 k']?.slice(2)).to.deep.equal([
+      ...entries,
+      ...groups.flatMap((group, at) => [group, ...(members[at] ?? [])]),
+      head,
+    ]);
   });
 
   it('leaves no trace of a key that is empty or fails, even if a part is on disk', async () => {
