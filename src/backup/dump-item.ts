@@ -5,6 +5,12 @@ import type { CollectionType } from '../shard/values/collection-type.js';
 
 export type { CollectionType };
 
+/**
+ * Log time counts as ahead of the wall clock only beyond this lead. A smaller one may be an ordinary
+ * difference between the clocks of the cluster and of the machine that runs a command.
+ */
+export const clockToleranceMs = 2000;
+
 /** Identifies one of the consecutive items that together hold a large collection. */
 export interface CollectionPart {
   readonly type: CollectionType;

@@ -19,7 +19,7 @@ import { decodeField, readExpirySummary } from '../shard/values/field-expiry/fie
 import { PackedReader } from '../shard/values/packed.js';
 import { chunkBytes, decodeChunkId, readStringLength } from '../shard/values/string/chunk-codec.js';
 import type { AttachedKeys } from './attached-keys.js';
-import type { CollectionType } from './dump-item.js';
+import { clockToleranceMs, type CollectionType } from './dump-item.js';
 import type { RecordRun } from './record-runs.js';
 import { decodeRecords, type BackupRecord } from './records.js';
 import { StreamRecordConverter } from './stream-rows.js';
@@ -33,11 +33,6 @@ const partElementsMax = 1000;
 const defaultJoinBytesMax = 128 * MiB;
 /** The approximate memory that an entry of the join's table takes besides its key and record. */
 const joinEntryOverheadBytes = 150;
-/**
- * Log time counts as ahead of the wall clock only beyond this lead. A smaller one may be an ordinary
- * difference between the clocks of the cluster and of the machine that took the cut.
- */
-const clockToleranceMs = 2000;
 
 /** The strings of one element, as `Element` in src/rdb/format.ts describes them. */
 type Element = readonly Buffer[];

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { PassThrough } from 'node:stream';
+import { PassThrough, Readable } from 'node:stream';
 import { formatDumpLine, loadDump } from '../../src/cli/kv/load-dump.js';
 import { bytes, withNodes } from '../client/support/fake-cluster.js';
 
@@ -15,5 +15,15 @@ describe('kv load', () => {
       const input = new PassThrough();
       input.write(items.map((item) => `${formatDumpLine(item)}\n`).join(''));
       expect(await loadDump(client, input).catch(String)).to.contain('part 2 does not follow');
+    }));
+
+  it("converts an expiry to a TTL if the cluster's log time is ahead of the wall clock", () =>
+    withNodes({}, async ({ client, node }) => {
+      const hourMs = 3_600_000;
+      node.logTimeMs = () => Date.now() + hourMs;
+      const item = { key: bytes('k'), value: bytes('v'), expiresAtMs: Date.now() + 3 * hourMs };
+      await loadDump(client, Readable.from([bytes(formatDumpLine(item))]));
+      const operations = node.batches.flatMap((batch) => batch.operations ?? []);
+      expect(operations[0]?.put?.ttlMs).to.be.closeTo(2 * hourMs, hourMs / 2);
     }));
 });

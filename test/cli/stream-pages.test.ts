@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { removeActiveTimes } from '../../src/cli/kv/collection-steps.js';
-import { readGroupRows, type PlainReply } from '../../src/cli/kv/stream-pages.js';
+import { readGroupRows, timeLocally, type PlainReply } from '../../src/cli/kv/stream-pages.js';
 
 const toReply = (text: string): PlainReply => text.split(' ').map((word) => Buffer.from(word));
 
@@ -14,8 +14,9 @@ describe("the rows of a stream's consumers", () => {
   ];
   const readRows = (): ReturnType<typeof readGroupRows> =>
     readGroupRows(
-      ([, subcommand]) =>
+      timeLocally(([, subcommand]) =>
         Promise.resolve((subcommand === 'GROUPS' ? groups : consumers).map(toReply)),
+      ),
       Buffer.from('s'),
     );
 

@@ -23,7 +23,7 @@ import {
 } from './collection-steps.js';
 import { getFieldExpiry, readPages, type ElementServer } from './element-reader.js';
 import { readStreamPages } from './stream-pages.js';
-import { createReadExecutor } from './read-executor.js';
+import { createStreamServer } from './read-executor.js';
 import { UsageError } from '../output.js';
 import { escapeControls } from '../terminal.js';
 import {
@@ -87,7 +87,7 @@ async function* readStreamParts(
 ): AsyncGenerator<CollectionPartItem & { readonly type: CollectionType }> {
   const type = 'stream';
   let number = 0;
-  for await (const page of readStreamPages(createReadExecutor(client), Buffer.from(key))) {
+  for await (const page of readStreamPages(createStreamServer(client), Buffer.from(key))) {
     // The last page holds only the row HEAD.
     const part = { type, number: ++number, isLast: page[1]?.toString() === 'HEAD' } as const;
     yield { key, type, value: encodeBulkStrings(page), part, expiresAtMs };
@@ -97,7 +97,7 @@ async function* readStreamParts(
 export async function createElementServer(client: QuorateClient): Promise<ElementServer> {
   const { level = 0 } = await client.topology();
   const hasFieldExpiry = hasFeature(level, 'fieldExpiry');
-  return { execute: createReadExecutor(client), hasFieldExpiry, scan: { prefix: '', end: '0' } };
+  return { ...createStreamServer(client), hasFieldExpiry, scan: { prefix: '', end: '0' } };
 }
 
 /** Loads the parts of large collections sequentially, in the order of the `write` calls. */

@@ -11,11 +11,10 @@ import {
   splitIntoElements,
   type Batch,
 } from './collection-steps.js';
-import { readStreamPages, type ExecuteCommand } from './stream-pages.js';
+import { readStreamPages, type StreamServer } from './stream-pages.js';
 
 /** What `readElements` must know about a server. */
-export interface ElementServer {
-  readonly execute: ExecuteCommand;
+export interface ElementServer extends StreamServer {
   readonly hasFieldExpiry: boolean;
   /**
    * The server's scan syntax. `prefix` precedes the command names HSCAN, SSCAN and ZSCAN (LedisDB has
@@ -41,7 +40,7 @@ export async function* readElements(
     const value = await server.execute(['GET', key]);
     if (Buffer.isBuffer(value)) yield [value];
   } else if (type === 'stream')
-    for await (const page of readStreamPages(server.execute, key)) yield* decodeRows(page);
+    for await (const page of readStreamPages(server, key)) yield* decodeRows(page);
   else
     for await (const { elements } of readPages(server, key, type, firstLength)) {
       pageCount++;

@@ -35,16 +35,24 @@ import { formatCount, encodeBytesField, UsageError } from '../output.js';
 import { withClient, withClientFlags, type ClientFlags } from '../options.js';
 import { onInterrupt, startProgressBar, escapeControls } from '../terminal.js';
 import { detailToError } from '../../wire/status.js';
-import { addFieldExpiries, type DumpItem, type CollectionPart } from '../../backup/dump-item.js';
+import {
+  addFieldExpiries,
+  clockToleranceMs,
+  type DumpItem,
+  type CollectionPart,
+} from '../../backup/dump-item.js';
 import { recordValueBytesMax } from '../../config/limits.js';
+import { noBytes } from '../../runtime/bytes.js';
+import { addToGroup } from '../../runtime/collections.js';
+import { KvError } from '../../runtime/errors.js';
+import { slotOf, type Slot } from '../../slots/slot.js';
 
 const batchItemsMax = 100;
 const batchBytesMax = 512 * 1024;
 const batchesInFlightMax = 4;
 /**
  * The timeout of the SET command that writes a string too long for a gRPC put. Replicating many
- * megabytes can take longer than --timeout, and the client does not resend a Redis command that has
- * timed out, so the load would fail.
+ * megabytes can take longer than --timeout, so that every attempt would fail.
  */
 const longStringTimeoutMs = 45_000;
 const newline = 0x0a;
@@ -248,12 +256,26 @@ async function* readBatches(
   if (items.length > 0) yield { items, bytesRead };
 }
 
-/** Returns true for a collection, and for a Redis string that is too long for a put. */
-function needsRedisCommand({ type, value }: DumpItem): boolean {
-  return type !== undefined || value.length > recordValueBytesMax;
+/**
+ * Returns true for a collection, for a Redis string that is too long for a put, and for a key with an expiry
+ * time. A put takes only a TTL, which would postpone that time by the latency of the write (D749).
+ */
+function needsRedisCommand({ type, value, expiresAtMs = 0 }: DumpItem): boolean {
+  return type !== undefined || value.length > recordValueBytesMax || expiresAtMs > 0;
 }
 
-/** Writes batches of dump items, converting each absolute expiry to the remaining time to live. */
+function buildWriteCommand(item: DumpItem): readonly (Uint8Array | string)[] {
+  const { key, type, value, expiresAtMs = 0, ttlMs = 0 } = item;
+  if (expiresAtMs > 0)
+    return type === undefined
+      ? ['SET', key, value, 'PXAT', String(expiresAtMs)]
+      : ['RESTORE', key, String(expiresAtMs), value, 'REPLACE', 'ABSTTL'];
+  return type === undefined
+    ? ['SET', key, value, ...(ttlMs > 0 ? ['PX', String(ttlMs)] : [])]
+    : ['RESTORE', key, String(ttlMs), value, 'REPLACE'];
+}
+
+/** Writes batches of dump items. */
 class BatchLoader {
   private readonly client: QuorateClient;
   private readonly partWriter: CollectionPartWriter;
@@ -266,7 +288,7 @@ class BatchLoader {
   }
 
   /**
-   * Writes a batch and returns the number of keys written, which excludes expired keys. A put that
+   * Writes a batch and returns the number of keys written, which excludes expired keys. A write that
    * fails with a transient error is retried once.
    */
   async write(items: readonly DumpItem[]): Promise<number> {
@@ -281,14 +303,15 @@ class BatchLoader {
   private async writeSingleLineItems(items: readonly DumpItem[]): Promise<number> {
     const expiring = items.find(({ expiresAtMs = 0 }) => expiresAtMs > 0);
     const now = expiring === undefined ? 0 : await this.getClusterTimeMs(expiring.key);
-    const unexpired = items.flatMap(({ expiresAtMs = 0, ttlMs = 0, ...item }) => {
+    // A dump has log times, but Redis commands take wall-clock times. If they differ, a TTL is closer.
+    const isLogTimeAhead = now - Date.now() > clockToleranceMs;
+    const unexpired = items.flatMap(({ expiresAtMs = 0, ttlMs = 0, ...item }): DumpItem[] => {
       if (expiresAtMs === 0) return [{ ...item, ttlMs }];
       const remainingMs = Math.floor(expiresAtMs - now);
-      return remainingMs <= 0 ? [] : [{ ...item, ttlMs: remainingMs }];
+      if (remainingMs <= 0) return [];
+      return [isLogTimeAhead ? { ...item, ttlMs: remainingMs } : { ...item, expiresAtMs }];
     });
-    await Promise.all(
-      unexpired.filter(needsRedisCommand).map((each) => this.writeWithCommand(each)),
-    );
+    await this.writeWithCommands(unexpired.filter(needsRedisCommand));
     const puts = unexpired.filter((each) => !needsRedisCommand(each));
     const results = await this.client.batch(puts.map((put): OperationMessage => ({ put })));
     for (const [at, result] of results.entries()) {
@@ -303,17 +326,28 @@ class BatchLoader {
     return unexpired.length;
   }
 
-  private async writeWithCommand({ key, type, value, ttlMs = 0 }: DumpItem): Promise<void> {
-    const argv =
-      type === undefined
-        ? ['SET', key, value, ...(ttlMs > 0 ? ['PX', String(ttlMs)] : [])]
-        : ['RESTORE', key, String(ttlMs), value, 'REPLACE'];
-    const options = type === undefined ? { timeoutMs: longStringTimeoutMs } : {};
-    const reply = Buffer.from(await this.client.command(key, argv, options)).toString();
-    if (!reply.startsWith('+'))
-      throw new UsageError(
-        `${escapeControls(Buffer.from(key).toString())}: ${reply.slice(1).trim()}`,
-      );
+  /** Sends one call for each hash slot, because a dump lists the keys of a slot together. */
+  private async writeWithCommands(items: readonly DumpItem[]): Promise<void> {
+    const itemsBySlot = new Map<Slot, DumpItem[]>();
+    for (const item of items) addToGroup(itemsBySlot, slotOf(item.key), item);
+    await Promise.all(
+      Array.from(itemsBySlot.values(), (together) =>
+        // A call can fail because one of its keys is pinned to another slot, or because its reply was
+        // lost. The commands are safe to repeat, so each is then sent again alone.
+        this.sendCommands(together).catch(async (error: unknown) => {
+          if (!(error instanceof KvError)) throw error;
+          await Promise.all(together.map((item) => this.sendCommands([item])));
+        }),
+      ),
+    );
+  }
+
+  private async sendCommands(items: readonly DumpItem[]): Promise<void> {
+    const key = items[0]?.key ?? noBytes;
+    const hasLongString = items.some(({ value }) => value.length > recordValueBytesMax);
+    const options = hasLongString ? { timeoutMs: longStringTimeoutMs } : {};
+    const replies = await this.client.commands(key, items.map(buildWriteCommand), options);
+    for (const [at, reply] of replies.entries()) requireSuccessReply(items[at]?.key ?? key, reply);
   }
 
   private async getClusterTimeMs(key: Uint8Array): Promise<number> {

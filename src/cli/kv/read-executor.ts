@@ -6,15 +6,48 @@
 import { setImmediate } from 'node:timers/promises';
 import type { QuorateClient } from '../../client/index.js';
 import { decodeBytesReply, parseCommand, type RedisReply } from '../../client/store/redis.js';
+import { noBytes } from '../../runtime/bytes.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
-import type { ExecuteCommand, PlainReply } from './stream-pages.js';
+import type { Argv } from './collection-steps.js';
+import type { ExecuteCommand, PlainReply, StreamServer, TimedReply } from './stream-pages.js';
 
 interface SharedCall {
   readonly commands: (readonly Buffer[])[];
   readonly replies: Promise<readonly Uint8Array[]>;
 }
 
-export function createReadExecutor(client: QuorateClient): ExecuteCommand {
+export function createStreamServer(client: QuorateClient): StreamServer {
+  return {
+    execute: createReadExecutor(client),
+    executeTimed: (key, argv) => executeTimed(client, key, argv),
+  };
+}
+
+/**
+ * Reads the node's clock in the same call as a command. All commands of a call see the same time, so idle
+ * times convert to exact Unix times (D749). Over gRPC, only a script can call TIME.
+ */
+async function executeTimed(
+  client: QuorateClient,
+  key: Buffer,
+  [name, ...args]: Argv,
+): Promise<TimedReply> {
+  const commands = [
+    parseCommand(name, args),
+    parseCommand('EVAL_RO', ["return redis.call('TIME')", 1, key]),
+  ];
+  const replies = await client.commands(
+    key,
+    commands.map(({ argv }) => argv),
+  );
+  const [reply = null, time] = commands.map((command, at) =>
+    toPlainReply(decodeBytesReply(replies[at] ?? noBytes, command)),
+  );
+  const [seconds, microseconds] = time as readonly Buffer[];
+  return { reply, nowMs: 1000 * Number(seconds) + Math.floor(Number(microseconds) / 1000) };
+}
+
+function createReadExecutor(client: QuorateClient): ExecuteCommand {
   const unsentCalls = new Map<Slot, SharedCall>();
   const addCall = (key: Buffer): SharedCall => {
     const commands: SharedCall['commands'] = [];

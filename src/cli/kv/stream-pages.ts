@@ -18,8 +18,29 @@ export type PlainReply = Buffer | number | bigint | null | readonly PlainReply[]
 /** Executes a command. Rejects if its reply is an error. */
 export type ExecuteCommand = (argv: Argv) => Promise<PlainReply>;
 
+/** A reply, and the time from which its idle times count back. */
+export interface TimedReply {
+  readonly reply: PlainReply;
+  readonly nowMs: number;
+}
+
+/** The server from which a stream is read. */
+export interface StreamServer {
+  readonly execute: ExecuteCommand;
+  /** Works like `execute`, for a command on `key` that reports idle times. */
+  readonly executeTimed: (key: Buffer, argv: Argv) => Promise<TimedReply>;
+}
+
+/** Times the replies of any server with this machine's clock, which is off by their latency. */
+export function timeLocally(execute: ExecuteCommand): StreamServer {
+  return {
+    execute,
+    executeTimed: async (_, argv) => ({ reply: await execute(argv), nowMs: Date.now() }),
+  };
+}
+
 /**
- * The tolerance for comparing delivery times. They are computed from the idle times that a server
+ * The tolerance for comparing delivery times. An import computes them from the idle times that a server
  * reports, so they are off by the latency of its reply.
  */
 const timeToleranceMs = 5000;
@@ -33,10 +54,13 @@ const idPartMax = 2n ** 64n - 1n;
  * metadata. That page is omitted if the stream does not exist, or is deleted during the read.
  */
 export async function* readStreamPages(
-  execute: ExecuteCommand,
+  server: StreamServer,
   key: Buffer,
 ): AsyncGenerator<readonly Buffer[]> {
+  const { execute } = server;
   const groups = toList(await executeIfPresent(execute, ['XINFO', 'GROUPS', key])).map(toFields);
+  const topPendingIds: string[] = [];
+  for (const group of groups) topPendingIds.push(await findTopPendingId(execute, key, group));
   const head = toFields(await executeIfPresent(execute, ['XINFO', 'STREAM', key]));
   if (head.size === 0) return;
   const lastId = toText(head.get('last-generated-id'));
@@ -48,12 +72,14 @@ export async function* readStreamPages(
     'COUNT',
     count,
   ];
-  yield* readRange(execute, listEntries, ([id, fields]) =>
+  yield* readRange(timeLocally(execute), key, listEntries, ([id, fields]) =>
     encodeRow('ENTRY', [id, ...toList(fields)].map(toBuffer)),
   );
-  for (const group of groups) {
-    yield* readGroup(execute, key, group);
-    yield* readPending(execute, key, toBuffer(group.get('name')), lastId);
+  for (const [at, group] of groups.entries()) {
+    yield* readGroup(server, key, group);
+    // Entries stay pending when they are trimmed, and XSETID can then set the last id below them.
+    const endId = chooseHigherId(lastId, topPendingIds[at] ?? lastId);
+    yield* readPending(server, key, toBuffer(group.get('name')), endId);
   }
   // XRANGE returns no entries for a deleted stream, so only EXISTS reveals a deletion during the read.
   if ((await execute(['EXISTS', key])) === 0) return;
@@ -68,21 +94,32 @@ export async function* readStreamPages(
 
 /** Reads the rows of a stream's groups and consumers, without their pending entries. */
 export async function readGroupRows(
-  execute: ExecuteCommand,
+  server: StreamServer,
   key: Buffer,
 ): Promise<readonly (readonly Buffer[])[]> {
   const rows: (readonly Buffer[])[] = [];
-  for (const group of toList(await executeIfPresent(execute, ['XINFO', 'GROUPS', key])))
-    for await (const page of readGroup(execute, key, toFields(group)))
+  for (const group of toList(await executeIfPresent(server.execute, ['XINFO', 'GROUPS', key])))
+    for await (const page of readGroup(server, key, toFields(group)))
       rows.push(...decodeRows(page));
   return rows;
 }
 
-const convertIdleToUnixMs = (idleMs: PlainReply | undefined, nowMs = Date.now()): number =>
+/** Returns the highest id that is pending in a group, or 0-0 if none is. */
+async function findTopPendingId(
+  execute: ExecuteCommand,
+  key: Buffer,
+  group: ReadonlyMap<string, PlainReply>,
+): Promise<string> {
+  if (Number(group.get('pending')) === 0) return '0-0';
+  const summary = await executeIfPresent(execute, ['XPENDING', key, toBuffer(group.get('name'))]);
+  return toText(toList(summary)[2]) || '0-0';
+}
+
+const convertIdleToUnixMs = (idleMs: PlainReply | undefined, nowMs: number): number =>
   Math.max(0, nowMs - Number(idleMs));
 
 async function* readGroup(
-  execute: ExecuteCommand,
+  server: StreamServer,
   key: Buffer,
   group: ReadonlyMap<string, PlainReply>,
 ): AsyncGenerator<readonly Buffer[]> {
@@ -90,62 +127,64 @@ async function* readGroup(
   const entriesRead = toText(group.get('entries-read') ?? -1);
   const deliveredId = toText(group.get('last-delivered-id'));
   yield encodeRow('GROUP', [name, deliveredId, entriesRead]);
-  const consumers = toList(await executeIfPresent(execute, ['XINFO', 'CONSUMERS', key, name]));
-  const nowMs = Date.now();
-  const rows = consumers.map(toFields).map((consumer) => {
-    // `inactive` is -1 if the consumer has never received an entry. Redis before 7.2 lacks the field.
-    const inactiveMs = Number(consumer.get('inactive') ?? consumer.get('idle'));
-    return encodeConsumerRow(name, {
-      name: toBuffer(consumer.get('name')),
-      seenMs: convertIdleToUnixMs(consumer.get('idle'), nowMs),
-      activeMs: inactiveMs === -1 ? -1 : convertIdleToUnixMs(inactiveMs, nowMs),
+  const { reply, nowMs } = await timeIfPresent(server, key, ['XINFO', 'CONSUMERS', key, name]);
+  const rows = toList(reply)
+    .map(toFields)
+    .map((consumer) => {
+      // `inactive` is -1 if the consumer has never received an entry. Redis before 7.2 lacks the field.
+      const inactiveMs = Number(consumer.get('inactive') ?? consumer.get('idle'));
+      return encodeConsumerRow(name, {
+        name: toBuffer(consumer.get('name')),
+        seenMs: convertIdleToUnixMs(consumer.get('idle'), nowMs),
+        activeMs: inactiveMs === -1 ? -1 : convertIdleToUnixMs(inactiveMs, nowMs),
+      });
     });
-  });
   for (const chunk of splitIntoChunks(rows, consumersPerPage)) yield chunk.flat();
 }
 
 async function* readPending(
-  execute: ExecuteCommand,
+  server: StreamServer,
   key: Buffer,
   name: Buffer,
-  lastId: string,
+  endId: string,
 ): AsyncGenerator<readonly Buffer[]> {
   const listPending = (from: string, count: string): Argv => [
     'XPENDING',
     key,
     name,
     from,
-    lastId,
+    endId,
     count,
   ];
-  yield* readRange(execute, listPending, ([id, consumer, idleMs, count]) =>
+  yield* readRange(server, key, listPending, ([id, consumer, idleMs, count], nowMs) =>
     encodeRow('PENDING', [
       name,
       ...[id, consumer, count].map(toBuffer),
-      convertIdleToUnixMs(idleMs),
+      convertIdleToUnixMs(idleMs, nowMs),
     ]),
   );
 }
 
 /** Reads items that start with an id, page by page, and converts each to a row. */
 async function* readRange(
-  execute: ExecuteCommand,
+  server: StreamServer,
+  key: Buffer,
   buildCommand: (from: string, count: string) => Argv,
-  toRow: (item: readonly PlainReply[]) => readonly Buffer[],
+  toRow: (item: readonly PlainReply[], nowMs: number) => readonly Buffer[],
 ): AsyncGenerator<readonly Buffer[]> {
   let from: string | undefined = '-';
   for (let length = firstPageLength; from !== undefined;) {
-    let items: readonly (readonly PlainReply[])[];
+    let page: TimedReply;
     try {
-      const command = buildCommand(from, String(length));
-      items = toList(await executeIfPresent(execute, command)).map(toList);
+      page = await timeIfPresent(server, key, buildCommand(from, String(length)));
     } catch (error) {
       // The page length was estimated from the previous page, whose entries were much smaller.
       if (length === 1 || !messageOf(error).includes('limit')) throw error;
       length = Math.ceil(length / 32);
       continue;
     }
-    const rows = items.map(toRow);
+    const items = toList(page.reply).map(toList);
+    const rows = items.map((item) => toRow(item, page.nowMs));
     if (rows.length > 0) yield rows.flat();
     if (items.length < length) return;
     from = findNextId(toText(items.at(-1)?.[0]));
@@ -157,10 +196,17 @@ async function* readRange(
 
 /** Resolves to null if the stream or the group has been deleted. */
 function executeIfPresent(execute: ExecuteCommand, argv: Argv): Promise<PlainReply> {
-  return execute(argv).catch((error: unknown) => {
-    if (/no such (key|consumer group)/i.test(messageOf(error))) return null;
-    throw error;
-  });
+  return execute(argv).catch(ignoreDeletion);
+}
+
+/** Works like `executeIfPresent`, for a command that reports idle times. */
+async function timeIfPresent(server: StreamServer, key: Buffer, argv: Argv): Promise<TimedReply> {
+  return (await server.executeTimed(key, argv).catch(ignoreDeletion)) ?? { reply: null, nowMs: 0 };
+}
+
+function ignoreDeletion(error: unknown): null {
+  if (/no such (key|consumer group)/i.test(messageOf(error))) return null;
+  throw error;
 }
 
 /**
@@ -183,6 +229,12 @@ export function areRowsEqual(
   if (kind === 'CONSUMER' || (isBeforeRedis7 && kind === 'GROUP'))
     return one.slice(0, 3).every(isSame);
   return one.length === other.length && one.every(isSame);
+}
+
+function chooseHigherId(one: string, other: string): string {
+  const toNumber = (id: string): bigint =>
+    id.split('-').reduce((number, part) => (number << 64n) + BigInt(part), 0n);
+  return toNumber(one) < toNumber(other) ? other : one;
 }
 
 /** Returns the lowest id above this one, if any. Redis before 6.2 has no exclusive ranges. */

@@ -16,6 +16,7 @@ import {
 } from '../kv/collection-steps.js';
 import { areRowsEqual } from '../kv/stream-pages.js';
 import { KeyRejected, type RedisArgv, type RedisConnection, type Reply } from './connection.js';
+import { timeLocally } from '../kv/stream-pages.js';
 import { detectDialect, hasFieldExpiry, type Dialect } from './dialects.js';
 import {
   getFieldExpiry,
@@ -52,7 +53,7 @@ export class RedisStore {
     this.dialect = detectDialect(connection);
     this.toleranceMs = this.dialect.toleranceMs;
     this.server = {
-      execute: (argv) => connection.executeArgv(argv),
+      ...timeLocally((argv) => connection.executeArgv(argv)),
       hasFieldExpiry: hasFieldExpiry(connection),
       scan: this.dialect.scan,
     };

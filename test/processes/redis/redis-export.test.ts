@@ -135,12 +135,14 @@ describe('quorate redis export by a user who may only read', function () {
         "EVAL for\ti=1,1500\tdo\tredis.call('hset',KEYS[1],i,i)\t" +
           "redis.call('hpexpire',KEYS[1],10*i,'FIELDS',1,i)\tend 1 online",
       );
+      // The export reads the times of a stream's consumers with a script, which this user may run too.
+      await admin.command(bytes('jobs'), 'XGROUP CREATE jobs g 0 MKSTREAM'.split(' '));
       const [path, trusted] = [join(directory, 'dump.rdb'), join(directory, 'trusted')];
       cpSync(join(certificates.user, 'ca.crt'), join(trusted, 'ca.crt'));
       await new QuorateCommand(cluster.endpoints, { QUORATE_TOKEN: token }).expect(
         argv`redis export ${path} --tls ${trusted}`,
         0,
-        /^1 key exported.*\nwarning: this export is no snapshot.*permission backup\n$/,
+        /^2 keys exported.*\nwarning: this export is no snapshot.*permission backup\n$/,
       );
       const fields = (await decodeFile(readFileSync(path)))['0 online'] ?? [];
       expect(fields.filter((field) => String(field).startsWith('user'))).to.deep.equal(

@@ -99,8 +99,8 @@ async function* listSteps(update: KeyUpdate, pair: KeyPair): AsyncGenerator<read
  * Quorate, and a replayed XTRIM with ACKED would delete them as acknowledged.
  */
 async function listUnreplicatedRows({ source, key, target, stored }: KeyPair): Promise<Element[]> {
-  const rows = await readGroupRows(source.server.execute, key);
-  const targetRows = rows.length > 0 ? await readGroupRows(target.server.execute, stored) : [];
+  const rows = await readGroupRows(source.server, key);
+  const targetRows = rows.length > 0 ? await readGroupRows(target.server, stored) : [];
   const formatGroupPosition = (row: Element): string =>
     row
       .slice(0, 3)
