@@ -2,10 +2,12 @@
  * `npm run differential` sends the same random commands to Quorate and to Redis 8, and compares the
  * replies and the final contents. Without `--minutes`, it runs the cases of one seed. With it, it goes
  * on to the following seeds until the time is up. With `--nodes`, the commands go to all nodes in turn.
+ * Unless `--case` selects one case, the run ends by taking a final state through every way out of the cluster.
  */
 import { randomInt } from 'node:crypto';
 import { parseArgs } from 'node:util';
 import { generateCases, type Case } from '../test/resp/differential/cases.js';
+import { CaseSample } from '../test/resp/differential/final-state.js';
 import { findFailures } from '../test/resp/differential/reproduction.js';
 import { startServers } from '../test/resp/differential/servers.js';
 import { findServer } from '../test/resp/support/real-redis.js';
@@ -63,6 +65,7 @@ const servers = await startServers({
   ...(build && { program: build.server }),
 });
 let [passed, failed] = [0, 0];
+const sample = new CaseSample();
 try {
   for (const { name, testCase } of selectCases()) {
     const failures = await findFailures(servers.comparison, testCase).catch((cause: unknown) => {
@@ -71,6 +74,14 @@ try {
     if (failures.length === 0) passed++;
     else failed++;
     for (const failure of failures) console.log(`\n${name}: ${failure}`);
+    sample.add(testCase);
+  }
+  if (onlyCase === 0) {
+    console.log('ways out');
+    const failures = await servers.checkWaysOut(sample.list());
+    if (failures.length === 0) passed++;
+    else failed++;
+    for (const failure of failures) console.log(`\n${failure}`);
   }
 } finally {
   await servers.stop();

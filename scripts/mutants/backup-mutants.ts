@@ -201,6 +201,23 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('backup/read-values', 'D609')],
   },
   {
+    name: 'export-uses-the-latest-group',
+    breaks:
+      'An export gives all consumers and pending entries of a stream to its last group (D747)',
+    file: 'src/rdb/stream-writer.ts',
+    find: "this.groups.get(name.toString('latin1'))",
+    replace: '[this.groups.get(String(name)), ...this.groups.values()].at(-1)',
+    checks: [tests('rdb/file-writer', 'D747')],
+  },
+  {
+    name: 'load-turns-expiries-into-ttls',
+    breaks: 'Loaded keys expire later than the dump says (D749)',
+    file: 'src/cli/kv/load-dump.ts',
+    find: 'now - Date.now() > clockToleranceMs',
+    replace: 'now > clockToleranceMs',
+    checks: [tests('processes/cli/dump-fidelity', 'D749')],
+  },
+  {
     name: 'dump-drops-active-time',
     breaks: 'DUMP and RESTORE lose the active time of a consumer (D610)',
     file: 'src/rdb/stream-writer.ts',

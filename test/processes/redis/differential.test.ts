@@ -1,8 +1,9 @@
 import { expect } from 'chai';
 import { slotOf } from '../../../src/slots/slot.js';
 import { generateCases, type Case, type Step } from '../../resp/differential/cases.js';
+import { CaseSample } from '../../resp/differential/final-state.js';
 import { findFailures } from '../../resp/differential/reproduction.js';
-import { startServers } from '../../resp/differential/servers.js';
+import { startServers, type Servers } from '../../resp/differential/servers.js';
 import { mainKey } from '../../resp/differential/words.js';
 import { findServer } from '../../resp/support/real-redis.js';
 import { testSeed } from '../../support/property-seed.js';
@@ -55,29 +56,38 @@ const tinyCoordinateCase: Case = {
 };
 
 describe('three nodes on RocksDB that take turns, compared with the redis-server of conda-forge', () => {
+  let started: Servers | undefined;
+  after(() => started?.stop());
+
   it('gives the same replies and contents for every command, on every path and at every threshold', async function () {
     this.timeout(1_200_000);
     const redisProgram = findServer('redis-8') ?? this.skip();
-    const servers = await startServers({ redisProgram, nodes: 3 });
-    try {
-      expect(await servers.comparison.run(buildOneShardCase())).to.deep.equal([]);
-      // Two of three pipelines are forwarded, and each would be a transaction without a one-phase commit.
-      expect(await servers.countTransactions()).to.be.within(1, pipelineCount / 3);
-      for (const testCase of [buildUnrestorableCase(), tinyCoordinateCase])
-        expect(await servers.comparison.run(testCase)).to.deep.equal([]);
-      await servers.startChecks();
-      let number = 0;
-      for (const testCase of generateCases(testSeed)) {
-        number++;
-        const failures = await findFailures(servers.comparison, testCase);
-        const repeat = `npm run differential -- --nodes 3 --seed ${testSeed} --case ${number}`;
-        if (failures.length > 0) throw new Error([repeat, ...failures].join('\n'));
-      }
-      for (const kind of ['keys', 'queries'] as const)
-        expect(await servers.countLocalReads(kind), `local reads of ${kind}`).to.be.above(0);
-      expect(await servers.countDifferences(), 'differences between replicas').to.equal(0);
-    } finally {
-      await servers.stop();
+    const servers = (started ??= await startServers({ redisProgram, nodes: 3 }));
+    expect(await servers.comparison.run(buildOneShardCase())).to.deep.equal([]);
+    // Two of three pipelines are forwarded, and each would be a transaction without a one-phase commit.
+    expect(await servers.countTransactions()).to.be.within(1, pipelineCount / 3);
+    for (const testCase of [buildUnrestorableCase(), tinyCoordinateCase])
+      expect(await servers.comparison.run(testCase)).to.deep.equal([]);
+    await servers.startChecks();
+    let number = 0;
+    for (const testCase of generateCases(testSeed)) {
+      number++;
+      const failures = await findFailures(servers.comparison, testCase);
+      const repeat = `npm run differential -- --nodes 3 --seed ${testSeed} --case ${number}`;
+      if (failures.length > 0) throw new Error([repeat, ...failures].join('\n'));
     }
+    for (const kind of ['keys', 'queries'] as const)
+      expect(await servers.countLocalReads(kind), `local reads of ${kind}`).to.be.above(0);
+    expect(await servers.countDifferences(), 'differences between replicas').to.equal(0);
+  });
+
+  it('D748: ends in a state that every way out of the cluster copies exactly', async function () {
+    this.timeout(1_200_000);
+    const redisProgram = findServer('redis-8') ?? this.skip();
+    const servers = (started ??= await startServers({ redisProgram, nodes: 3 }));
+    const sample = new CaseSample();
+    for (const testCase of generateCases(testSeed)) sample.add(testCase);
+    const failures = await servers.checkWaysOut(sample.list());
+    if (failures.length > 0) throw new Error([`seed ${testSeed}`, ...failures].join('\n'));
   });
 });

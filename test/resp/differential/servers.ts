@@ -3,9 +3,11 @@ import { sumMetric } from '../../../scripts/bench/node-metrics.js';
 import { parsePort } from '../../../src/testing/ports.js';
 import { startCluster } from '../../processes/support/fixture.js';
 import { RealRedis } from '../support/real-redis.js';
+import type { Case } from './cases.js';
 import { Comparison } from './comparison.js';
 import { ConnectionRing } from './connection-ring.js';
 import { Connection } from './connection.js';
+import { checkWaysOut } from './ways-out.js';
 
 export interface ServerOptions {
   readonly redisProgram: string;
@@ -23,13 +25,16 @@ export interface Servers {
   countLocalReads(kind: 'keys' | 'queries'): Promise<number>;
   /** Verifies the replicas every few seconds, so that checks cover many states left by the test cases. */
   startChecks(): Promise<unknown>;
-  /** Waits until every group has been checked, and returns the sum of the differences that the nodes report. */
+  /** Waits until every group has been checked, turns the checks off, and returns the sum of the differences that the nodes report. */
   countDifferences(): Promise<number>;
+  /** Takes a state with the leftovers of these cases through every way out, and describes the copies that differ. No case can follow. */
+  checkWaysOut(cases: readonly Case[]): Promise<readonly string[]>;
   stop(): Promise<void>;
 }
 
 export async function startServers({ redisProgram, ...options }: ServerOptions): Promise<Servers> {
-  const fixture = await startCluster({ ...options, shards: 4, redis: true });
+  const flags = { 'redis-flush': 'true' };
+  const fixture = await startCluster({ ...options, shards: 4, redis: true, flags });
   try {
     // Redis checks the timeouts of blocking commands `hz` times a second.
     const real = await RealRedis.start(['--hz', '100', '--locale-collate', 'C'], redisProgram);
@@ -44,22 +49,28 @@ export async function startServers({ redisProgram, ...options }: ServerOptions):
       sumMetric(fixture.cluster, 'quorate_transaction_jobs_total');
     const countLocalReads: Servers['countLocalReads'] = (kind) =>
       sumMetric(fixture.cluster, `quorate_transaction_local_${kind}_total`);
-    const startChecks = (): Promise<unknown> =>
-      fixture.client.changeCluster({ kind: 'setSetting', name: 'checkEveryMs', value: 5000 });
+    const checkEvery = (value: number): Promise<unknown> =>
+      fixture.client.changeCluster({ kind: 'setSetting', name: 'checkEveryMs', value });
     const countDifferences = async (): Promise<number> => {
       await fixture.cluster.waitFor('a check of every group', 120_000, async () =>
         (await fixture.cluster.statuses()).some(
           ({ verification }) => verification?.uncheckedGroups === 0,
         ),
       );
+      await checkEvery(0);
       return sumMetric(fixture.cluster, 'quorate_replica_differences_total');
     };
     return {
       comparison: new Comparison(ours, theirs),
-      startChecks,
+      startChecks: () => checkEvery(5000),
       countDifferences,
       countTransactions,
       countLocalReads,
+      checkWaysOut: (cases) => {
+        // Idle connections would reach their time limit meanwhile.
+        for (const ring of [ours, theirs]) ring.close();
+        return checkWaysOut(fixture, redisProgram, cases);
+      },
       stop,
     };
   } catch (error) {
