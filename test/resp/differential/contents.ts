@@ -133,7 +133,10 @@ async function readElements(
     case 'hash': {
       pairs.sort(([one = ''], [other = '']) => (one < other ? -1 : 1));
       const commands = Array.from(splitIntoChunks(pairs, fieldsPerCommand), (chunk) => [
-        ...['HPEXPIRETIME', key, 'FIELDS', String(chunk.length)],
+        'HPEXPIRETIME',
+        key,
+        'FIELDS',
+        String(chunk.length),
         ...chunk.map(([name = '']) => name),
       ]);
       const expiries = (await sendChecked(connection, commands)).flatMap(({ items }) => items);
