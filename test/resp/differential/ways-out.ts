@@ -173,7 +173,7 @@ class WaysOut {
     });
   }
 
-  /** Each call starts its own server, because Redis exits if it cannot load a file. */
+  /** Each call starts its own server, so that nothing of an earlier copy remains. */
   private checkRedis(
     way: string,
     expected: Contents,
