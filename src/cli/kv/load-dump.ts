@@ -41,8 +41,9 @@ import {
   type DumpItem,
   type CollectionPart,
 } from '../../backup/dump-item.js';
+import { decodeClusterLevel, hasFeature } from '../../config/level.js';
 import { recordValueBytesMax } from '../../config/limits.js';
-import { noBytes } from '../../runtime/bytes.js';
+import { asBuffer, noBytes } from '../../runtime/bytes.js';
 import { addToGroup } from '../../runtime/collections.js';
 import { KvError } from '../../runtime/errors.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
@@ -281,6 +282,8 @@ class BatchLoader {
   private readonly partWriter: CollectionPartWriter;
   /** The cluster's time minus this process's monotonic clock. It is fetched once. */
   private clockOffsetMs: Promise<number> | undefined;
+  /** The cluster level, which is fetched once too. */
+  private level: Promise<number> | undefined;
 
   constructor(client: QuorateClient) {
     this.client = client;
@@ -305,14 +308,18 @@ class BatchLoader {
     const now = expiring === undefined ? 0 : await this.getClusterTimeMs(expiring.key);
     // A dump has log times, but Redis commands take wall-clock times. If they differ, a TTL is closer.
     const isLogTimeAhead = now - Date.now() > clockToleranceMs;
+    const usesTtls = isLogTimeAhead || (expiring !== undefined && !(await this.hasRedisCommands()));
     const unexpired = items.flatMap(({ expiresAtMs = 0, ttlMs = 0, ...item }): DumpItem[] => {
       if (expiresAtMs === 0) return [{ ...item, ttlMs }];
       const remainingMs = Math.floor(expiresAtMs - now);
       if (remainingMs <= 0) return [];
-      return [isLogTimeAhead ? { ...item, ttlMs: remainingMs } : { ...item, expiresAtMs }];
+      return [usesTtls ? { ...item, ttlMs: remainingMs } : { ...item, expiresAtMs }];
     });
-    await this.writeWithCommands(unexpired.filter(needsRedisCommand));
-    const puts = unexpired.filter((each) => !needsRedisCommand(each));
+    // Commands precede puts, so only the last line of each key is written.
+    const byKey = new Map(unexpired.map((item) => [asBuffer(item.key).toString('latin1'), item]));
+    const latest = [...byKey.values()];
+    await this.writeWithCommands(latest.filter(needsRedisCommand));
+    const puts = latest.filter((each) => !needsRedisCommand(each));
     const results = await this.client.batch(puts.map((put): OperationMessage => ({ put })));
     for (const [at, result] of results.entries()) {
       if (!result.error) continue;
@@ -348,6 +355,11 @@ class BatchLoader {
     const options = hasLongString ? { timeoutMs: longStringTimeoutMs } : {};
     const replies = await this.client.commands(key, items.map(buildWriteCommand), options);
     for (const [at, reply] of replies.entries()) requireSuccessReply(items[at]?.key ?? key, reply);
+  }
+
+  private async hasRedisCommands(): Promise<boolean> {
+    this.level ??= this.client.topology().then(({ level }) => decodeClusterLevel(level));
+    return hasFeature(await this.level, 'redis');
   }
 
   private async getClusterTimeMs(key: Uint8Array): Promise<number> {

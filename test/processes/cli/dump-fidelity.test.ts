@@ -1,9 +1,11 @@
 import { join } from 'node:path';
+import { Readable } from 'node:stream';
 import { expect } from 'chai';
+import { formatDumpLine, loadDump } from '../../../src/cli/kv/load-dump.js';
 import { parsePort } from '../../../src/testing/ports.js';
 import { laterMs } from '../../rdb/samples.js';
 import { RedisClient } from '../../support/redis-client.js';
-import { shareCluster } from '../support/fixture.js';
+import { bytes, shareCluster, text } from '../support/fixture.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
 
 /** A stream of this length takes several lines of a dump, so it is read with XRANGE, XINFO and XPENDING. */
@@ -60,6 +62,18 @@ describe('kv dump followed by kv load', function () {
       [...fillStream('jobs'), 'XCLAIM jobs g bob 0 7-0 TIME 1000'],
       ['XINFO STREAM jobs FULL COUNT 0'],
     ));
+
+  it('keeps the last line of a key, also if only that one has an expiry', () =>
+    withCluster(async ({ client }) => {
+      const key = bytes('twice');
+      const items = [
+        { key, value: bytes('first') },
+        { key, value: bytes('second'), expiresAtMs: laterMs },
+      ];
+      await loadDump(client, Readable.from([bytes(items.map(formatDumpLine).join('\n'))]));
+      expect(text((await client.get({ key })).kv?.value)).to.equal('second');
+      await client.delete({ key });
+    }));
 
   it("keeps pending entries above a large stream's last id", () =>
     expectRoundTrip(
