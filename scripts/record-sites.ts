@@ -3,7 +3,7 @@
  * dist/scripts/record-sites.js CHECKOUT NAME`, where CHECKOUT is a built checkout of the release.
  *
  * Writes test/data/releases/NAME.sites.tar.gz, with the directories below, and NAME.sites.json, with
- * the state that clients observed. test/release/sites.test.ts opens them with the current build.
+ * the state that clients observed. test/release/sites-suite.ts opens them with the current build.
  *
  *   primary    three voters and a read replica, all killed
  *   location   the primary's backups and restore points

@@ -37,6 +37,7 @@ import {
   type ClusterState,
   type Recorded,
 } from './recorded-state.js';
+import { describeRecordedSites } from './sites-suite.js';
 
 /** Compares the cluster state with the recorded one, ignoring settings added after the release. */
 function expectState(now: ClusterState, recorded: ClusterState): void {
@@ -319,3 +320,5 @@ describe('a data directory written by a release and opened by the current code',
       ));
   }
 });
+
+describeRecordedSites();

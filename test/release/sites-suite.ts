@@ -51,7 +51,12 @@ async function inquire(cluster: LocalCluster, receipt: RecordedReceipt): Promise
   return replies.map(latin1);
 }
 
-for (const release of releasesWithSites)
+/** directories.test.ts calls this, because the recordings share their ports and so cannot run in parallel files. */
+export function describeRecordedSites(): void {
+  for (const release of releasesWithSites) describeSites(release);
+}
+
+function describeSites(release: string): void {
   describe(`the sites that ${release} has written, opened by the current code`, function () {
     this.timeout(300_000);
     const recorded = readSitesRecord(release);
@@ -230,3 +235,4 @@ for (const release of releasesWithSites)
         }));
     });
   });
+}
