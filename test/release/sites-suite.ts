@@ -164,6 +164,10 @@ function describeSites(release: string): void {
           await backupRun.waitFor(`point ${point} is stored`, async () =>
             (await log.list()).numbers.includes(point),
           );
+          // A point that starts the log anew is usable only once its backup is complete.
+          for (const number of [point - 1, point])
+            if ((await log.readHeader(number)).previousHash === undefined)
+              await backupRun.waitForOutput(/backup \S+ .*is complete/);
         } finally {
           await backupRun.stop();
         }

@@ -197,7 +197,10 @@ async function clusterLines(program: string, server: string): Promise<readonly s
 function outputLines({ words, code, out }: Ran): readonly string[] {
   const command = `quorate ${words.slice(0, -2).join(' ')}`;
   const documents = out.split('\n').filter((line) => line !== '');
-  const keys = documents.flatMap((line) => pathsOf(JSON.parse(line)));
+  // A status names a hot key only if the commands of its last ten seconds happen to favour one.
+  const keys = documents
+    .flatMap((line) => pathsOf(JSON.parse(line)))
+    .filter((path) => !path.includes('.hotKey.'));
   return [`exit ${code}: ${command}`, ...keys.map((path) => `json ${command}: ${path}`)];
 }
 
