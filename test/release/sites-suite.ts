@@ -1,10 +1,12 @@
 /** Opens the recorded sites of each release (scripts/record-sites.ts) with the current build. */
+import { Client, credentials, Metadata } from '@grpc/grpc-js';
 import { expect } from 'chai';
 import { rmSync } from 'node:fs';
 import { join } from 'node:path';
-import { ReadLevel } from '../../proto/messages.js';
+import { ReadLevel, type CommandReply, type CommandRequest } from '../../proto/messages.js';
 import { PointLog } from '../../src/backup/points/point-log.js';
 import { DirectoryStore } from '../../src/backup/stores/store.js';
+import { forwardedHeader } from '../../src/router/calls/unary.js';
 import { LocalCluster, type LocalClusterOptions } from '../../src/testing/local-cluster.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { errorOf } from '../client/support/fake-cluster.js';
@@ -16,7 +18,6 @@ import { withRedis } from './recorded-redis.js';
 import {
   buildSiteOptions,
   damagedNode,
-  preferredNode,
   quarantinedKey,
   readEntries,
   readerNode,
@@ -37,7 +38,10 @@ async function readAt(cluster: LocalCluster, node: number, key: string): Promise
   return text(kv?.value);
 }
 
-/** Asks for the outcome of a forwarded pipeline, as a node does whose leader was lost before it replied. */
+/**
+ * Asks for the outcome of a forwarded pipeline, as a node does whose leader was lost before it replied.
+ * The call is marked as forwarded, so every node but the leader refuses it.
+ */
 async function inquire(cluster: LocalCluster, receipt: RecordedReceipt): Promise<string[]> {
   const { commands, sessionId, sequence } = receipt;
   const request = {
@@ -46,9 +50,32 @@ async function inquire(cluster: LocalCluster, receipt: RecordedReceipt): Promise
     plainPort: { allowsAnyKeys: true, defaultDatabase: 0 },
     session: { id: bytesOf(sessionId), sequence, isInquiry: true, firstKeyPosition: 1 },
   };
-  const { clientAddress } = cluster.node(preferredNode);
-  const { replies = [] } = await cluster.admin.at(clientAddress, rpc.command, request, {});
-  return replies.map(latin1);
+  let reply: CommandReply | undefined;
+  await cluster.waitFor('the leader answers the inquiry', waitMsMax, async () => {
+    for (const endpoint of cluster.endpoints) reply ??= await forwardCommand(endpoint, request);
+    return reply !== undefined;
+  });
+  return (reply?.replies ?? []).map(latin1);
+}
+
+/** Returns undefined if the node refuses the call, or does not listen yet. */
+function forwardCommand(
+  endpoint: string,
+  request: CommandRequest,
+): Promise<CommandReply | undefined> {
+  const client = new Client(endpoint, credentials.createInsecure());
+  const metadata = new Metadata();
+  metadata.set(forwardedHeader, '1');
+  return new Promise<CommandReply | undefined>((resolve) => {
+    client.makeUnaryRequest(
+      rpc.command.path,
+      (message: CommandRequest) => Buffer.from(rpc.command.request.encode(message)),
+      (bytes) => rpc.command.reply.decode(bytes),
+      request,
+      metadata,
+      (_error, reply) => resolve(reply),
+    );
+  }).finally(() => client.close());
 }
 
 /** directories.test.ts calls this, because the recordings share their ports and so cannot run in parallel files. */
@@ -91,15 +118,18 @@ function describeSites(release: string): void {
     // These tests share the nodes, so those that only read come first.
     describe('the primary', () => {
       let cluster: LocalCluster;
+      let receiptReplies: readonly string[];
 
       before(async () => {
-        // A receipt lasts only a minute, which this clock stretches beyond the time limit of a test.
+        // A receipt lasts only a minute of log time. This clock keeps a slow start from using up that
+        // minute, and the inquiry follows the first election at once.
         const slowClock = shareClock(recorded.recordedMs, { speed: 1 / 20 });
         cluster = await LocalCluster.prepare({
           ...buildOptions('primary'),
           environment: slowClock,
         });
         for (const node of cluster.ids) cluster.startNode(node);
+        receiptReplies = await inquire(cluster, recorded.receipt);
         await cluster.addNode({ role: 'reader' });
         await cluster.waitUntilReady(waitMsMax);
       });
@@ -108,9 +138,7 @@ function describeSites(release: string): void {
 
       it('D141: answers from the receipt of a forwarded commit, which it does not apply again', async () => {
         const { receipt, entries } = recorded;
-        expect(await inquire(cluster, receipt)).to.deep.equal(
-          receipt.replies.map((value) => `:${value}\r\n`),
-        );
+        expect(receiptReplies).to.deep.equal(receipt.replies.map((value) => `:${value}\r\n`));
         expect(await readEntries(cluster)).to.deep.equal(entries);
       });
 
