@@ -76,7 +76,7 @@ export class StreamWriter {
   needsShortBackLength = false;
   private readonly emit: Emit;
   private readonly target: 'file' | 'payload';
-  /** The groups, by their names in Latin-1. */
+  /** Maps the name of each consumer group to that group. Names are decoded as Latin-1, which keeps every byte. */
   private readonly groups = new Map<string, Group>();
   private entries: Entry[] = [];
   private entryBytes = 0;

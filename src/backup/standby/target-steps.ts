@@ -135,7 +135,8 @@ export class TargetSteps {
 
   /**
    * Below cluster level 8, only the replicas with the leader's key counts obey a promotion. So these
-   * counts must be right, or a damaged leader would serve alone. They change once a slot serves.
+   * counts must be right, or a damaged leader would serve alone. The comparison is skipped once a slot
+   * serves, because its keys can then expire.
    */
   private rejectDamagedLeader(slots: readonly StandbySlot[], pointKeys: number): void {
     if (hasFeature(decodeClusterLevel(this.topology.level), 'agreedOwnership')) return;

@@ -282,7 +282,7 @@ class BatchLoader {
   private readonly partWriter: CollectionPartWriter;
   /** The cluster's time minus this process's monotonic clock. It is fetched once. */
   private clockOffsetMs: Promise<number> | undefined;
-  /** The cluster level, which is fetched once too. */
+  /** The cluster level is fetched once, at the first key with an expiry. */
   private level: Promise<number> | undefined;
 
   constructor(client: QuorateClient) {

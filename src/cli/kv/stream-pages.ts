@@ -18,7 +18,7 @@ export type PlainReply = Buffer | number | bigint | null | readonly PlainReply[]
 /** Executes a command. Rejects if its reply is an error. */
 export type ExecuteCommand = (argv: Argv) => Promise<PlainReply>;
 
-/** A reply, and the time from which its idle times count back. */
+/** Holds a reply that reports idle times. Subtracting one of them from `nowMs` gives a Unix time. */
 export interface TimedReply {
   readonly reply: PlainReply;
   readonly nowMs: number;
@@ -31,7 +31,7 @@ export interface StreamServer {
   readonly executeTimed: (key: Buffer, argv: Argv) => Promise<TimedReply>;
 }
 
-/** Times the replies of any server with this machine's clock, which is off by their latency. */
+/** Stamps each reply with this machine's clock, so the times derived from it are late by the reply's latency. */
 export function timeLocally(execute: ExecuteCommand): StreamServer {
   return {
     execute,

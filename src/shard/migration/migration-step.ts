@@ -140,7 +140,10 @@ const stepCodes = {
    * The target confirms that it has all changes up to the freeze. The args are change and log time.
    */
   seal: 8,
-  /** The target starts serving, at the epoch in the args, which also has the source's totals. Sent only after the handover. */
+  /**
+   * The target starts serving, at the epoch in the args. Each replica compares its key count and
+   * checksum with those of the source, which the args have too. The step is sent only after the handover.
+   */
   activate: 9,
   /** The target discards its copy. Sent only after the source has ended the export. */
   endImport: 10,

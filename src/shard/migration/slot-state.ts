@@ -17,7 +17,7 @@ import { ByteReader, ByteWriter } from '../../runtime/bytes.js';
 import type { PinRule } from '../../slots/pins.js';
 import type { Slot } from '../../slots/slot.js';
 
-/** Only a source's slot between an `indexedFreeze` and its end is written in this version. */
+/** This version adds the log index of a freeze. It is written only while a migration's source stores that index. */
 const versionWithFreezeIndex = 6;
 /** Only the slots of a standby are written in this version, which adds the replay cursor. */
 const versionWithReplay = 5;

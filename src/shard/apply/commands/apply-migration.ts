@@ -343,7 +343,8 @@ export function activateImportedSlot(target: StepContext, args: SlotStepArgs): u
   const found = editIfInMigration(target, SlotOwnership.ready);
   if (found?.slot.change !== args.change) return;
   const { slot, migration } = found;
-  // A step of a restore or of release 0.5.0 has no checksum, and a promotion then has only the key count.
+  // Totals that the sender has left at 0 are not compared. A restore and a migration of 0.5.0 send
+  // none, and a promotion of 0.5.0 sends only the key count.
   const hasTotals = args.keys !== 0 || args.checksum !== 0;
   if (hasTotals && !hasSameTotals(slot, { ...args, checksum: args.checksum || slot.checksum }))
     target.state.mismatchedSlots.push(target.slot);
