@@ -10,7 +10,7 @@ import { projectRoot } from './project-root.js';
 const rulesPagePath = 'docs/internals/rules.md';
 const ruleCodePattern = /\b(?:[DR]\d{2,3}|[KWHLT][1-9]\d?)\b/g;
 const ruleDefinitionPattern = /^\| ([DR]\d{2,3}|[KWHLT][1-9]\d?) \| .+ \| `(.+)` \|$/gm;
-const testTitlePattern = /\b(?:it|itAtFullSize|describe)\(\s*(['"`])((?:\\.|(?!\1)[\s\S])*?)\1/g;
+const testTitlePattern = /\b(?:it|itWithAllCases|describe)\(\s*(['"`])((?:\\.|(?!\1)[\s\S])*?)\1/g;
 
 /** Lists hand-written files only, because recorded data may contain such codes by chance. */
 function listFilesToScan(): readonly string[] {

@@ -12,7 +12,7 @@ import { connect, type TLSSocket } from 'node:tls';
 import { TlsPorts } from '../../src/auth/accept.js';
 import { Credentials } from '../../src/auth/credentials.js';
 import { silentLog } from '../../src/observe/log.js';
-import { itAtFullSize } from '../support/cases.js';
+import { itWithAllCases } from '../support/cases.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { Certificates, pemOf } from './certificates.js';
 
@@ -94,7 +94,7 @@ describe('accepting TLS connections', () => {
     }
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'starts handshakes on a port for other nodes at once, without the per-tick limit of clients',
     async () => {
       await listen('nodes');

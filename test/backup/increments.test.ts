@@ -20,7 +20,7 @@ import {
   type FakeSlot,
 } from './support/fake-cut.js';
 import { MemoryStore } from './support/memory-store.js';
-import { cases, isFullSize, itAtFullSize } from '../support/cases.js';
+import { cases, hasAllCases, itWithAllCases } from '../support/cases.js';
 import { seededBytes } from '../support/seeded-random.js';
 
 /** A model of one slot on a node. */
@@ -152,7 +152,7 @@ describe('an incremental backup at cluster level 5', () => {
       },
     );
     await fc.assert(property, { numRuns: cases(100) });
-    if (isFullSize) expect(longestChain).to.be.at.least(3);
+    if (hasAllCases) expect(longestChain).to.be.at.least(3);
   });
 
   it('stores and fetches at most a tenth after 1 % of the small values have changed, in every slot', async () => {
@@ -217,7 +217,7 @@ describe('an incremental backup at cluster level 5', () => {
     await expectLatest([model]);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'D90: renews chains after 16 to 31 increments, in different backups, so that prune frees them',
     async () => {
       const slots = [0, 1024, 16_383].map((slot) => createFilledSlot(slot, 50));

@@ -14,7 +14,7 @@ import { parseBulkStrings } from '../../src/cli/kv/collection-parts.js';
 import { encodeValue } from '../../src/shard/apply/codecs/value-codec.js';
 import { collectionIdBytes, encodeElement } from '../../src/shard/values/element-codec.js';
 import { KeyKind } from '../../storage/index.js';
-import { itAtFullSize } from '../support/cases.js';
+import { itWithAllCases } from '../support/cases.js';
 import {
   encodeRecords,
   createFakeCut,
@@ -83,7 +83,7 @@ describe('reading a backup', () => {
     expect(await repository.listCompleteBackups()).to.deep.equal([manifest.id]);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'prefetches only a bounded amount of a data file, and skips large unneeded ranges',
     async () => {
       const { packs, slots } = await create([

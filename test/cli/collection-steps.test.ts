@@ -4,7 +4,7 @@ import { deriveTemporaryKey } from '../../src/cli/kv/collection-steps.js';
 import { defaultLimits } from '../../src/config/limits.js';
 import { findDatabase } from '../../src/slots/databases.js';
 import { slotOf } from '../../src/slots/slot.js';
-import { cases, itAtFullSize } from '../support/cases.js';
+import { cases, itWithAllCases } from '../support/cases.js';
 
 describe('the name of the temporary key under which a collection is imported', () => {
   const expectSameSlot = (key: Uint8Array): void => {
@@ -30,7 +30,7 @@ describe('the name of the temporary key under which a collection is imported', (
   const padKey = (start: string, end = '', length = keyBytesMax): Buffer =>
     Buffer.from(start.padEnd(length - end.length, 'k') + end);
 
-  itAtFullSize(
+  itWithAllCases(
     'fits the limit on keys, and keeps the slot, the database and nearly all of a long key',
     () => {
       const keys = [

@@ -2,7 +2,7 @@ import { setImmediate as nextTick } from 'node:timers/promises';
 import { expect } from 'chai';
 import type { BatchRequest, OperationMessage, PutReply } from '../../proto/messages.js';
 import { firstAttemptMs } from '../../src/client/attempts.js';
-import { itAtFullSize } from '../support/cases.js';
+import { itWithAllCases } from '../support/cases.js';
 import type { BatchCall } from './support/fake-node.js';
 import { refusal, text } from './support/fake-node.js';
 import { bytes, errorOf, until, withNodes } from './support/fake-cluster.js';
@@ -138,17 +138,19 @@ describe('client batching of operations started in one event-loop tick', () => {
       expect(error.fields.attempts).to.have.length(1);
     }));
 
-  itAtFullSize('splits 10,000 operations into batches of up to 1,000, and applies each once', () =>
-    withNodes({}, async ({ client, node, store }) => {
-      const replies = await puts(client, 10_000);
-      expect(replies.every(({ applied }) => applied)).to.equal(true);
-      expect(store.applied).to.have.length(10_000);
-      expect(new Set(store.applied).size).to.equal(10_000);
-      const sizes = node.batches.map(({ operations = [] }) => operations.length);
-      expect(Math.max(...sizes)).to.be.at.most(1000);
-      expect(sizes).to.have.length.below(20);
-      expect(node.unary.map(({ method }) => method)).to.deep.equal(['Get']);
-    }),
+  itWithAllCases(
+    'splits 10,000 operations into batches of up to 1,000, and applies each once',
+    () =>
+      withNodes({}, async ({ client, node, store }) => {
+        const replies = await puts(client, 10_000);
+        expect(replies.every(({ applied }) => applied)).to.equal(true);
+        expect(store.applied).to.have.length(10_000);
+        expect(new Set(store.applied).size).to.equal(10_000);
+        const sizes = node.batches.map(({ operations = [] }) => operations.length);
+        expect(Math.max(...sizes)).to.be.at.most(1000);
+        expect(sizes).to.have.length.below(20);
+        expect(node.unary.map(({ method }) => method)).to.deep.equal(['Get']);
+      }),
   );
 
   it('D21: holds back further writes to a slot while 500 are unanswered, so that the server can still deduplicate the oldest', () =>
@@ -348,7 +350,7 @@ describe('deadlines and abort signals within a batch', () => {
       expect(store.applied.filter((each) => /late|unsent/.test(each))).to.deep.equal([]);
     }));
 
-  itAtFullSize('allows 10,000 operations to share one abort signal', () =>
+  itWithAllCases('allows 10,000 operations to share one abort signal', () =>
     withNodes({}, async ({ client }) => {
       const warnings: string[] = [];
       const onWarning = (warning: Error): number => warnings.push(warning.message);
@@ -379,7 +381,7 @@ describe('deadlines and abort signals within a batch', () => {
 });
 
 describe('a batch that the application passes to the client explicitly', () => {
-  itAtFullSize('splits a long batch, and returns the results in order', () =>
+  itWithAllCases('splits a long batch, and returns the results in order', () =>
     withNodes({}, async ({ client, node }) => {
       const operations = Array.from({ length: 25_000 }, (_, n): OperationMessage =>
         n % 2 === 0

@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import type { QuorateClient } from '../../src/client/index.js';
 import type { KvError } from '../../src/runtime/errors.js';
 import { bytes, errorOf, until, withNodes } from './support/fake-cluster.js';
-import { itAtFullSize } from '../support/cases.js';
+import { itWithAllCases } from '../support/cases.js';
 
 const extension = import.meta.filename.endsWith('.ts') ? 'ts' : 'js';
 const program = join(import.meta.dirname, `closing-program.${extension}`);
@@ -153,7 +153,7 @@ describe('a Node.js process that uses the client library', () => {
     })).timeout(90_000);
 
   // The program exits when the client closes its idle stream, after 5 s.
-  itAtFullSize('exits by itself even with an open client, if no request is in flight', () =>
+  itWithAllCases('exits by itself even with an open client, if no request is in flight', () =>
     withNodes({}, async ({ node }) => {
       const { code, out } = await run('idle', node.endpoint);
       expect([code, out.trim()]).to.deep.equal([0, 'idle']);

@@ -10,7 +10,7 @@ import { createCa, createNodeCertificate, createUserCertificate } from '../../sr
 import { Attempts } from '../../src/client/attempts.js';
 import { Connections } from '../../src/client/connections.js';
 import { KvError, QuorateClient, type ClientOptions } from '../../src/client/index.js';
-import { itAtFullSize } from '../support/cases.js';
+import { itWithAllCases } from '../support/cases.js';
 import { ManualClock } from '../support/manual-clock.js';
 
 const dayMs = 86_400_000;
@@ -93,7 +93,7 @@ describe('a client with TLS', () => {
         expect((await ask(endpoint, { tls, batching })).message).to.match(/heard/);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'fails immediately on a TLS misconfiguration, with a remedy and the outcome notApplied',
     async () => {
       const tls = at('ann');

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { itAtFullSize } from '../support/cases.js';
+import { itWithAllCases } from '../support/cases.js';
 import { shardId, withShardCluster, type ShardCluster, type ShardNode } from './shard-cluster.js';
 
 /** Leadership transfers are at least three seconds apart, so this duration allows two attempts. */
@@ -85,7 +85,7 @@ describe('a shard with replicas on nearly full disks', () => {
         expect(await cluster.read()).to.deep.equal(cluster.written);
       }));
 
-  itAtFullSize(
+  itWithAllCases(
     'D231: refuses a snapshot and keeps its data, and gets no other offer until it has room',
     () =>
       withShardCluster({}, async (cluster) => {

@@ -6,7 +6,7 @@ import { expect } from 'chai';
 import { projectRoot } from '../../scripts/project-root.js';
 import { addAllocatorVariables, allocatorSettings } from '../../src/config/runtime.js';
 import { LocalCluster } from '../../src/testing/local-cluster.js';
-import { itAtFullSize } from '../support/cases.js';
+import { itWithAllCases } from '../support/cases.js';
 
 const { compact, fast } = allocatorSettings;
 
@@ -22,7 +22,7 @@ describe('the allocator setting of a node', () => {
     expect(addAllocatorVariables(trim, 4096)).to.deep.equal({ ...fast, ...trim });
   });
 
-  itAtFullSize('follows the memory flag of a local node, or else its variable', async () => {
+  itWithAllCases('follows the memory flag of a local node, or else its variable', async () => {
     const cluster = await LocalCluster.prepare({
       nodes: 2,
       directory: mkdtempSync(join(tmpdir(), 'quorate-allocator-')),

@@ -8,7 +8,7 @@ import { requestBytesMax } from '../../src/dashboard/http-body.js';
 import { unsharedRequestsMax } from '../../src/dashboard/request-limit.js';
 import { emptyTopology } from '../../src/meta/topology/topology.js';
 import { rightsOf, TestControl, tokenOf } from '../auth/sample-permissions.js';
-import { itAtFullSize } from '../support/cases.js';
+import { itWithAllCases } from '../support/cases.js';
 import { base64, type Headers } from '../support/dashboard-client.js';
 import { withFakeNode, type FakeNode } from './fake-node.js';
 
@@ -220,7 +220,7 @@ describe('the guards of the dashboard', () => {
       );
     }));
 
-  itAtFullSize('limit the open requests, and disconnect those that stall', () =>
+  itWithAllCases('limit the open requests, and disconnect those that stall', () =>
     withFakeNode({ mode: 'full' }, async (node, page) => {
       const sockets: Socket[] = [];
       while (sockets.length < openRequestsMax) sockets.push(await beginPost(node, '{}'));

@@ -4,7 +4,7 @@ import { KiB } from '../../src/runtime/bytes.js';
 import type { KeyPage } from '../../src/dashboard/protocol.js';
 import { invalid, KvError } from '../../src/runtime/errors.js';
 import { ActivityCounter } from '../../src/observe/activity.js';
-import { itAtFullSize } from '../support/cases.js';
+import { itWithAllCases } from '../support/cases.js';
 import { base64 } from '../support/dashboard-client.js';
 import { unreachable, withFakeNode } from './fake-node.js';
 
@@ -100,7 +100,7 @@ describe('the pages of the dashboard', () => {
       expect(await page.outcome('GET api/charts?node=9')).to.match(/^notFound/);
     }));
 
-  itAtFullSize('stay small with 1,024 shards on 256 nodes, half of which are down', function () {
+  itWithAllCases('stay small with 1,024 shards on 256 nodes, half of which are down', function () {
     this.timeout(60_000);
     return withFakeNode({ nodes: 256, shards: 1024 }, async (node, page) => {
       for (let id = 2; id <= 256; id += 2) node.failures.set(id, unreachable);

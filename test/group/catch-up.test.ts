@@ -3,7 +3,7 @@ import { KiB } from '../../src/runtime/bytes.js';
 import { catchUpStallTimeoutMs, type CatchUpPhase } from '../../src/group/catch-ups.js';
 import { hashPollTimeoutMs } from '../../src/group/state-hashes.js';
 import { timeSliceMs } from '../../src/runtime/time-slice.js';
-import { itAtFullSize } from '../support/cases.js';
+import { itWithAllCases } from '../support/cases.js';
 import { delayScans, longestStall, SlowEngine } from '../support/slow-engine.js';
 import { propose, withCluster, type Cluster, type ClusterNode } from './cluster.js';
 
@@ -135,7 +135,7 @@ describe('a replica on a slow disk', () => {
     ['sends', [0, 1]],
     ['installs', [2]],
   ] as const)
-    itAtFullSize(`R48: yields to the event loop while it ${work} a snapshot`, () =>
+    itWithAllCases(`R48: yields to the event loop while it ${work} a snapshot`, () =>
       withCluster({}, async (cluster) => {
         const engines = await slowNodes(cluster);
         for (const at of slow) Object.assign(engines[at] ?? {}, { blockMs: 20 });

@@ -2,7 +2,7 @@
 import { expect } from 'chai';
 import { replicaId } from '../../raft/index.js';
 import { KiB } from '../../src/runtime/bytes.js';
-import { itAtFullSize } from '../support/cases.js';
+import { itWithAllCases } from '../support/cases.js';
 import { Cluster, propose, quickRaft, readIndex } from './cluster.js';
 
 /** The round trips by the sum of the two node ids: 10 ms for 1 and 2, 150 ms for 1 and 3, and 40 ms for 2 and 3. */
@@ -56,7 +56,7 @@ describe('a group whose zones are 10, 40 and 150 ms apart', function () {
       expect(await measureMs(readIndex(cluster.node(node)))).to.equal(nearestMs);
     });
 
-  itAtFullSize('holds no election while it is idle, quiet or loaded', async () => {
+  itWithAllCases('holds no election while it is idle, quiet or loaded', async () => {
     await elect(1);
     const { term } = cluster.node(1).group();
     await pass(8000);
@@ -65,7 +65,7 @@ describe('a group whose zones are 10, 40 and 150 ms apart', function () {
     expect(cluster.nodes.map((node) => node.group().term)).to.eql([term, term, term]);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'sends a full window of its log in each round trip to a follower that catches up',
     async () => {
       const windows = 8;

@@ -10,7 +10,7 @@ import {
   type Cluster,
   type ClusterNode,
 } from './cluster.js';
-import { cases, isFullSize } from '../support/cases.js';
+import { cases, hasAllCases } from '../support/cases.js';
 
 const compacting = { limits: { durableMarkBytes: 2048, logKeptBytes: 2048 } };
 
@@ -232,7 +232,7 @@ describe('Raft snapshot installation', () => {
     }
     // The power failures hit every phase: before the install marker, after it, before the log
     // reset, and after completion.
-    if (isFullSize)
+    if (hasAllCases)
       expect([...reached].sort()).to.deep.equal(['after', 'before', 'installed', 'marked']);
   });
 });

@@ -8,7 +8,7 @@ import { unavailableError } from '../../src/runtime/errors.js';
 import { toSlotOrPin } from '../../src/slots/slot.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { rightsOf, TestControl, tokenOf } from '../auth/sample-permissions.js';
-import { itAtFullSize } from '../support/cases.js';
+import { itWithAllCases } from '../support/cases.js';
 import { LockNode, LockWorld, type SentCall } from './lock-world.js';
 
 const name = 'jobs';
@@ -426,20 +426,23 @@ describe('the lock service', () => {
     expect(world.requests).to.deep.equal([]);
   });
 
-  itAtFullSize('D380: refuses waiters beyond its limit, and still serves the holder', async () => {
-    const fence = (await a.call(rpc.lock, first)).reply?.fence ?? 0;
-    for (let n = 0; n < lockWaitersMax; n++)
-      a.send(rpc.getLeader, { name: `vacant ${n % 4}`, knownFence: 0 });
-    expect((await a.call(rpc.lock, second)).error).to.include({
-      code: 'KV_OVERLOADED',
-      outcome: 'notApplied',
-    });
-    const calls = [
-      await a.call(rpc.keepLock, { ...first, fence }),
-      await a.call(rpc.unlock, first),
-    ];
-    expect(listStatuses(...calls)).to.equal('OK,OK');
-  });
+  itWithAllCases(
+    'D380: refuses waiters beyond its limit, and still serves the holder',
+    async () => {
+      const fence = (await a.call(rpc.lock, first)).reply?.fence ?? 0;
+      for (let n = 0; n < lockWaitersMax; n++)
+        a.send(rpc.getLeader, { name: `vacant ${n % 4}`, knownFence: 0 });
+      expect((await a.call(rpc.lock, second)).error).to.include({
+        code: 'KV_OVERLOADED',
+        outcome: 'notApplied',
+      });
+      const calls = [
+        await a.call(rpc.keepLock, { ...first, fence }),
+        await a.call(rpc.unlock, first),
+      ];
+      expect(listStatuses(...calls)).to.equal('OK,OK');
+    },
+  );
 
   it('D380: bounds the memory of waiters and queues, and frees it afterwards', async () => {
     const small = new LockNode(world, { memoryBytes: 64 * KiB });

@@ -10,7 +10,7 @@ import {
 } from '../../src/meta/meta-machine.js';
 import { diffTopologyRecords } from '../../src/meta/topology/storage-format.js';
 import { emptyTopology } from '../../src/meta/topology/topology.js';
-import { itAtFullSize } from '../support/cases.js';
+import { itWithAllCases } from '../support/cases.js';
 import { hashReplica } from '../support/replica-hash.js';
 import { clusterOf, firstNodes, initOf, joinOf, reasonOf } from './clusters.js';
 
@@ -174,18 +174,21 @@ describe('state machine of the metadata group', () => {
     expect(new Set(hashes).size).to.equal(1);
   });
 
-  itAtFullSize('R42: loads its topology after a restart at any point of its history', async () => {
-    const engine = new MemoryEngine();
-    const machine = await open(engine);
-    for (const command of history) {
-      await apply(machine, engine, [encodeMetaCommand(command)]);
+  itWithAllCases(
+    'R42: loads its topology after a restart at any point of its history',
+    async () => {
+      const engine = new MemoryEngine();
+      const machine = await open(engine);
+      for (const command of history) {
+        await apply(machine, engine, [encodeMetaCommand(command)]);
+        const again = await open(engine);
+        expect(again.topology).to.deep.equal(machine.topology);
+      }
+      expect(machine.topology.version).to.be.greaterThan(100);
       const again = await open(engine);
-      expect(again.topology).to.deep.equal(machine.topology);
-    }
-    expect(machine.topology.version).to.be.greaterThan(100);
-    const again = await open(engine);
-    expect(reasonOf(await resultOf(again, engine, initNamed('other')))).to.equal('initTwice');
-  });
+      expect(reasonOf(await resultOf(again, engine, initNamed('other')))).to.equal('initTwice');
+    },
+  );
 
   it('D15: replaces its whole state when it installs a snapshot', async () => {
     const [from, to] = [new MemoryEngine(), new MemoryEngine()];

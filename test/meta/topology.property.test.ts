@@ -8,7 +8,7 @@ import {
 } from '../../src/meta/commands/schema.js';
 import { diffTopologyRecords, decodeTopology } from '../../src/meta/topology/storage-format.js';
 import { emptyTopology, type Topology } from '../../src/meta/topology/topology.js';
-import { cases, isFullSize } from '../support/cases.js';
+import { cases, hasAllCases } from '../support/cases.js';
 import { after, firstNode, initOf } from './clusters.js';
 import { command, first, migrating, pinning } from './random-commands.js';
 import { deeplyFrozen, TopologyCheck } from './topology-check.js';
@@ -57,7 +57,7 @@ function playMany(histories: fc.Arbitrary<MetaCommand[]>): Map<string, number> |
     play([init, ...commands], happened);
   });
   fc.assert(played, { numRuns: cases(50) });
-  if (!isFullSize) return undefined;
+  if (!hasAllCases) return undefined;
   happened.clear();
   fc.assert(played, { numRuns: 100, seed: 1 });
   return happened;

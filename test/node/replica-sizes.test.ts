@@ -8,7 +8,7 @@ import { groupId, replicaId } from '../../raft/index.js';
 import { KiB, MiB } from '../../src/runtime/bytes.js';
 import { ReplicaSizes, type StoredReplica } from '../../src/node/replica-sizes.js';
 import { replicaPrefix, RocksEngine, type Engine, type EngineFile } from '../../storage/index.js';
-import { itAtFullSize } from '../support/cases.js';
+import { itWithAllCases } from '../support/cases.js';
 import { ManualClock } from '../support/manual-clock.js';
 
 const createReplica = (shard: number, bytes: number): StoredReplica => ({
@@ -84,7 +84,7 @@ describe('D585: the disk space of replicas', () => {
     expect(sizes.estimateDiskBytes(replica)).to.equal(500);
   });
 
-  itAtFullSize('tells text from random data in one RocksDB', async () => {
+  itWithAllCases('tells text from random data in one RocksDB', async () => {
     const directory = mkdtempSync(join(tmpdir(), 'quorate-sizes-'));
     const engine = await RocksEngine.open({ directory, memoryBytesMax: 8 * MiB });
     try {

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { KeySampler, loadWindowMs, PendingSamples } from '../../src/observe/key-sampler.js';
-import { itAtFullSize } from '../support/cases.js';
+import { itWithAllCases } from '../support/cases.js';
 import { ManualClock } from '../support/manual-clock.js';
 
 describe('the sampler of hot keys', () => {
@@ -33,7 +33,7 @@ describe('the sampler of hot keys', () => {
     expect(endWindow()[0]?.[0]).to.equal('late');
   });
 
-  itAtFullSize('favours no key of a periodic load', () => {
+  itWithAllCases('favours no key of a periodic load', () => {
     for (const period of [2, 16, 64]) {
       for (let n = 0; n < period * 12_000; n++) read(`key:${n % period}`);
       const estimates = endWindow();

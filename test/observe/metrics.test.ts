@@ -4,7 +4,7 @@ import { LoopDelayMeter } from '../../src/observe/loop-delay.js';
 import { Meters } from '../../src/observe/meters.js';
 import { Metrics, type MetricsSource, type ShardSample } from '../../src/observe/metrics.js';
 import { emptyHistorySample } from '../../src/observe/history-metrics.js';
-import { itAtFullSize } from '../support/cases.js';
+import { itWithAllCases } from '../support/cases.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { parseMetrics, valueOf, type Family } from '../support/prometheus-text.js';
 
@@ -174,7 +174,7 @@ describe('the Prometheus metrics of a node', () => {
         ).to.deep.equal([]);
     }));
 
-  itAtFullSize('stay within 20 series per shard with 1,000 shards', () =>
+  itWithAllCases('stay within 20 series per shard with 1,000 shards', () =>
     withMetrics(async (fixture) => {
       const count = (families: ReadonlyMap<string, Family>, withShard: boolean): number =>
         filterQuorateMetrics(families)

@@ -4,7 +4,7 @@ import { fileURLToPath } from 'node:url';
 import { expect } from 'chai';
 import { readSkips } from '../../scripts/redis-suite/skips.js';
 import { parseUnitOutput } from '../../scripts/redis-suite/unit.js';
-import { itAtFullSize } from '../support/cases.js';
+import { itWithAllCases } from '../support/cases.js';
 
 const unit = { name: 'type/string', checks: 5 };
 
@@ -38,7 +38,7 @@ describe("the runner of Redis' test suite", () => {
     expect(parseUnitOutput(unit, []).failed).to.equal(5);
   });
 
-  itAtFullSize('fails in CI if there is no tclsh', () => {
+  itWithAllCases('fails in CI if there is no tclsh', () => {
     const script = fileURLToPath(new URL('../../scripts/redis-suite.js', import.meta.url));
     const { status, stderr } = spawnSync(process.execPath, [script], {
       env: { PATH: dirname(script), CI: 'true' },

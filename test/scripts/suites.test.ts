@@ -11,7 +11,7 @@ import {
   listTestFiles,
   toCompiledPath,
 } from '../../scripts/test-files.js';
-import { itAtFullSize } from '../support/cases.js';
+import { itWithAllCases } from '../support/cases.js';
 
 const listWords = (suite: Suite): readonly string[] =>
   listParts(suite).flatMap(({ command }) => command);
@@ -77,7 +77,7 @@ describe('the test suites', () => {
     expect(findTierProblems(files)).to.deep.equal(['novel/thing has no tier']);
   });
 
-  itAtFullSize('fail in CI when a test is skipped without being on the allowlist', async () => {
+  itWithAllCases('fail in CI when a test is skipped without being on the allowlist', async () => {
     const directory = mkdtempSync(join(tmpdir(), 'quorate-test-'));
     const file = join(directory, 'skips.test.mjs');
     writeFileSync(file, "it('needs a program', function () { this.skip(); });");

@@ -7,7 +7,7 @@ import { lingerMsMax } from '../../src/shard/writes/linger-policy.js';
 import type { Shard } from '../../src/shard/shard.js';
 import { pageMsMax } from '../../src/shard/reads/shard-scans.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
-import { itAtFullSize } from '../support/cases.js';
+import { itWithAllCases } from '../support/cases.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { longestStall, SlowEngine } from '../support/slow-engine.js';
 import { bytes, put, text, write } from './support/command-texts.js';
@@ -167,7 +167,7 @@ describe('many jobs that become ready together', () => {
     expect(stallMs).to.be.within(1, 32);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'R48: share one time slice per tick if they are retried after a conflict',
     async () => {
       const { served, engine } = await slowShard();

@@ -9,7 +9,7 @@ import { expect } from 'chai';
 import { RaftLog } from '../../storage/index.js';
 import { createGroup, group, texts } from './raft-log/fixture.js';
 import { writtenEntry } from './raft-log/written-entry.js';
-import { cases, isFullSize } from '../support/cases.js';
+import { cases, hasAllCases } from '../support/cases.js';
 
 const rounds = cases(20);
 const heldSegmentsMax = 3;
@@ -92,6 +92,6 @@ describe('the Raft log after kill -9', () => {
       await log.close();
       expect(failures).to.deep.equal([]);
     }
-    if (isFullSize) expect(segmentsSeen).to.be.above(1);
+    if (hasAllCases) expect(segmentsSeen).to.be.above(1);
   });
 });

@@ -10,7 +10,7 @@ import { basename } from 'node:path';
 import { expect } from 'chai';
 import { RecordKind } from '../../storage/raft-log/record.js';
 import { scanSegment } from '../../storage/raft-log/scan.js';
-import { cases, isFullSize } from '../support/cases.js';
+import { cases, hasAllCases } from '../support/cases.js';
 import { eventually, membership, openLog, texts } from './raft-log/fixture.js';
 import type { OpenLog } from './raft-log/fixture.js';
 import { Model, describeRecovered } from './raft-log/model.js';
@@ -221,7 +221,7 @@ describe('the Raft log and a simple reference model of it', () => {
   });
 
   it('are exposed to every kind of fault at least 10 times by the random histories', () => {
-    if (seeds === 1 || !isFullSize) return;
+    if (seeds === 1 || !hasAllCases) return;
     for (const [what, times] of Object.entries(met)) expect(times, what).to.be.at.least(10);
   });
 });

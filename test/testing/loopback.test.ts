@@ -6,7 +6,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { LoopbackNetwork } from '../../src/testing/network/loopback.js';
 import { FaultUnavailableError } from '../../src/testing/network/network.js';
 import { host, parsePort } from '../../src/testing/ports.js';
-import { itAtFullSize } from '../support/cases.js';
+import { itWithAllCases } from '../support/cases.js';
 
 async function waitUntil(what: string, isDone: () => boolean | Promise<boolean>): Promise<void> {
   const deadline = performance.now() + 10_000;
@@ -110,7 +110,7 @@ describe('the fault-injecting loopback network of test clusters', function () {
     expect(reply).to.equal('reply');
   });
 
-  itAtFullSize('keeps relaying while the main thread is blocked', async () => {
+  itWithAllCases('keeps relaying while the main thread is blocked', async () => {
     // With the server closed, only a running proxy can end the child's connection.
     await once(server.close(), 'close');
     const script = `require('net').connect(${proxyPort}, '${host}')

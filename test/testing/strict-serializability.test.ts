@@ -5,7 +5,7 @@ import {
   checkStrictSerializable,
   type TxnStep,
 } from '../../src/testing/history/strict-serializability.js';
-import { itAtFullSize } from '../support/cases.js';
+import { itWithAllCases } from '../support/cases.js';
 
 const append = (key: string, element: number): TxnStep => ['append', key, element];
 const read = (key: string, ...list: readonly number[]): TxnStep => ['read', key, list];
@@ -135,7 +135,7 @@ describe('the checker of strict serializability', () => {
     );
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'finds one stale read after 20,000 transactions, and names only the two involved',
     () => {
       const history = Array.from({ length: 20_000 }, (_, n) =>

@@ -3,7 +3,7 @@ import { crc32 } from 'node:zlib';
 import { ByteWriter } from '../../src/runtime/bytes.js';
 import { KvError } from '../../src/runtime/errors.js';
 import { nextTick } from '../../src/runtime/waits.js';
-import { itAtFullSize } from '../support/cases.js';
+import { itWithAllCases } from '../support/cases.js';
 import { FakeCluster, type FakeShard, type RecordingSink } from './fake-shards.js';
 
 const bytes = (text: string): Buffer => Buffer.from(text);
@@ -132,7 +132,7 @@ describe('the cost of a watch to others', () => {
     expect(sink.events).to.deep.equal(['reset', 'synced']);
   });
 
-  itAtFullSize('the filter crosses the network once per node, not once per shard', async () => {
+  itWithAllCases('the filter crosses the network once per node, not once per shard', async () => {
     for (let n = 0; n < 15; n++) cluster.addShard();
     const all = cluster.open(3, { key: bytes('all/') });
     const [keys, keyBytes] = [500, 100];
@@ -149,7 +149,7 @@ describe('the cost of a watch to others', () => {
     expect(all.events).to.deep.equal(['all/k=1']);
   });
 
-  itAtFullSize('a node that has lost its copy of the filter gets it once more', async () => {
+  itWithAllCases('a node that has lost its copy of the filter gets it once more', async () => {
     for (let n = 0; n < 15; n++) cluster.addShard();
     const all = cluster.open(3, { key: bytes('all/') });
     for (let n = 0; n < 500; n++)

@@ -4,7 +4,7 @@ import fc from 'fast-check';
 import type { KeyWatchRequest } from '../../proto/messages.js';
 import { KiB, MiB } from '../../src/runtime/bytes.js';
 import { ReadTurns } from '../../src/shard/history/stored/read-turns.js';
-import { cases, itAtFullSize } from '../support/cases.js';
+import { cases, itWithAllCases } from '../support/cases.js';
 import type { FakeDisk } from './fake-disk.js';
 import { FakeCluster, migrate, RecordingSink, type FakeShard } from './fake-shards.js';
 
@@ -109,7 +109,7 @@ describe('the watch history on disk', () => {
     });
   }
 
-  itAtFullSize(
+  itWithAllCases(
     'H1: serves a watch that was away for an hour, and reports the gap after the age of the rule',
     async () => {
       const first = await leave('k');
@@ -305,7 +305,7 @@ describe('the watch history on disk', () => {
     ]);
   });
 
-  itAtFullSize('H3: serves 1,500 watches of different keys with two reads', async () => {
+  itWithAllCases('H3: serves 1,500 watches of different keys with two reads', async () => {
     const requests: Request[] = Array.from({ length: 1500 }, (_, n) => ({
       key: Buffer.from(`${n}/`),
     }));
@@ -350,7 +350,7 @@ describe('the watch history on disk', () => {
   });
 
   for (const fitsBudget of [true, false])
-    itAtFullSize(
+    itWithAllCases(
       `D415: a stalled watcher reads four pages, and ${fitsBudget ? 'keeps them within' : 'drops them beyond'} the budget`,
       async () => {
         const shards = [shard, ...Array.from({ length: 7 }, () => cluster.addShard())];
@@ -445,7 +445,7 @@ describe('the watch history on disk', () => {
     expect(sizes).to.deep.equal([4, 0.5, 1]);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'does not ask the node of the previous page first once that node has failed',
     async () => {
       const request = await leave();
@@ -488,7 +488,7 @@ describe('the watch history on disk', () => {
       ]);
     });
 
-    itAtFullSize(
+    itWithAllCases(
       'D390: waits even if the answering node keeps no history for lack of space',
       async () => {
         disk.freeBytes = 0;
@@ -509,7 +509,7 @@ describe('the watch history on disk', () => {
       for (const { error } of sinks) expect(error?.code).to.equal('KV_COMPACTED');
     });
 
-    itAtFullSize(
+    itWithAllCases(
       'reports the gap after 30 s, and sooner to a watcher that prefers a reset',
       async () => {
         const cache = Object.assign(new RecordingSink(), { prefersReset: true });

@@ -27,7 +27,7 @@ import { bytes, text } from '../shard/support/command-texts.js';
 import { carryOf, pinAt, sayOfPin } from '../shard/support/pinning.js';
 import { Replica, WholeShard } from '../shard/support/replica.js';
 import { ServedShard } from '../shard/support/served-shard.js';
-import { cases, itAtFullSize } from '../support/cases.js';
+import { cases, itWithAllCases } from '../support/cases.js';
 import type { RedisClient } from '../support/redis-client.js';
 
 describe('the events of an expanded string', function () {
@@ -261,7 +261,7 @@ describe('the events of an expanded string', function () {
       }
     });
 
-  itAtFullSize(
+  itWithAllCases(
     'D435: cost a few bytes for a SETBIT, and one read for a watcher that is 400 behind',
     async () => {
       const after = served.shard.history.lastIndex;
@@ -277,7 +277,7 @@ describe('the events of an expanded string', function () {
     },
   );
 
-  itAtFullSize(
+  itWithAllCases(
     'D435: keep their values across a commit that sets bits in hundreds of chunks',
     async () => {
       const bits = Array.from({ length: 900 }, (_, n) => `SETBIT k ${8 * 4000 * n + 1} 1`);
@@ -293,7 +293,7 @@ describe('the events of an expanded string', function () {
     expect((await machine.engine.getMany([key]))[0]?.length).to.be.below(metadataBytes + 32);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'D435: are reported as lost before a change that is too large for a delta',
     async () => {
       const large = `SETRANGE k 0 ${'v'.repeat(3 * MiB)}`;
@@ -328,7 +328,7 @@ describe('the events of an expanded string', function () {
   });
 
   for (const removal of ['DEL k', 'SET k short', 'RENAME k {k}2'])
-    itAtFullSize(
+    itWithAllCases(
       `D436: of a string over 4 MiB keep their values briefly after ${removal}`,
       async () => {
         const commands = [`SETRANGE k ${4 * MiB} x`, 'SETRANGE k 0 two', removal];
@@ -345,7 +345,7 @@ describe('the events of an expanded string', function () {
     expect(await watchLate(commands, collectChunks)).to.deep.equal(['lost', true]);
   });
 
-  itAtFullSize('include final values of at most 4 MiB in one log entry', async () => {
+  itWithAllCases('include final values of at most 4 MiB in one log entry', async () => {
     const keys = [1, 2, 3, 4, 5, 6].map((n) => `{k}${n}`);
     for (const key of keys) await client.ask(`SETBIT ${key} ${8 * MiB - 1} 1`);
     const { history } = served.shard;

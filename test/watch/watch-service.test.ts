@@ -5,7 +5,7 @@ import { getDatabaseSlot } from '../../src/slots/databases.js';
 import { slotOf, toSlotOrPin } from '../../src/slots/slot.js';
 import { encodeWatchReply } from '../../src/watch/key-events.js';
 import { keyWatchersMax } from '../../src/watch/watch-service.js';
-import { itAtFullSize } from '../support/cases.js';
+import { itWithAllCases } from '../support/cases.js';
 import { FakeCluster, migrate, type FakeShard, type RecordingSink } from './fake-shards.js';
 
 const bytes = (text: string): Buffer => Buffer.from(text);
@@ -322,7 +322,7 @@ for (const [node, place] of [
         expect((await open({ key: bytes('k'), resumeToken })).events).to.have.length(count);
     });
 
-    itAtFullSize(
+    itWithAllCases(
       'W4: a stalled watcher gets no reply and delays nobody, and then catches up',
       async () => {
         const [stalled, other] = [await open(), await open()];
@@ -413,7 +413,7 @@ describe('the watches of a node', () => {
     expect(encoded[0]).not.to.equal(undefined);
   });
 
-  itAtFullSize('are limited to 10,000', async () => {
+  itWithAllCases('are limited to 10,000', async () => {
     const sinks = Array.from({ length: keyWatchersMax }, (_, n) =>
       cluster.open(3, { key: bytes(`k${n}/`) }),
     );

@@ -15,7 +15,7 @@ import { toSlotOrPin } from '../../../src/slots/slot.js';
 import { after, apply, directoryOf } from '../../meta/clusters.js';
 import { command, first, migrating, pinning } from '../../meta/random-commands.js';
 import { Follower, Source } from './topology-stage.js';
-import { cases, isFullSize } from '../../support/cases.js';
+import { cases, hasAllCases } from '../../support/cases.js';
 
 const moving = fc
   .tuple(fc.integer({ min: 1, max: 4 }), fc.nat(99))
@@ -141,7 +141,7 @@ describe('deltas between random versions of the cluster topology', () => {
     const seen = new Set<string>();
     const property = fc.asyncProperty(first, events, (init, history) => play(init, history, seen));
     await fc.assert(property, { numRuns: cases(20) });
-    if (!isFullSize) return;
+    if (!hasAllCases) return;
     // The coverage check uses a fixed seed, so that it cannot be flaky.
     seen.clear();
     await fc.assert(property, { numRuns: 30, seed: 1 });

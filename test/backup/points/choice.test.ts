@@ -5,7 +5,7 @@ import { parseLogFileName, pointPath } from '../../../src/backup/points/point-fi
 import { readCatalog, surveyPoints } from '../../../src/backup/points/survey.js';
 import { withChosenState, type StateRequest } from '../../../src/cli/backup/choose-state.js';
 import { Unhealthy, UsageError } from '../../../src/runtime/command-errors.js';
-import { cases, isFullSize } from '../../support/cases.js';
+import { cases, hasAllCases } from '../../support/cases.js';
 import { MemoryStore } from '../support/memory-store.js';
 import { PointModel, readContent, type Content } from './point-model.js';
 
@@ -278,6 +278,6 @@ describe('choosing a restore point', () => {
         }
     });
     await fc.assert(property, { numRuns: cases(40) });
-    if (isFullSize) expect(Math.min(outcomes.read, outcomes.refused)).to.be.above(5);
+    if (hasAllCases) expect(Math.min(outcomes.read, outcomes.refused)).to.be.above(5);
   }).timeout(600_000);
 });

@@ -12,7 +12,7 @@ import { RunWriter, type SlotRecords } from '../../../src/backup/points/sorted-r
 import { surveyPoints } from '../../../src/backup/points/survey.js';
 import { UsageError } from '../../../src/runtime/command-errors.js';
 import { slotCount } from '../../../src/slots/slot.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import { createStringRecord, encodeRecords } from '../support/fake-cut.js';
 import { MemoryStore } from '../support/memory-store.js';
 import { PointModel } from './point-model.js';
@@ -83,7 +83,7 @@ describe('the files of restore points', () => {
       await rejects(new RunWriter(store, 2).writeRun(parts), /out of order/);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'stores a change of every slot compactly, and lists the point without its slot states',
     async () => {
       const slots = Array.from({ length: slotCount }, (_, slot) => {

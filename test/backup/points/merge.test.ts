@@ -11,7 +11,7 @@ import type { MergeOptions } from '../../../src/backup/points/merge-changes.js';
 import { Scratch, withScratch } from '../../../src/backup/points/scratch.js';
 import { verifyBackup } from '../../../src/backup/verify.js';
 import { MiB } from '../../../src/runtime/bytes.js';
-import { cases, itAtFullSize } from '../../support/cases.js';
+import { cases, itWithAllCases } from '../../support/cases.js';
 import { PointModel, readContent, type Content } from './point-model.js';
 
 function readPoint(
@@ -105,7 +105,7 @@ describe('merging restore points', () => {
     );
   });
 
-  itAtFullSize('reuses its temporary space during hundreds of points', async () => {
+  itWithAllCases('reuses its temporary space during hundreds of points', async () => {
     const model = new PointModel();
     const base = await model.backup();
     for (let n = 0; n < 300; n++) await model.put(`k${n % 7}`, String(n)).point();

@@ -6,7 +6,7 @@ import { pointPath } from '../../../src/backup/points/point-file.js';
 import { runScheduleLoops } from '../../../src/backup/schedule-loops.js';
 import { UsageError } from '../../../src/runtime/command-errors.js';
 import { SimRandom } from '../../sim/random.js';
-import { cases, itAtFullSize } from '../../support/cases.js';
+import { cases, itWithAllCases } from '../../support/cases.js';
 import { backupIntervalMs, RecordingSite, type Runner } from './recording-site.js';
 
 describe('a backup schedule with restore points', function () {
@@ -155,7 +155,7 @@ describe('a backup schedule with restore points', function () {
       expect(await site.verifyPoints()).to.eql([3, 4, 5]);
     });
 
-  itAtFullSize('recovers from a kill at every write to the repository', async () => {
+  itWithAllCases('recovers from a kill at every write to the repository', async () => {
     let survivedWrites = 0;
     for (let wasKilled = true; wasKilled; survivedWrites++) {
       site = new RecordingSite();

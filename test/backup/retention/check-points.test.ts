@@ -7,7 +7,7 @@ import { crossCheck } from '../../../src/backup/retention/cross-check.js';
 import { findPointDamage } from '../../../src/backup/retention/point-health.js';
 import { verifyPoints, type VerifiedPoints } from '../../../src/backup/retention/verify-points.js';
 import { scrubPeriodMs, scrubRepository } from '../../../src/backup/scrub.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import { PointSite } from './point-site.js';
 
 const { signal } = new AbortController();
@@ -154,7 +154,7 @@ describe('checking restore points', function () {
     expect(await findPointDamage(repository)).to.equal(undefined);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'D715: finds a single missed write of any kind when it compares all slots',
     async () => {
       for (const write of [

@@ -7,7 +7,7 @@ import { manifestPath } from '../../../src/backup/repository.js';
 import { findPointDamage } from '../../../src/backup/retention/point-health.js';
 import { dayMs } from '../../../src/backup/retention/policy.js';
 import { verifyPoints } from '../../../src/backup/retention/verify-points.js';
-import { cases, itAtFullSize } from '../../support/cases.js';
+import { cases, itWithAllCases } from '../../support/cases.js';
 import { MemoryStore } from '../support/memory-store.js';
 import { PointSite } from './point-site.js';
 
@@ -48,7 +48,7 @@ describe('pruning restore points', function () {
     expect(await site.restoreAll()).to.deep.equal(range(4, 9));
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'D711: leaves no damage if it is killed before any deletion, and finishes when repeated',
     async () => {
       site.intervalMs = dayMs;

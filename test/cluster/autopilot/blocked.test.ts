@@ -3,7 +3,7 @@ import { GiB, ModelCluster } from '../../../scripts/bench/autopilot/model-cluste
 import { listBlockedRepairs } from '../../../src/cluster/blocked-repairs.js';
 import { autopilotModes } from '../../../src/config/autopilot.js';
 import { slotCount } from '../../../src/slots/slot.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import { countReplicas, describeNext, hourMs, listWarnings, minuteMs } from './models.js';
 
 const disk = { diskBytes: 100 * GiB };
@@ -40,7 +40,7 @@ describe('D585: data that compresses well', () => {
     expect(countReplicas(cluster)).to.deep.equal([3, 3, 3]);
   });
 
-  itAtFullSize('is split, merged and moved off a filling disk', () => {
+  itWithAllCases('is split, merged and moved off a filling disk', () => {
     const cluster = createCluster(1, 400, { shardMibMax: 128 * 1024 });
     cluster.settle();
     expect(countReplicas(cluster)).to.deep.equal([4]);
@@ -116,7 +116,7 @@ describe('D586: a wait that only an operator can end', () => {
       .and.not.include(1);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'is only shown in the plan for a merge that lacks room, because small shards do no harm',
     () => {
       const cluster = createCluster(1, 400, { shardMibMax: 128 * 1024 });
@@ -134,7 +134,7 @@ describe('D586: a wait that only an operator can end', () => {
     },
   );
 
-  itAtFullSize(
+  itWithAllCases(
     'is reported for a split after spreadAfterMs, although the plan shows another wait',
     () => {
       const cluster = createCluster(1, 100, { replicas: 3 });
@@ -171,7 +171,7 @@ describe('D586: a wait that only an operator can end', () => {
     expect(listWarnings(createCluster(1, 10, { ...settings, ...off }))).to.deep.equal([]);
   });
 
-  itAtFullSize('is reported for migrations that may not start, or are paused', () => {
+  itWithAllCases('is reported for migrations that may not start, or are paused', () => {
     const cluster = createCluster(1, 10, { migrationsMax: 0 });
     expect(listWarnings(cluster), 'the wait for a stable node ends by itself').to.deep.equal([]);
     cluster.settle();

@@ -5,7 +5,7 @@ import { GiB, ModelCluster } from '../../../scripts/bench/autopilot/model-cluste
 import { listLargeSlotProblems } from '../../../src/cluster/autopilot/size-rules.js';
 import { slotCount } from '../../../src/slots/slot.js';
 import { TopologyCheck } from '../../meta/topology-check.js';
-import { cases, itAtFullSize } from '../../support/cases.js';
+import { cases, itWithAllCases } from '../../support/cases.js';
 import { listWarnings } from './models.js';
 
 const hosts = fc.record({
@@ -80,7 +80,7 @@ describe('the autopilot as a whole', function () {
     fc.assert(property, { numRuns: cases(50, 1) });
   });
 
-  itAtFullSize('grows, shrinks and outlives a zone without a command', () => {
+  itWithAllCases('grows, shrinks and outlives a zone without a command', () => {
     const phases = [...simulateLifeCycle(12)];
     expect(phases.map(({ shards }) => shards)).to.deep.equal([8, 32, 24, 24, 24]);
     expect(phases.map(({ groupsAtRisk }) => groupsAtRisk)).to.deep.equal([0, 0, 0, 25, 0]);

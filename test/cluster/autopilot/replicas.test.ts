@@ -3,7 +3,7 @@ import { GiB, ModelCluster } from '../../../scripts/bench/autopilot/model-cluste
 import { decodeTopology, diffTopologyRecords } from '../../../src/meta/topology/storage-format.js';
 import { emptyTopology } from '../../../src/meta/topology/topology.js';
 import { slotCount } from '../../../src/slots/slot.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import {
   countReplicas,
   createModel,
@@ -109,7 +109,7 @@ describe('the setting replicas', () => {
   });
 
   for (const fault of ['is lost', 'runs full'])
-    itAtFullSize(`replaces a second replica whose node ${fault} before it votes`, () => {
+    itWithAllCases(`replaces a second replica whose node ${fault} before it votes`, () => {
       const cluster = createModel('a', { replicas: 3 }, 1);
       cluster.slotBytes.fill(GiB / slotCount);
       for (const node of inZones('bcb')) cluster.addNode(node);

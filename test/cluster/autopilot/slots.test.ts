@@ -8,7 +8,7 @@ import { planNextAction } from '../../../src/cluster/autopilot/plan.js';
 import { createStandbyRecord } from '../../../src/meta/topology/standby.js';
 import { getDatabaseSlot } from '../../../src/slots/databases.js';
 import { slotCount } from '../../../src/slots/slot.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import {
   countReplicas,
   createModel,
@@ -66,7 +66,7 @@ describe('automatic splits and merges', () => {
     );
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'keeps one shard on three nodes, and splits only if a new node would hold no replica',
     () => {
       const cluster = createModel('abc', {}, 1);
@@ -83,7 +83,7 @@ describe('automatic splits and merges', () => {
     },
   );
 
-  itAtFullSize(
+  itWithAllCases(
     'gives instances that are added later a shard each to lead, as a bootstrap with auto does',
     () => {
       const listInstances = (instance: number): ModelNode[] =>
@@ -111,7 +111,7 @@ describe('automatic splits and merges', () => {
     expect(countReplicas(cluster)).to.deep.equal([1, 1, 1, 1, 4, 4]);
   });
 
-  itAtFullSize('keeps one shard while a single node grows to three', () => {
+  itWithAllCases('keeps one shard while a single node grows to three', () => {
     const cluster = createSingleShard(1, { replicas: 3 });
     for (const node of inZones('bc')) {
       cluster.addNode(node);
@@ -120,7 +120,7 @@ describe('automatic splits and merges', () => {
     expect(countReplicas(cluster)).to.deep.equal([1, 1, 1]);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'does not split for a node without disk space, or for one that waits for the balancer',
     () => {
       const full = createModel('abc', {}, 1);
@@ -140,7 +140,7 @@ describe('automatic splits and merges', () => {
     expect(cluster.actions).to.deep.equal([]);
   });
 
-  itAtFullSize('moves the other slots away from a huge one, and then names it', () => {
+  itWithAllCases('moves the other slots away from a huge one, and then names it', () => {
     const cluster = createSingleShard(3);
     cluster.slotBytes[getDatabaseSlot(1)] = 20 * GiB;
     cluster.settle();
@@ -150,14 +150,14 @@ describe('automatic splits and merges', () => {
     ]);
   });
 
-  itAtFullSize('separates two large slots, even if small ones come first', () => {
+  itWithAllCases('separates two large slots, even if small ones come first', () => {
     const cluster = createSingleShard(0.1);
     cluster.slotBytes.fill(5 * GiB, 0, 2);
     cluster.settle();
     expect(listGib(cluster)).to.deep.equal([5, 5]);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'waits an hour after a failed split, and then reuses the shard that it left behind',
     () => {
       const cluster = createSingleShard(10);
@@ -172,7 +172,7 @@ describe('automatic splits and merges', () => {
     },
   );
 
-  itAtFullSize('does not split onto disks without room', () => {
+  itWithAllCases('does not split onto disks without room', () => {
     const cluster = createSingleShard(10);
     cluster.nodes.set(1, { diskBytes: 20 * GiB });
     cluster.settle();
@@ -181,7 +181,7 @@ describe('automatic splits and merges', () => {
     );
   });
 
-  itAtFullSize('waits instead of splitting into fewer zones', () => {
+  itWithAllCases('waits instead of splitting into fewer zones', () => {
     const cluster = createModel('aabbc');
     cluster.slotBytes.fill((80 * GiB) / slotCount);
     cluster.nodes.set(5, { diskBytes: 82 * GiB });
@@ -189,7 +189,7 @@ describe('automatic splits and merges', () => {
     expect(cluster.topology.shards).to.have.length(8);
   });
 
-  itAtFullSize('keeps the parts of a single replica on its host until it can be copied', () => {
+  itWithAllCases('keeps the parts of a single replica on its host until it can be copied', () => {
     const cluster = createSingleShard(20, { replicas: 3 });
     cluster.addNode({});
     cluster.settle();
@@ -212,7 +212,7 @@ describe('automatic splits and merges', () => {
     expect(cluster.topology.shards).to.have.length(11);
   });
 
-  itAtFullSize('does not act on figures from before a migration, or during a restore', () => {
+  itWithAllCases('does not act on figures from before a migration, or during a restore', () => {
     const cluster = createSingleShard(10);
     const stale = cluster.measure();
     cluster.settle();

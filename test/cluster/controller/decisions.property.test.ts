@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { cases, isFullSize } from '../../support/cases.js';
+import { cases, hasAllCases } from '../../support/cases.js';
 import {
   DecisionWorld,
   delayMax,
@@ -179,7 +179,7 @@ describe("the metadata leader's decisions in a simulated cluster", function () {
       world.expectWhole();
     });
     fc.assert(played, { numRuns: examples.length + cases(40, 1), examples });
-    if (!isFullSize) return;
+    if (!hasAllCases) return;
     // Resets the counts, which must come from a deterministic run.
     happened.clear();
     fc.assert(played, { numRuns: 40, seed: 1 });

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { monitorsMax } from '../../../src/resp/clients/monitors.js';
 import { rightsOf, TestControl, tokenOf } from '../../auth/sample-permissions.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import { closedByServer, type RedisClient } from '../../support/redis-client.js';
 import { logIn } from '../support/admin-port.js';
 import { ShardRedis } from '../support/shard-redis.js';
@@ -85,7 +85,7 @@ describe('MONITOR', () => {
     await redis.served.until('the disconnect', () => redis.listener.connections === 1);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'disconnects a monitor that never reads, and keeps serving the others',
     async function () {
       this.timeout(60_000);

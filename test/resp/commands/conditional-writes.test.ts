@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { MiB } from '../../../src/runtime/bytes.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import { ShardRedis } from '../support/shard-redis.js';
 import { expectReplies } from '../support/expect-replies.js';
 import { expectSameReplies } from '../support/random-commands.js';
@@ -55,7 +55,7 @@ describe('conditional writes of Redis strings', () => {
       ['DELEX large IFDEQ 8e7bfb82d82f4ebd', 1],
     ]));
 
-  itAtFullSize('compare a string that is stored in chunks', async function () {
+  itWithAllCases('compare a string that is stored in chunks', async function () {
     this.timeout(60_000);
     const redis = await ShardRedis.open(
       {},

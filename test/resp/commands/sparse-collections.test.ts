@@ -3,7 +3,7 @@ import { encodeReply } from '../../../src/resp/protocol/reply.js';
 import { Call } from '../../../src/shard/base/call.js';
 import { ServedShard } from '../../shard/support/served-shard.js';
 import { keyOn, World } from '../../shard/transactions/world.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import { parse, type RedisValue } from '../../support/redis-client.js';
 import { WorldRedis } from '../support/world-redis.js';
 import { buildTestJob } from '../support/test-job.js';
@@ -89,7 +89,7 @@ describe('a collection with one record per element', function () {
     expect(await findLayout()).to.not.equal(original);
   });
 
-  itAtFullSize('is rewritten by a transaction that another shard coordinates', async () => {
+  itWithAllCases('is rewritten by a transaction that another shard coordinates', async () => {
     const world = await World.start();
     try {
       const [redis, key] = [new WorldRedis(world), keyOn(2)];

@@ -9,7 +9,7 @@ import { reservationMsMax } from '../../../src/resp/connection/buffers/flow-cont
 import { RespListener } from '../../../src/resp/connection/resp-listener.js';
 import { AdmissionQueue, tickCostMax } from '../../../src/router/admission/admission-queue.js';
 import { waitUntil } from '../../api/client-port.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import { HeldTicks, ManualClock } from '../../support/manual-clock.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { createTestContext } from '../support/command-context.js';
@@ -97,7 +97,7 @@ describe('the memory budget of Redis connections', () => {
     expect((await Promise.all(replies)).flat()).to.deep.equal(times(1200, () => 'OK'));
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'D250: answers a pipeline that its client writes and half-closes before it reads',
     async () => {
       await listen(256 * MiB, MiB);
@@ -136,21 +136,24 @@ describe('the memory budget of Redis connections', () => {
     transactions: ['MULTI', ...times(8, () => `SET k ${value}`), 'EXEC'],
   };
   for (const [what, commands] of Object.entries(bursts))
-    itAtFullSize(`D251: serves a burst of ${what} that exceeds it, without an error`, async () => {
-      await listen(20 * MiB);
-      const bursting = times(32, connect);
-      await Promise.all(bursting.map((each) => each.ask('GET missing')));
-      hold(() => true);
-      const replies = Promise.all(bursting.map((each) => each.askAll(commands)));
-      await passTurns();
-      expect(await connect().ask('PING')).to.equal('PONG');
-      release();
-      expect((await replies).flat().filter((reply) => String(reply).startsWith('-'))).to.deep.equal(
-        [],
-      );
-      expect(peakBytes).to.be.within(MiB, 20 * MiB);
-      expect(evictions).to.deep.equal([]);
-    });
+    itWithAllCases(
+      `D251: serves a burst of ${what} that exceeds it, without an error`,
+      async () => {
+        await listen(20 * MiB);
+        const bursting = times(32, connect);
+        await Promise.all(bursting.map((each) => each.ask('GET missing')));
+        hold(() => true);
+        const replies = Promise.all(bursting.map((each) => each.askAll(commands)));
+        await passTurns();
+        expect(await connect().ask('PING')).to.equal('PONG');
+        release();
+        expect(
+          (await replies).flat().filter((reply) => String(reply).startsWith('-')),
+        ).to.deep.equal([]);
+        expect(peakBytes).to.be.within(MiB, 20 * MiB);
+        expect(evictions).to.deep.equal([]);
+      },
+    );
 
   it('D251: stops the commands of clients that never read, and serves others', async () => {
     await listen(64 * MiB);

@@ -7,7 +7,7 @@ import {
   type RespListenerOptions,
 } from '../../../src/resp/connection/resp-listener.js';
 import { toSlotOrPin } from '../../../src/slots/slot.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { waitUntil } from '../../api/client-port.js';
 import { createTestContext } from '../support/command-context.js';
@@ -163,14 +163,17 @@ describe('a Redis connection', () => {
     expect(store.begun).to.be.below(10);
   });
 
-  itAtFullSize('accepts a pipeline of any length, but limits the commands in flight', async () => {
-    const commands = Array.from({ length: 5000 }, (_, n) => `SET k${n} ${n}`);
-    const replies = await client.askAll(commands);
-    expect(new Set(replies)).to.deep.equal(new Set(['OK']));
-    expect(store.runningMost).to.equal(limits.keysInFlightMax);
-  });
+  itWithAllCases(
+    'accepts a pipeline of any length, but limits the commands in flight',
+    async () => {
+      const commands = Array.from({ length: 5000 }, (_, n) => `SET k${n} ${n}`);
+      const replies = await client.askAll(commands);
+      expect(new Set(replies)).to.deep.equal(new Set(['OK']));
+      expect(store.runningMost).to.equal(limits.keysInFlightMax);
+    },
+  );
 
-  itAtFullSize('applies backpressure when its client does not read replies', async () => {
+  itWithAllCases('applies backpressure when its client does not read replies', async () => {
     store.values.set('k', 'v'.repeat(valueBytes));
     client.socket.pause();
     void client.askAll(Array.from({ length: 50_000 }, () => 'GET k'));

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { findDatabase, getDatabaseSlot, numberedDatabases } from '../../../src/slots/databases.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import type { RedisClient, RedisValue } from '../../support/redis-client.js';
 import { ShardRedis } from '../support/shard-redis.js';
 
@@ -113,7 +113,7 @@ describe('numbered Redis databases', () => {
     expect(await last('COPY a b DB 1, MULTI, SELECT 1, GET b, EXEC')).to.deep.equal(['OK', '1']);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'are scanned and flushed separately, also where database 0 shares their slot',
     async () => {
       const neighbours = ['a{redis.db1}', '~{redis.db1}'];

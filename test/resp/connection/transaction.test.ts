@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { connect } from 'node:net';
 import { text } from 'node:stream/consumers';
 import { Random } from '../../../raft/random.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import { parse, type RedisClient } from '../../support/redis-client.js';
 import { isInstalled, RealRedis } from '../support/real-redis.js';
 import { ShardRedis } from '../support/shard-redis.js';
@@ -74,7 +74,7 @@ describe('a Redis MULTI transaction', () => {
     expect(reply === null ? ['theirs'] : ['mine', 'theirs']).to.deep.equal(elements);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'ignores a repeated WATCH of the same key, and limits the number of watched keys',
     async () => {
       const logged = (): number => redis.served.group.reads.length;

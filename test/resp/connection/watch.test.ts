@@ -9,7 +9,7 @@ import { bytes, put, remove, write } from '../../shard/support/command-texts.js'
 import { pinAt, unpinAt } from '../../shard/support/pinning.js';
 import { Replica } from '../../shard/support/replica.js';
 import { TwoShards } from '../../shard/support/two-shards.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import type { RedisClient, RedisValue } from '../../support/redis-client.js';
 import { ShardRedis } from '../support/shard-redis.js';
 
@@ -142,7 +142,7 @@ describe('the history of deleted keys, which tells WATCH whether a missing key e
     expect([hadValue(restarted, before), hadValue(restarted, after)]).to.deep.equal([true, false]);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'D67: after evicting a deletion, assumes a change for a WATCH from before that deletion, but not for a later WATCH',
     async () => {
       const replica = Replica.fresh();

@@ -9,7 +9,7 @@ import { grant } from '../../shard/support/leases.js';
 import { keyOn, World } from '../../shard/transactions/world.js';
 import type { RedisValue } from '../../support/redis-client.js';
 import { freezeScriptTime, WorldRedis, type CommandText } from '../support/world-redis.js';
-import { cases, itAtFullSize } from '../../support/cases.js';
+import { cases, itWithAllCases } from '../../support/cases.js';
 
 const [a, b, c] = [1, 2, 3].map((shard) => keyOn(shard)) as [string, string, string];
 const numbers = (length: number): number[] => Array.from({ length }, (_, n) => n);
@@ -68,14 +68,14 @@ describe('Redis jobs over the keys of three shards', () => {
       expect(ttl).to.be.within(90_000, 98_000);
     });
 
-  itAtFullSize('take more elements to another slot than one log entry holds', async () => {
+  itWithAllCases('take more elements to another slot than one log entry holds', async () => {
     for (const _ of numbers(2)) await redis.run(['RPUSH', b, ...numbers(5001)]);
     expect(await redis.run(`SET ${c} 1`, `RENAME ${b} ${a}`)).to.deep.equal(['OK', 'OK']);
     const replies = await redis.run(`GET ${c}`, `EXISTS ${b}`, `LLEN ${a}`);
     expect(replies).to.deep.equal(['1', 0, 10_002]);
   });
 
-  itAtFullSize('count and delete keys of every type without reading their values', async () => {
+  itWithAllCases('count and delete keys of every type without reading their values', async () => {
     const strings = numbers(42).map((n) => `large${n}`);
     for (const key of strings) await redis.run(['SET', key, 'x'.repeat(1e6)]);
     await redis.run(`HSET ${a} f v`, ['ZADD', b, ...pairs(300)], `XADD ${c} 1-1 f v`);
@@ -98,7 +98,7 @@ describe('Redis jobs over the keys of three shards', () => {
     expect(await redis.run(`EXISTS ${a} ${b}`)).to.deep.equal([1]);
   });
 
-  itAtFullSize('fetch many elements of a remote collection in few calls', async () => {
+  itWithAllCases('fetch many elements of a remote collection in few calls', async () => {
     const expectFewReads = async (command: CommandText, reply: RedisValue): Promise<void> => {
       const [actual, reads] = await countReads(command);
       expect(actual, String(command[0])).to.deep.equal(reply);

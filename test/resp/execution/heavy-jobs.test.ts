@@ -3,7 +3,7 @@ import { jobBudget } from '../../../src/config/job-budget.js';
 import { transactionCounts } from '../../../src/observe/transaction-counts.js';
 import { Call } from '../../../src/shard/base/call.js';
 import { rpc } from '../../../src/wire/rpc.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import { RedisClient, type RedisValue } from '../../support/redis-client.js';
 import {
   breakConnection,
@@ -103,7 +103,7 @@ describe('a heavy Redis job', () => {
     expect(pauses).to.equal(3);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'is aborted by a change of a watched key, and otherwise returns all its replies',
     async () => {
       const transaction = ['MULTI', ...repeat(5001, (n) => `INCR {a}${n % 10}`), 'EXEC'];
@@ -118,21 +118,24 @@ describe('a heavy Redis job', () => {
     },
   );
 
-  itAtFullSize('needs no round for one large value, or to read many keys of one slot', async () => {
-    expect(await evaluate("return redis.call('set', '{a}0', string.rep('x', 2^20))")).to.equal(
-      'OK',
-    );
-    expect(await client.askAll(['EXPIRE {a}0 100', 'SET {a}2499 x'])).to.deep.equal([1, 'OK']);
-    const replies = await client.askAll([
-      'MULTI',
-      ...repeat(2500, (n) => `STRLEN {a}${n}`),
-      'EXEC',
-    ]);
-    expect(replies.at(-1)).to.deep.equal([1_048_576, ...new Array<number>(2498).fill(0), 1]);
-    expect(countRoundJobs()).to.equal(0);
-  });
+  itWithAllCases(
+    'needs no round for one large value, or to read many keys of one slot',
+    async () => {
+      expect(await evaluate("return redis.call('set', '{a}0', string.rep('x', 2^20))")).to.equal(
+        'OK',
+      );
+      expect(await client.askAll(['EXPIRE {a}0 100', 'SET {a}2499 x'])).to.deep.equal([1, 'OK']);
+      const replies = await client.askAll([
+        'MULTI',
+        ...repeat(2500, (n) => `STRLEN {a}${n}`),
+        'EXEC',
+      ]);
+      expect(replies.at(-1)).to.deep.equal([1_048_576, ...new Array<number>(2498).fill(0), 1]);
+      expect(countRoundJobs()).to.equal(0);
+    },
+  );
 
-  itAtFullSize(
+  itWithAllCases(
     'leaves its executor before it has computed a large result that no later command can delete',
     async () => {
       for (let from = 0; from < 2100; from += 300) {

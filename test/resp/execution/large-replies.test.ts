@@ -13,7 +13,7 @@ import { Call } from '../../../src/shard/base/call.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { waitUntil } from '../../api/client-port.js';
 import { ServedShard } from '../../shard/support/served-shard.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import { ManualClock } from '../../support/manual-clock.js';
 import { RedisClient, type RedisValue } from '../../support/redis-client.js';
 import { openForwardingRedis } from '../support/forwarding-redis.js';
@@ -121,7 +121,7 @@ for (const entry of ['the leader', 'a follower'])
       expect(await client.ask('GET runs')).to.equal('1');
     });
 
-    itAtFullSize('D480: waits if a script has generated it', async () => {
+    itWithAllCases('D480: waits if a script has generated it', async () => {
       const script = `return string.rep('x', ${2 * MiB})`;
       expect(measure(await askWhileFull('EVAL', script, '1', 'list'))).to.equal(2 * MiB);
     });
@@ -138,7 +138,7 @@ for (const entry of ['the leader', 'a follower'])
       expect(measure(await popped)).to.equal('{list}2'.length + listBytes);
     });
 
-    itAtFullSize('reaches each of many clients, although the memory holds only one', async () => {
+    itWithAllCases('reaches each of many clients, although the memory holds only one', async () => {
       const commands = ['LRANGE list 0 -1', 'GETEX string PERSIST'];
       const sent = [...commands, ...commands, ...commands];
       const replies = await Promise.all(sent.map((command) => ports[0].client().ask(command)));
@@ -181,7 +181,7 @@ for (const entry of ['the leader', 'a follower'])
       expect(measure(await askWhileFull('EVAL', script, '0'))).to.equal(2 * MiB);
     });
 
-    itAtFullSize(
+    itWithAllCases(
       'D480: waits for an unread reply, whose client is disconnected if it stalls',
       async () => {
         // The reply must exceed what the kernel buffers.

@@ -7,7 +7,7 @@ import { bytes, put, write } from '../../shard/support/command-texts.js';
 import { keyOn, World } from '../../shard/transactions/world.js';
 import type { RedisValue } from '../../support/redis-client.js';
 import { freezeScriptTime, WorldRedis } from '../support/world-redis.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 
 const [a, b, c] = [1, 2, 3].map((shard) => keyOn(shard)) as [string, string, string];
 const numbers = (length: number): number[] => Array.from({ length }, (_, n) => n);
@@ -80,7 +80,7 @@ describe('jobs that list or visit many keys of three shards', function () {
       expect(await evaluate(`return redis.pcall(${call})`), call).to.match(/^-NOPERM/);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'D186: fetch predictable keys together, and keep nothing of the reconnaissance run',
     async () => {
       world.hasLocalReplicas = false;
@@ -146,7 +146,7 @@ describe('jobs that list or visit many keys of three shards', function () {
     [6, false],
     [6, true],
   ] as const)
-    itAtFullSize(
+    itWithAllCases(
       `D186: are not failed by wrong predictions, and gain no room from right ones, at level ${level}${hasLocalReplicas ? ' with local reads' : ''}`,
       async () => {
         Object.assign(world, { level, hasLocalReplicas });

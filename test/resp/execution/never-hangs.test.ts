@@ -12,7 +12,7 @@ import { pinAt, unpinAt } from '../../shard/support/pinning.js';
 import { ServedShard } from '../../shard/support/served-shard.js';
 import { emptyStepArgs } from '../../shard/support/step-args.js';
 import { reportOf } from '../../shard/support/two-shards.js';
-import { cases, itAtFullSize } from '../../support/cases.js';
+import { cases, itWithAllCases } from '../../support/cases.js';
 import { buildTestJob } from '../support/test-job.js';
 
 const keys = ['{t}a', '{t}b', '{t}c'];
@@ -218,7 +218,7 @@ describe('Redis clients in a blocking pop', () => {
     expect(reply?.kind === 'array' && textOf(reply.items[1])).to.equal('x');
   });
 
-  itAtFullSize('are all served by one command that pushes enough elements', async () => {
+  itWithAllCases('are all served by one command that pushes enough elements', async () => {
     const { shard } = ServedShard.leading();
     // The clients use more keys than one batch reads.
     const clients = Array.from({ length: 1000 }, (_, n) =>

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { FieldsDueError } from '../../../src/shard/values/field-expiry/expire-fields.js';
 import { keyOn, World } from '../../shard/transactions/world.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import { WorldRedis } from '../support/world-redis.js';
 
 const [a, b, c] = [keyOn(1), keyOn(2), keyOn(3)];
@@ -27,7 +27,7 @@ describe('hash fields that expire in rounds over three shards', () => {
     expect(await redis.run(`DEL ${a} ${b}`)).to.deep.equal([0]);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'keep their expiries in another shard and database, where a new leader sweeps them',
     async () => {
       const expiresAtMs = world.clock.wallMs() + 3000;

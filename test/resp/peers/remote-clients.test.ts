@@ -6,7 +6,7 @@ import { queuedBytesMax } from '../../../src/resp/peers/remote-redirects.js';
 import { checkIntervalMs } from '../../../src/resp/peers/subscription-replicator.js';
 import { Tracker, type ChangeSink } from '../../../src/resp/tracking/tracker.js';
 import { TestControl } from '../../auth/sample-permissions.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import { closedByServer, type RedisClient } from '../../support/redis-client.js';
 import { logIn, users } from '../support/admin-port.js';
 import { PeerNetwork } from '../support/peer-network.js';
@@ -96,7 +96,7 @@ describe('CLIENT on the plain port of several nodes', () => {
     expect(await b.client.ask(`CLIENT KILL ID ${a.id}`)).to.equal(0);
   });
 
-  itAtFullSize('lists more connections than fit in one call', async () => {
+  itWithAllCases('lists more connections than fit in one call', async () => {
     for (let n = 0; n <= pageLinesMax; n++) await network.client(2).ask('HELLO 2');
     const text = String(await (await connect(1, 'a')).client.ask('CLIENT LIST'));
     const ids = text.match(/^id=\d+/gm) ?? [];

@@ -9,7 +9,7 @@ import {
 import { LoadedScripts, loadedScriptsLimits } from '../../../src/resp/scripts/loaded-scripts.js';
 import { sha1hex } from '../../../src/resp/scripts/lua-library.js';
 import { clearScriptCache } from '../../../src/resp/scripts/script-cache.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import type { RedisValue } from '../../support/redis-client.js';
 import { PeerNetwork } from '../support/peer-network.js';
 
@@ -111,7 +111,7 @@ describe('the scripts of the plain port', () => {
     expect(await ask(4, `EVALSHA ${hash} 1 key`)).to.equal(7);
   });
 
-  itAtFullSize('survive a rolling restart, in more requests than one', async () => {
+  itWithAllCases('survive a rolling restart, in more requests than one', async () => {
     const sources = Array.from({ length: 1100 }, (_, n) =>
       `--${n}`.padEnd(n < 3 ? 100 * KiB : 200),
     );

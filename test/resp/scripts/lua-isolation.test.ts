@@ -12,7 +12,7 @@ import {
   type LuaScript,
 } from '../../../src/resp/scripts/lua-interpreter.js';
 import { runInWorker, workerThreadsMax } from '../../../src/resp/scripts/lua-workers.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import { createUntimedLua } from '../support/untimed-lua.js';
 
 const noCalls: HostCallHandler = () => Promise.reject(new Error('the script should call nothing'));
@@ -81,7 +81,7 @@ describe('a Lua script that shares the interpreter with other users', () => {
       );
     });
 
-  itAtFullSize(
+  itWithAllCases(
     "starts with the garbage collector running and the previous script's memory freed (D64)",
     () => {
       const hog = `collectgarbage("stop") collectgarbage("setpause", 1e6)
@@ -185,7 +185,7 @@ describe('a Lua script that shares the interpreter with other users', () => {
     expect(await callSlowly(40)).to.include('may use 30000 milliseconds');
   });
 
-  itAtFullSize('continues correctly after it is preempted at any instruction', () => {
+  itWithAllCases('continues correctly after it is preempted at any instruction', () => {
     const source = `local function three(n) return n, n + 1, n + 2 end
       local sum, seen = redis.call("a"), setmetatable({}, {__index = function(_, n) return n % 2 end})
       for n = 1, 3000 do
@@ -215,7 +215,7 @@ describe('a Lua script that shares the interpreter with other users', () => {
     expect(pauses).to.be.above(50);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     "D288: survives another script's abort, and can be cancelled, while all worker threads are taken",
     async () => {
       const releases: ((reply: LuaValue) => void)[] = [];
@@ -243,7 +243,7 @@ describe('a Lua script that shares the interpreter with other users', () => {
     },
   );
 
-  itAtFullSize('passes a large table to a worker thread and back in several steps', async () => {
+  itWithAllCases('passes a large table to a worker thread and back in several steps', async () => {
     const table = new Map(
       Array.from({ length: 10_000 }, (_, n) => [n + 1, new Map([['n', `\xff${n}`]])]),
     );

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import { MemoryRedis } from '../support/memory-redis.js';
 import { isInstalled, RealRedis } from '../support/real-redis.js';
 import { createUntimedLua } from '../support/untimed-lua.js';
@@ -157,12 +157,12 @@ describe('the Lua standard library in Redis scripts', () => {
     expect(await run(new MemoryRedis(), script)).to.equal('$25\r\n1798208384123 1a2ad926c7b\r\n');
   });
 
-  itAtFullSize('encodes 250,000 strings as JSON', () => {
+  itWithAllCases('encodes 250,000 strings as JSON', () => {
     const script = 'local t = {} for at = 1, 250000 do t[at] = "a" end return #cjson.encode(t)';
     expect(createUntimedLua()(script)).to.include({ value: 1_000_001 });
   });
 
-  itAtFullSize("decodes more numbers than Lua's limit on constants per function", () => {
+  itWithAllCases("decodes more numbers than Lua's limit on constants per function", () => {
     const json = JSON.stringify(Array.from({ length: 2 ** 18 + 1 }, (_, at) => at));
     expect(createUntimedLua()('return #cjson.decode(ARGV[1])', json)).to.include({
       value: 262_145,

@@ -3,7 +3,7 @@ import { Redis } from 'ioredis';
 import { bytes } from '../../shard/support/command-texts.js';
 import { pinAt } from '../../shard/support/pinning.js';
 import { slotCount, toSlotOrPin } from '../../../src/slots/slot.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import { isInstalled, RealRedis } from '../support/real-redis.js';
 import { RawConnection } from '../support/raw-connection.js';
 import { ShardRedis } from '../support/shard-redis.js';
@@ -91,7 +91,7 @@ describe('what scripts and transactions can reach', () => {
     }
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'D112: publishes in order, and nothing of a run that is repeated or stopped',
     async () => {
       const [redis, heard] = [connect(1), await subscribe()];

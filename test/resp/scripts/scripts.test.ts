@@ -3,7 +3,7 @@ import { expect } from 'chai';
 import { KvError } from '../../../src/runtime/errors.js';
 import { MemoryRedis } from '../support/memory-redis.js';
 import { isInstalled, RealRedis } from '../support/real-redis.js';
-import { cases, itAtFullSize } from '../../support/cases.js';
+import { cases, itWithAllCases } from '../../support/cases.js';
 
 const keys = ['k', 'z', 'none'];
 
@@ -179,7 +179,7 @@ describe('Redis Lua scripts', () => {
       expect(await ask(redis, 'GET', 'k')).to.equal('$3\r\nold\r\n');
     });
 
-  itAtFullSize(
+  itWithAllCases(
     'block neither the node nor queued scripts, even with an endless pattern match (D65)',
     async () => {
       const redis = new MemoryRedis();
@@ -203,13 +203,13 @@ describe('Redis Lua scripts', () => {
     expect(await run(redis, 'return {ok="a\\r\\n+b"}')).to.equal('+a +b\r\n');
   });
 
-  itAtFullSize('are aborted when their result is too large to copy', async () => {
+  itWithAllCases('are aborted when their result is too large to copy', async () => {
     const script = 'local t = {string.rep("x", 1e6)} for _ = 1, 40 do t = {t, t} end return t';
     const problem: unknown = await run(new MemoryRedis(), script).catch((error: unknown) => error);
     expect(String(problem)).to.include('a value is over the limit of 67108864 bytes');
   });
 
-  itAtFullSize('have a memory limit, and release their memory for the next script', async () => {
+  itWithAllCases('have a memory limit, and release their memory for the next script', async () => {
     const redis = new MemoryRedis();
     const script = 'local text = "x" while true do text = text .. text end';
     const problem: unknown = await run(redis, script).catch((error: unknown) => error);

@@ -7,7 +7,7 @@ import type { RespListenerOptions } from '../../../src/resp/connection/resp-list
 import { Tracker, type ChangeSink } from '../../../src/resp/tracking/tracker.js';
 import { isKeyChange, type KeyChange } from '../../../src/shard/history/shard-event.js';
 import { rightsOf, TestControl, tokenOf } from '../../auth/sample-permissions.js';
-import { cases, itAtFullSize } from '../../support/cases.js';
+import { cases, itWithAllCases } from '../../support/cases.js';
 import { RedisClient, type RedisValue } from '../../support/redis-client.js';
 import { isInstalled, RealRedis } from '../support/real-redis.js';
 import { ShardRedis } from '../support/shard-redis.js';
@@ -312,7 +312,7 @@ describe('client-side caching', () => {
     });
 
     for (const isRedirected of [false, true])
-      itAtFullSize(
+      itWithAllCases(
         `disconnects when ${isRedirected ? 'redirected' : 'its'} invalidations pile up`,
         async () => {
           const redirect = isRedirected ? ` REDIRECT ${String(await writer.ask('CLIENT ID'))}` : '';

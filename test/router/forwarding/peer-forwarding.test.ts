@@ -13,7 +13,7 @@ import { Call } from '../../../src/shard/base/call.js';
 import { CallChannel, type CallHandlers } from '../../../src/transport/call-channel.js';
 import { FrameKind } from '../../../src/transport/frame.js';
 import { rpc } from '../../../src/wire/rpc.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import {
   Stage,
   advanceUntil,
@@ -191,7 +191,7 @@ describe('requests that a node forwards on its peer connection to the leader', (
     expect([served.length, fallenBack.length, deadlines.size]).to.deep.equal([2, 0, 0]);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'are not dropped when the full queue of the connection drops Raft messages',
     async () => {
       const { send, arrived, follower } = await connectNodes({ limits: { queueBytesMax: KiB } });
@@ -262,7 +262,7 @@ describe('requests that a node forwards on its peer connection to the leader', (
     expect(describeAnswers(blocked)).to.deep.equal(['BLPOP']);
   });
 
-  itAtFullSize('start only as fast as their large replies can be sent', async () => {
+  itWithAllCases('start only as fast as their large replies can be sent', async () => {
     const { send, served, follower } = await connectNodes();
     const sent = Array.from({ length: 100 }, () => send('get', { path: rpc.get.path }));
     let [answered, runningMax] = [0, 0];
@@ -278,7 +278,7 @@ describe('requests that a node forwards on its peer connection to the leader', (
     expect(follower.receiver.breaks).to.equal(0);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'D425: run again later if they are large reads and the connection is congested',
     async () => {
       const { send, served, arrived, statuses } = await connectNodes();

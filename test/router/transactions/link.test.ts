@@ -18,7 +18,7 @@ import type { LocalTransactionCalls } from '../../../src/shard/transactions/call
 import { slotOf } from '../../../src/slots/slot.js';
 import { CallChannel, type ChannelSocket } from '../../../src/transport/call-channel.js';
 import { FrameParser } from '../../../src/transport/frame.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import { ManualClock } from '../../support/manual-clock.js';
 
 const shard = groupId(1);
@@ -187,7 +187,7 @@ describe('the link between the shards of a transaction', () => {
     expect(nodes.map(({ frames }) => frames)).to.eql([0, 0, 0, 0]);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'sends the calls of one tick in one frame, and answers past thousands that wait',
     async () => {
       const calls = getNode(2).link.leaderOf(shard);
@@ -216,7 +216,7 @@ describe('the link between the shards of a transaction', () => {
     expect(await settle(calls.status(round))).to.equal('pending');
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'refuses calls while no leader is known, or its connection is congested',
     async () => {
       const calls = getNode(2).link.leaderOf(shard);

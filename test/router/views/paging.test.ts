@@ -10,7 +10,7 @@ import { bytes, put, remove, text, transaction, write } from '../../shard/suppor
 import { pinAt } from '../../shard/support/pinning.js';
 import { lock, store } from '../../shard/support/planted-locks.js';
 import type { ServedShard } from '../../shard/support/served-shard.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import { Reader, TwoNodes } from './two-nodes.js';
 
 const jobs = { prefix: bytes('j') };
@@ -178,7 +178,7 @@ describe('the inserts that a view lists', () => {
     expect(inserts?.keys.map(text)).to.eql(['j', 'j2']);
   });
 
-  itAtFullSize('D552: are unknown after a slot has moved, or if they are too many', async () => {
+  itWithAllCases('D552: are unknown after a slot has moved, or if they are too many', async () => {
     const longKeys = Array.from({ length: 400 }, (_, n) => `j${n}`.padEnd(4000));
     expect(await listDuring(() => migrate('t'))).to.eql({ keys: [], hasGap: true });
     expect(await listDuring(() => create(...longKeys))).to.eql({ keys: [], hasGap: true });

@@ -17,7 +17,7 @@ import { errorOf } from '../../client/support/fake-cluster.js';
 import { bytes, put, remove, write } from '../../shard/support/command-texts.js';
 import { carryOf, pinAt, sayOfPin, unpinAt } from '../../shard/support/pinning.js';
 import { SimRandom } from '../../sim/random.js';
-import { cases, itAtFullSize } from '../../support/cases.js';
+import { cases, itWithAllCases } from '../../support/cases.js';
 import { Reader, TwoNodes } from './two-nodes.js';
 
 const slotOfTag = (tag: string): Slot => slotOf(bytes(tag));
@@ -285,7 +285,7 @@ describe('the client of a range', () => {
     expect(await resume()).to.eql(keys);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'waits behind 64 stalled clients for a second, and not at all with a small tagged range',
     async () => {
       const stalled = Array.from({ length: permitsMax }, () => startStalled());

@@ -7,7 +7,7 @@ import {
   UnknownCommand,
 } from '../../../src/shard/apply/codecs/command-codec.js';
 import { slotOf, toSlotOrPin } from '../../../src/slots/slot.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import { ManualClock } from '../../support/manual-clock.js';
 import { bytes, increment, put, remove, session, write } from '../support/command-texts.js';
 import { birth, create } from '../support/expanded.js';
@@ -108,7 +108,7 @@ describe('a flush of a shard', () => {
     expect(await replica.get('{s}after')).to.include({ revision: 3 });
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'D87: has the same result when it is replayed after a crash at any of its writes',
     async () => {
       let replays = 0;

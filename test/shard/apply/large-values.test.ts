@@ -5,7 +5,7 @@ import { expect } from 'chai';
 import { MemoryEngine } from '../../../storage/index.js';
 import { encodeExpire, encodeWrites } from '../../../src/shard/apply/codecs/command-codec.js';
 import type { WriteResult } from '../../../src/shard/apply/command.js';
-import { cases, itAtFullSize } from '../../support/cases.js';
+import { cases, itWithAllCases } from '../../support/cases.js';
 import { collectGarbage } from '../../support/garbage-collection.js';
 import { entryOf, Replica } from '../support/replica.js';
 import { get, put, remove, session, transaction, write } from '../support/command-texts.js';
@@ -84,7 +84,7 @@ describe('applying writes that overwrite or delete large values', () => {
     expect(results).to.have.nested.property(`[0].results[0].results[${count - 1}].existed`, true);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'reads the old values of many small overwrites in few lookups, which a slow disk serves in parallel',
     async () => {
       const engine = new CountingEngine();

@@ -3,7 +3,7 @@ import fc from 'fast-check';
 import { KeyKind } from '../../../storage/index.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { encodeExpire } from '../../../src/shard/apply/codecs/command-codec.js';
-import { cases, isFullSize } from '../../support/cases.js';
+import { cases, hasAllCases } from '../../support/cases.js';
 import { bytes, text } from '../support/command-texts.js';
 import { sweptFrom } from '../support/expanded.js';
 import { kvOf, Model, plain, type Plain } from '../support/model.js';
@@ -151,7 +151,7 @@ describe('the shard state machine and its reference model', function () {
       expectRunLikeModel(run, batchLength, seen),
     );
     await fc.assert(played, { numRuns: cases(125) });
-    if (!isFullSize) return;
+    if (!hasAllCases) return;
     // Count events in a deterministic run, so that the coverage check cannot be flaky.
     seen = new Seen();
     await fc.assert(played, { numRuns: 150, seed: 1 });

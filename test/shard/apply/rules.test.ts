@@ -25,7 +25,7 @@ import {
   SlotOwnership,
 } from '../../../src/shard/migration/slot-state.js';
 import { decodeValue } from '../../../src/shard/apply/codecs/value-codec.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import {
   bytes,
   get,
@@ -172,7 +172,7 @@ describe('state machine of a shard: transactions', () => {
     expect(replica.machine.keys).to.equal(0);
   });
 
-  itAtFullSize('checks thousands of conditions in linear time', async () => {
+  itWithAllCases('checks thousands of conditions in linear time', async () => {
     const replica = Replica.fresh();
     const operations = Array.from({ length: 10_000 }, (_, n) =>
       n % 2 === 0 ? put(`{1}${n}`, '1', { condition: ifAbsent }) : increment(`{1}${n}`, 1),

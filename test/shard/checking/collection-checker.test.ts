@@ -4,7 +4,7 @@ import { idleMsMax } from '../../../src/shard/checking/check-runs.js';
 import { slotCount, slotOf } from '../../../src/slots/slot.js';
 import { countSlots } from '../../../src/slots/slot-spans.js';
 import { drawCommands } from '../../resp/support/random-commands.js';
-import { cases, itAtFullSize } from '../../support/cases.js';
+import { cases, itWithAllCases } from '../../support/cases.js';
 import { bytes, text } from '../support/command-texts.js';
 import { lock, persist } from '../support/planted-locks.js';
 import { encodeMigrationStep } from '../../../src/shard/apply/codecs/command-codec.js';
@@ -117,22 +117,25 @@ describe('the check of collections', function () {
     }
   });
 
-  itAtFullSize('finds nothing in a stream with unswept entries, consumers and groups', async () => {
-    const read = (group: string, consumer: string): string =>
-      `XREADGROUP GROUP ${group} ${consumer} COUNT 1500 STREAMS k >`;
-    await shard.run(...fillStream(4600), 'XGROUP CREATE k g 0', 'XGROUP CREATE k h 0');
-    for (const command of [read('g', 'a'), read('g', 'b'), read('h', 'a')])
-      await shard.run(command);
-    for (const command of [
-      'XGROUP DELCONSUMER k g a',
-      'XGROUP DESTROY k h',
-      'XTRIM k MAXLEN 2500',
-    ]) {
-      await shard.run(command);
-      expect(await shard.check(), command).to.deep.equal([]);
-    }
-    expect(await shard.listRecords('k')).to.have.length.above(2500 + 2 * 1500 + 2000);
-  });
+  itWithAllCases(
+    'finds nothing in a stream with unswept entries, consumers and groups',
+    async () => {
+      const read = (group: string, consumer: string): string =>
+        `XREADGROUP GROUP ${group} ${consumer} COUNT 1500 STREAMS k >`;
+      await shard.run(...fillStream(4600), 'XGROUP CREATE k g 0', 'XGROUP CREATE k h 0');
+      for (const command of [read('g', 'a'), read('g', 'b'), read('h', 'a')])
+        await shard.run(command);
+      for (const command of [
+        'XGROUP DELCONSUMER k g a',
+        'XGROUP DESTROY k h',
+        'XTRIM k MAXLEN 2500',
+      ]) {
+        await shard.run(command);
+        expect(await shard.check(), command).to.deep.equal([]);
+      }
+      expect(await shard.listRecords('k')).to.have.length.above(2500 + 2 * 1500 + 2000);
+    },
+  );
 
   it('D522: brings back no entry that is marked as garbage', async () => {
     await shard.run(...fillStream(4000));
@@ -156,17 +159,20 @@ describe('the check of collections', function () {
     expect(await shard.redis.askAll(['HLEN k', 'HEXISTS k f99'])).to.deep.equal([100, 0]);
   });
 
-  itAtFullSize('finds nothing in a collection that changes whenever the check pauses', async () => {
-    await shard.run(fillSortedSet(3000));
-    let pauses = 0;
-    const pause = async (): Promise<void> => {
-      await shard.run(`ZADD k ${++pauses}e5 new${pauses}`, 'ZPOPMIN k 2');
-    };
-    expect(await shard.check({ pause })).to.deep.equal([]);
-    // The walk over the empty slots pauses twice, and the others are within the collection.
-    expect(pauses).to.be.above(5);
-    expect(shard.checkedSlots.size).to.equal(slotCount);
-  });
+  itWithAllCases(
+    'finds nothing in a collection that changes whenever the check pauses',
+    async () => {
+      await shard.run(fillSortedSet(3000));
+      let pauses = 0;
+      const pause = async (): Promise<void> => {
+        await shard.run(`ZADD k ${++pauses}e5 new${pauses}`, 'ZPOPMIN k 2');
+      };
+      expect(await shard.check({ pause })).to.deep.equal([]);
+      // The walk over the empty slots pauses twice, and the others are within the collection.
+      expect(pauses).to.be.above(5);
+      expect(shard.checkedSlots.size).to.equal(slotCount);
+    },
+  );
 
   it('D521: waits for a round that has locked a key, and may have written only some of its pieces', async () => {
     await shard.run(fillSortedSet(200));
@@ -239,7 +245,7 @@ describe('the check of collections', function () {
       expect(await shard.redis.ask('GET k')).to.equal('text');
     });
 
-    itAtFullSize('repairs the bounds of a large sorted set, but not its count', async () => {
+    itWithAllCases('repairs the bounds of a large sorted set, but not its count', async () => {
       for (let part = 0; part < 21; part++)
         await shard.run(`ZADD k ${words(1000, (n) => `${1000 * part + n} m${1000 * part + n}`)}`);
       await shard.hideMembersAbove('k', 9);

@@ -14,7 +14,7 @@ import {
   type Pair,
   type SlotInstance,
 } from '../../../storage/index.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import { ManualClock } from '../../support/manual-clock.js';
 import { bytes } from '../support/command-texts.js';
 import { DamagedShard, range, words } from './damaged-shard.js';
@@ -130,7 +130,7 @@ describe('the hash tree of a replica', () => {
     expect(found.slots).to.deep.equal([]);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'reads a large slot in steps, and names at most 16 of its differing keys',
     async () => {
       for (const n of range(300)) await shard.run(`SET {s}large${n} ${'x'.repeat(9000)}`);

@@ -5,7 +5,7 @@ import type { TransactionKeyspace } from '../../../src/shard/values/keyspace.js'
 import { slotOf } from '../../../src/slots/slot.js';
 import { bytes, put, text, write } from '../support/command-texts.js';
 import { RecordedCall, ServedShard } from '../support/served-shard.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 
 type Act<T> = (keyspace: TransactionKeyspace) => T | Promise<T>;
 
@@ -207,16 +207,19 @@ describe('the optimistic executor of jobs (Redis commands that run on the leader
     expect(field?.toString()).to.equal('value');
   });
 
-  itAtFullSize('lets a job write more keys than the operation limit of a transaction', async () => {
-    const served = ServedShard.leading();
-    const keys = Array.from({ length: 66_000 }, (_, n) => `{1}${n}`);
-    const stored = perform(served, keys, (keyspace) => {
-      for (const key of keys) keyspace.set(bytes(key), Buffer.from('x'));
-    });
-    await served.until('the end of the work', () => served.replica.machine.keys === keys.length);
-    await stored;
-    expect(await served.values(['{1}0', '{1}65999'])).to.deep.equal(['x', 'x']);
-  });
+  itWithAllCases(
+    'lets a job write more keys than the operation limit of a transaction',
+    async () => {
+      const served = ServedShard.leading();
+      const keys = Array.from({ length: 66_000 }, (_, n) => `{1}${n}`);
+      const stored = perform(served, keys, (keyspace) => {
+        for (const key of keys) keyspace.set(bytes(key), Buffer.from('x'));
+      });
+      await served.until('the end of the work', () => served.replica.machine.keys === keys.length);
+      await stored;
+      expect(await served.values(['{1}0', '{1}65999'])).to.deep.equal(['x', 'x']);
+    },
+  );
 
   it('marks a blocking pop as possibly applied once it has an element, before its commit reaches the log', async () => {
     const served = ServedShard.leading();

@@ -5,7 +5,7 @@ import { oneEntryLimits } from '../../../src/config/job-budget.js';
 import { OutsideSlotError } from '../../../src/shard/values/key-source.js';
 import type { TransactionKeyspace } from '../../../src/shard/values/keyspace.js';
 import { slotCount, slotOf, toSlotOrPin } from '../../../src/slots/slot.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import { bytes, put, text, write } from '../support/command-texts.js';
 import { pinAt } from '../support/pinning.js';
 import { run } from '../support/redis-commands.js';
@@ -183,7 +183,7 @@ describe('jobs that load undeclared keys', () => {
     expect(await served.values(['{s}a'])).to.deep.equal(['1']);
   });
 
-  itAtFullSize('limits the bytes that one job loads', async () => {
+  itWithAllCases('limits the bytes that one job loads', async () => {
     const keys = Array.from({ length: 41 }, (_, n) => `{s}${n}`);
     for (const key of keys) await run(served, `set ${key} ${'x'.repeat(2 ** 20)}`);
     const job = createJob(async (keyspace) => keyspace.load(keys.map(bytes)));

@@ -4,7 +4,7 @@ import { decodeCommand } from '../../../src/shard/apply/codecs/command-codec.js'
 import { sessionSweepPeriodMs } from '../../../src/shard/apply/state/next-expiry-times.js';
 import { slotOf, toSlotOrPin } from '../../../src/slots/slot.js';
 import { decodeSlotKey, EngineClosed, KeyKind, MemoryEngine } from '../../../storage/index.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import { bytes, put, remove, session, write } from '../support/command-texts.js';
 import { birth, create, perform, storeExpanded } from '../support/expanded.js';
 import { HookedEngine } from '../support/hooked-engine.js';
@@ -62,7 +62,7 @@ describe("the expiry sweep (the leader's background removal of expired keys)", (
     expect(await replica.dueOf(slotOf(bytes('{s}')))).to.deep.equal([]);
   });
 
-  itAtFullSize('proposes growing batches without pausing while there is a backlog', async () => {
+  itWithAllCases('proposes growing batches without pausing while there is a backlog', async () => {
     const served = await withKeys(Array.from({ length: 3600 }, (_, n) => `{s}${n}`));
     await served.pass(100);
     await sweepAtOnce(served);
@@ -166,7 +166,7 @@ describe("the expiry sweep (the leader's background removal of expired keys)", (
     expect(await served.replica.count('k0', KeyKind.session)).to.equal(0);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'spreads the removal of sessions that expire together over one period, and reports no lag',
     async () => {
       const served = new ServedShard();
@@ -288,7 +288,7 @@ describe("the expiry sweep (the leader's background removal of expired keys)", (
       await expectSweptSoon();
     });
 
-    itAtFullSize('removes them after they have left the pin', async () => {
+    itWithAllCases('removes them after they have left the pin', async () => {
       await pinAt(replica, pin, 1);
       const ends = { pin: pin.slot, hashSlot: slotOf(pin.key) };
       await sayOfPin(replica, { kind: 'unpin', ...ends });

@@ -10,7 +10,7 @@ import { encodeRecordKey, getStoreRange } from '../../../src/shard/history/store
 import { slotOf } from '../../../src/slots/slot.js';
 import { RocksEngine } from '../../../storage/index.js';
 import { replicaMarkerKey } from '../../../storage/keys.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import { readAllPairs } from '../../support/engine-pairs.js';
 import { bytes, put, remove, write } from '../support/command-texts.js';
 import { numberKeys } from '../support/leases.js';
@@ -188,7 +188,7 @@ describe('the key journal', () => {
 describe('the key journal on RocksDB', function () {
   this.timeout(120_000);
 
-  itAtFullSize(
+  itWithAllCases(
     'D682: returns the records of the snapshot despite later writes, in bounded pages that can be read again',
     async () => {
       const directory = mkdtempSync(join(tmpdir(), 'quorate-key-journal-'));

@@ -13,7 +13,7 @@ import { prefixInterval } from '../../../src/slots/key-interval.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { slotsToSpans } from '../../../src/slots/slot-spans.js';
 import type { EngineSnapshot, KeyRange } from '../../../storage/index.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import { ManualClock } from '../../support/manual-clock.js';
 import { bytes, put, remove, text, write } from '../support/command-texts.js';
 import { HookedEngine } from '../support/hooked-engine.js';
@@ -108,7 +108,7 @@ describe('reads by the key index', () => {
     expect(await scanKeys('q')).to.eql(['q1']);
   });
 
-  itAtFullSize('D157: leave all slots to a scan whose prefix has too many entries', async () => {
+  itWithAllCases('D157: leave all slots to a scan whose prefix has too many entries', async () => {
     const keys = [...nameKeys('qa{t}', prefixEntriesMax + 300), 'qz'];
     await shard.put(keys);
     expect(await scanKeys('q')).to.eql(keys);

@@ -5,7 +5,7 @@ import { expect } from 'chai';
 import fc from 'fast-check';
 import { MiB } from '../../../src/runtime/bytes.js';
 import { MemoryEngine, RocksEngine } from '../../../storage/index.js';
-import { cases, isFullSize, itAtFullSize } from '../../support/cases.js';
+import { cases, hasAllCases, itWithAllCases } from '../../support/cases.js';
 import { IndexWorld } from './index-world.js';
 
 const anySeed = fc.noBias(fc.noShrink(fc.nat()));
@@ -31,7 +31,7 @@ describe('the key index through migrations, pins, snapshots, flushes and crashes
       'a pin',
       'an unpin',
     ];
-    if (isFullSize)
+    if (hasAllCases)
       expect([...reached]).to.have.members([
         ...moves,
         'absent',
@@ -41,7 +41,7 @@ describe('the key index through migrations, pins, snapshots, flushes and crashes
       ]);
   });
 
-  itAtFullSize('does the same on RocksDB, with restarts in place of crashes', () =>
+  itWithAllCases('does the same on RocksDB, with restarts in place of crashes', () =>
     fc.assert(
       fc.asyncProperty(anySeed, async (seed) => {
         const directory = mkdtempSync(join(tmpdir(), 'quorate-index-'));

@@ -16,7 +16,7 @@ import {
 import type { Replica } from '../support/replica.js';
 import { emptyStepArgs } from '../support/step-args.js';
 import { TwoShards } from '../support/two-shards.js';
-import { isFullSize } from '../../support/cases.js';
+import { hasAllCases } from '../../support/cases.js';
 
 const slot = slotOf(bytes('{s}'));
 
@@ -121,7 +121,7 @@ describe('a crash while a slot migrates', () => {
         for (const side of ['source', 'target'] as const) {
           // Lose more and more unsynced writes: the last range deletion, its batch, then earlier
           // batches.
-          for (const lost of isFullSize ? [0, 1, 2, 3, 5] : [1, 3]) {
+          for (const lost of hasAllCases ? [0, 1, 2, 3, 5] : [1, 3]) {
             const two = await crashed(stages, n, side, lost);
             expect(await outcome(two), `${side}, ${lost} lost`).to.deep.equal(wanted);
           }

@@ -7,7 +7,7 @@ import { transactionCounts } from '../../../src/observe/transaction-counts.js';
 import type { ReserveRequest } from '../../../src/shard/transactions/calls.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { SimRandom } from '../../sim/random.js';
-import { cases, itAtFullSize } from '../../support/cases.js';
+import { cases, itWithAllCases } from '../../support/cases.js';
 import { bytes, put, write } from '../support/command-texts.js';
 import { textExecutor, TextJob } from './text-jobs.js';
 import { entryBytesMax, keyOn, World } from './world.js';
@@ -176,7 +176,7 @@ describe('the progress of transactions', () => {
       expect(transactionCounts.rounds - rounds).to.equal(1);
     });
 
-    itAtFullSize('starts the next round once the clients are back, or after 10 ms', async () => {
+    itWithAllCases('starts the next round once the clients are back, or after 10 ms', async () => {
       const submitAndSettle = async (count: number): Promise<readonly boolean[]> => {
         const jobs = Array.from({ length: count }, () => world.submit(TextJob.setAll(keys, '1')));
         await world.settle();
@@ -234,7 +234,7 @@ describe('the progress of transactions', () => {
     expect(await world.finalValues([a, b])).to.deep.equal(['xy', 'xy']);
   });
 
-  itAtFullSize('limits the keys of a job, its reads, and below level 6 its writes', async () => {
+  itWithAllCases('limits the keys of a job, its reads, and below level 6 its writes', async () => {
     const tooMany = TextJob.getAll(new Array<string>(65_537).fill(a));
     expectError(world.submit(tooMany), 'KV_TOO_LARGE', '65536 keys');
     world.level = 5;
@@ -252,7 +252,7 @@ describe('the progress of transactions', () => {
     expectError(await world.outcome(world.submit(reading)), 'KV_TOO_LARGE', '134217728 bytes');
   });
 
-  itAtFullSize('limits the waiting jobs', () => {
+  itWithAllCases('limits the waiting jobs', () => {
     const jobs = Array.from({ length: 10_001 }, () => world.submit(TextJob.getAll([a, b])));
     for (const job of jobs.slice(-1)) expectError(job, 'KV_OVERLOADED', '10000 waiting');
     expect(jobs.filter(({ outcome }) => outcome !== undefined)).to.have.length(1);

@@ -5,7 +5,7 @@ import { buildStepArgs, type MigrationStep } from '../../../src/shard/migration/
 import { SlotOwnership } from '../../../src/shard/migration/slot-state.js';
 import { slotCount, slotOf, type Slot } from '../../../src/slots/slot.js';
 import { errorOf } from '../../client/support/fake-cluster.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import { bytes, put, write } from '../support/command-texts.js';
 import { TextJob } from './text-jobs.js';
 import { keyOn, World } from './world.js';
@@ -86,7 +86,7 @@ describe('work that takes slots from transactions', () => {
       expect((await world.outcome(job)).result).to.equal('OK');
     });
 
-    itAtFullSize('T9: gets equal cuts of shards that are never idle', async () => {
+    itWithAllCases('T9: gets equal cuts of shards that are never idle', async () => {
       const stop = keepBusy([a, b, c]);
       let last = 0;
       for (let cut = 0; cut < 8; cut++) {

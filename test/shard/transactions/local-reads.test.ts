@@ -4,7 +4,7 @@ import { catchUpMsMax } from '../../../src/shard/transactions/participant/replic
 import { defaultRoundLimits } from '../../../src/shard/transactions/round-limits.js';
 import { slotCount, slotOf, toSlotOrPin } from '../../../src/slots/slot.js';
 import { freezeScriptTime, WorldRedis } from '../../resp/support/world-redis.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import { bytes, put, write } from '../support/command-texts.js';
 import { TextJob, type TextStore } from './text-jobs.js';
 import { keyOn, World } from './world.js';
@@ -84,7 +84,7 @@ describe('a round that reads from local replicas', function () {
     expect(countCalls('read')).to.equal(0);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'reads the keys of a heavy job locally too, instead of predicting them',
     async () => {
       await evaluate(`for n = 1, 500 do redis.call('incr', 'key' .. n) end`);

@@ -11,7 +11,7 @@ import type {
 } from '../../../src/shard/transactions/calls.js';
 import { findVisibleRevision } from '../../../src/shard/transactions/participant/participant-reader.js';
 import { slotCount, slotOf, toSlotOrPin } from '../../../src/slots/slot.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import { bytes, put, remove, text, write } from '../support/command-texts.js';
 import { HookedEngine } from '../support/hooked-engine.js';
 import { numberKeys } from '../support/leases.js';
@@ -189,7 +189,7 @@ describe('a participant: reads', () => {
     expect(reply.slots[0]?.pinStart?.slot).to.equal(slotOf(bytes('a')));
   });
 
-  itAtFullSize('limits the values of a reply, but returns the heads of any number', async () => {
+  itWithAllCases('limits the values of a reply, but returns the heads of any number', async () => {
     const keys = numberKeys('large', 42);
     for (const key of keys) await served.replica.one(write(put(key, 'x'.repeat(MiB))));
     expect(requireGranted(await look(...keys)).keys).to.have.length(1);

@@ -9,7 +9,7 @@ import {
 } from '../../../src/shard/transactions/participant/reservations.js';
 import { slotWaitMsMax } from '../../../src/shard/slot-waits/slot-turns.js';
 import { slotOf, type Slot } from '../../../src/slots/slot.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import { bytes, put, write } from '../support/command-texts.js';
 import { ServedShard } from '../support/served-shard.js';
 import { DirectRound, listValues, track, type Tracked } from './direct-round.js';
@@ -203,7 +203,7 @@ describe('reservations', () => {
     expect(free.error?.message).to.include('shard 6');
   });
 
-  itAtFullSize('refuses a prepare beyond 64 MiB of parts', async () => {
+  itWithAllCases('refuses a prepare beyond 64 MiB of parts', async () => {
     const value = 'x'.repeat(33 * MiB);
     const [first, second] = [await reserving(5, 'a'), await reserving(6, 'b')];
     served.group.atOnce = false;

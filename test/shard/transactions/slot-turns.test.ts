@@ -3,7 +3,7 @@ import { decodeCommand } from '../../../src/shard/apply/codecs/command-codec.js'
 import { Call } from '../../../src/shard/base/call.js';
 import type { Job } from '../../../src/shard/shard.js';
 import { slotWaitMsMax } from '../../../src/shard/slot-waits/slot-turns.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import { bytes, increment, put, write } from '../support/command-texts.js';
 import { grant, numberKeys } from '../support/leases.js';
 import { lock, store } from '../support/planted-locks.js';
@@ -98,7 +98,7 @@ describe('single-slot work between rounds', () => {
     expect(listValues(next.value)).to.deep.equal([undefined, undefined]);
   });
 
-  itAtFullSize('expires the leases of other slots while many wait for a lock', async () => {
+  itWithAllCases('expires the leases of other slots while many wait for a lock', async () => {
     await served.written(...numberKeys('{a}', 2000).map((key) => grant(key, 100)));
     await served.written(grant('other', 200));
     await round(6).lock('a', 'new');

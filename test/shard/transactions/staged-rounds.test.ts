@@ -5,7 +5,7 @@ import { readMachineRecords } from '../../../src/shard/apply/codecs/machine-reco
 import type { Stage } from '../../../src/shard/apply/transactions/stage.js';
 import { ReadOnlyRunner } from '../../../src/shard/transactions/coordinator/read-only-runner.js';
 import { KeyKind, stateMachineKey } from '../../../storage/index.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import { bytes, put, write } from '../support/command-texts.js';
 import { besideKey, listLargeKeys, smallRounds } from './small-rounds.js';
 import { textExecutor, TextJob } from './text-jobs.js';
@@ -167,7 +167,7 @@ describe('staged rounds', () => {
     expect(read.answers).to.deep.equal([]);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'T11: commits a write of keys that keep expiring in one round, on the state at its lock',
     async () => {
       const names = await storeExpiring();
@@ -206,7 +206,7 @@ describe('staged rounds', () => {
     expect(await readAll([b, ...names])).to.deep.equal([undefined, 'x']);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'applies nothing if the caller leaves, or the time of the budget ends, before the decision',
     async () => {
       world.link.transmit = (call) => {

@@ -18,7 +18,7 @@ import {
 } from '../support/command-texts.js';
 import { grant, numberKeys, renew, toLeaseId } from '../support/leases.js';
 import { keyOn, World } from './world.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 
 const [a, b, c, d] = [keyOn(1), keyOn(2), keyOn(2, 'c'), keyOn(3)];
 
@@ -48,7 +48,7 @@ describe('the old values of a transaction', () => {
   });
   afterEach(() => world.close());
 
-  itAtFullSize('do not count toward the read limit if they are only replaced', async () => {
+  itWithAllCases('do not count toward the read limit if they are only replaced', async () => {
     const keys = numberKeys(`{${b}}`, 48);
     for (const key of keys) await redis.run(['MSET', a, 1, key, 'v'.repeat(900 * KiB)]);
     await redis.run(['MSET', a, 1, ...keys.flatMap((key) => [key, 'x'])]);

@@ -3,7 +3,7 @@ import fc from 'fast-check';
 import { HashValue } from '../../../src/shard/values/hash-value.js';
 import { mixHash } from '../../../src/shard/values/mix-hash.js';
 import { StoredCollection } from './stored-collection.js';
-import { cases, itAtFullSize } from '../../support/cases.js';
+import { cases, itWithAllCases } from '../../support/cases.js';
 
 const name = fc.string({ maxLength: 2, unit: fc.constantFrom('a', 'b', '\xff') });
 const value = fc.nat(300).map((length) => 'v'.repeat(length));
@@ -77,7 +77,7 @@ describe('the value of a hash', () => {
       { numRuns: cases(100) },
     ));
 
-  itAtFullSize('writes only the records of the fields that a command modifies', async () => {
+  itWithAllCases('writes only the records of the fields that a command modifies', async () => {
     const hash = new StoredCollection(HashValue);
     for (let n = 0; n < 1000; n++) await hash.value.set(bytesOf(`f${n}`), bytesOf('v'));
     expect(await hash.store()).to.equal(1000);

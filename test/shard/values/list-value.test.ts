@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { Random } from '../../../raft/random.js';
 import { ListValue } from '../../../src/shard/values/list-value.js';
-import { cases, itAtFullSize } from '../../support/cases.js';
+import { cases, itWithAllCases } from '../../support/cases.js';
 import { StoredCollection } from './stored-collection.js';
 
 const bytesOf = (texts: readonly string[]): Buffer[] => texts.map((text) => Buffer.from(text));
@@ -116,7 +116,7 @@ describe('the value of a list', () => {
     expect((await popped.value.slice(0, 1)).map(String)).to.deep.equal(['11000']);
   });
 
-  itAtFullSize('trims and moves more elements than one log entry holds', async () => {
+  itWithAllCases('trims and moves more elements than one log entry holds', async () => {
     const list = await storedList(numbersTo(33_000));
     await list.value.trim(6000, 27_000);
     expect(await list.store()).to.equal(12_000);

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { itAtFullSize } from '../../support/cases.js';
+import { itWithAllCases } from '../../support/cases.js';
 import { put, write } from '../support/command-texts.js';
 import { ServedShard } from '../support/served-shard.js';
 
@@ -54,7 +54,7 @@ describe('writes that arrive just after a batch of ten concurrent writes', () =>
     expect(await send(1)).to.equal(1);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'are delayed at most 7 times in 100 if each batch is smaller than the one before',
     async () => {
       let waits = 0;

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { messageOf } from '../../../src/runtime/errors.js';
-import { cases, isFullSize } from '../../support/cases.js';
+import { cases, hasAllCases } from '../../support/cases.js';
 import { BootstrapSim, type Outcome } from './bootstrap-sim.js';
 
 describe('the simulation of the bootstrap protocol', function () {
@@ -17,7 +17,7 @@ describe('the simulation of the bootstrap protocol', function () {
       }
     }
     expect([...outcomes]).to.include.members(['formed', 'formed after a wipe midway', 'no quorum']);
-    if (isFullSize)
+    if (hasAllCases)
       expect([...outcomes]).to.include.members([
         'second cluster after all seeds were wiped',
         'expected cluster is gone',

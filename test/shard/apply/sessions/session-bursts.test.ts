@@ -12,7 +12,7 @@ import {
 import { Overlay } from '../../../../src/shard/apply/state/overlay.js';
 import { slotOf } from '../../../../src/slots/slot.js';
 import { SimRandom } from '../../../sim/random.js';
-import { itAtFullSize } from '../../../support/cases.js';
+import { itWithAllCases } from '../../../support/cases.js';
 import {
   bytes,
   clientId,
@@ -70,7 +70,7 @@ describe('a burst of unacknowledged writes to one slot', () => {
     expect(await countEncodedBytes(buildBurst(1000))).to.be.within(1000, 1000 * single);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'D590: leaves the same record, size and checksum as one log entry for each write',
     async () => {
       const burst = buildBurst(1200);

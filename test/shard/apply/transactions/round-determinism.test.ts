@@ -11,7 +11,7 @@ import type { CommandResult } from '../../../../src/shard/apply/command.js';
 import { encodeForgetCommand } from '../../../../src/shard/apply/transactions/commands.js';
 import type { Part, PartChange } from '../../../../src/shard/apply/transactions/part.js';
 import { slotOf, toSlotOrPin } from '../../../../src/slots/slot.js';
-import { cases, isFullSize } from '../../../support/cases.js';
+import { cases, hasAllCases } from '../../../support/cases.js';
 import { bytes, put, session, write } from '../../support/command-texts.js';
 import { birth, putElement, storeExpanded, sweptFrom } from '../../support/expanded.js';
 import { plain } from '../../support/model.js';
@@ -182,6 +182,6 @@ describe('the log of rounds', () => {
       }),
       { numRuns: cases(100) },
     );
-    if (isFullSize) expect(finishedRounds).to.be.above(20);
+    if (hasAllCases) expect(finishedRounds).to.be.above(20);
   });
 });

@@ -8,7 +8,7 @@ import {
 } from '../../../../src/shard/apply/codecs/command-codec.js';
 import type { LeaseId, Write } from '../../../../src/shard/apply/command.js';
 import { slotOf } from '../../../../src/slots/slot.js';
-import { cases, itAtFullSize } from '../../../support/cases.js';
+import { cases, itWithAllCases } from '../../../support/cases.js';
 import {
   bytes,
   ifAbsent,
@@ -139,7 +139,7 @@ describe('leases in the state machine', () => {
     expect(replica.machine.keys).to.equal(0);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'holds 1,000 keys, drops detached ones when full, and renews without reading them',
     async () => {
       const replica = Replica.fresh();

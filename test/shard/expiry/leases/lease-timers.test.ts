@@ -6,7 +6,7 @@ import type { LeaseId } from '../../../../src/shard/apply/command.js';
 import { toEmptyStepArgs } from '../../../../src/shard/migration/migration-step.js';
 import { slotOf, toSlotOrPin } from '../../../../src/slots/slot.js';
 import { slotsToSpans } from '../../../../src/slots/slot-spans.js';
-import { itAtFullSize } from '../../../support/cases.js';
+import { itWithAllCases } from '../../../support/cases.js';
 import { bytes } from '../../support/command-texts.js';
 import {
   attach,
@@ -149,7 +149,7 @@ describe('the timers of leases', () => {
     await expectEndAfter(served, 100);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'ends leases that are due together in several log entries, and lets a waiting one be renewed',
     async () => {
       const served = ServedShard.leading();

@@ -14,7 +14,7 @@ import {
   type KeyRange,
 } from '../../../../storage/index.js';
 import { errorOf } from '../../../client/support/fake-cluster.js';
-import { itAtFullSize } from '../../../support/cases.js';
+import { itWithAllCases } from '../../../support/cases.js';
 import { bytes, put, remove, text, write } from '../../support/command-texts.js';
 import { HookedEngine } from '../../support/hooked-engine.js';
 import { pinAt, sayOfPin, unpinAt } from '../../support/pinning.js';
@@ -147,7 +147,7 @@ describe('a view of a shard', () => {
     expect(longestRun).to.be.at.most(4);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'reads large and small values from RocksDB in both directions, also after a write',
     async () => {
       const directory = mkdtempSync(join(tmpdir(), 'quorate-view-'));

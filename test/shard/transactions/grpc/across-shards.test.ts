@@ -26,7 +26,7 @@ import {
 } from '../../support/command-texts.js';
 import { attach, grant, numberKeys, renew, revoke, toLeaseId } from '../../support/leases.js';
 import { keyOn, World } from '../world.js';
-import { itAtFullSize } from '../../../support/cases.js';
+import { itWithAllCases } from '../../../support/cases.js';
 
 const [a, b, c] = [keyOn(1), keyOn(2), keyOn(3)];
 const createCall = (): Call => new Call();
@@ -137,7 +137,7 @@ describe('gRPC transactions across shards', () => {
 describe('leases with keys on several shards', () => {
   useWorld();
 
-  itAtFullSize(
+  itWithAllCases(
     'L1: expire with all their keys, not early, and also after an election',
     async () => {
       const keys = numberKeys('key', 100);
@@ -163,7 +163,7 @@ describe('leases with keys on several shards', () => {
     expect(await world.finalValues([b])).to.deep.equal([undefined]);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'wait for an unavailable shard, without holding up other leases or transactions',
     async () => {
       for (const name of numberKeys('stuck', 5))
@@ -184,7 +184,7 @@ describe('leases with keys on several shards', () => {
     },
   );
 
-  itAtFullSize("neither fill the coordinator's queue nor the log while they wait", async () => {
+  itWithAllCases("neither fill the coordinator's queue nor the log while they wait", async () => {
     const names = numberKeys(`{${a}}`, expiriesInRoundsMax + 10);
     const granted = world.write(1, ...names.map((name) => grant(name, 1000)));
     await world.until('the grants', () => granted.answers.length > 0);
@@ -236,7 +236,7 @@ describe('leases with keys on several shards', () => {
     expect(countKeys()).to.equal(0);
   });
 
-  itAtFullSize(
+  itWithAllCases(
     'drop detached keys of other slots when they are full, and then reject a further key',
     async () => {
       const lease = await grantWithKeys('lease', [b, ...numberKeys(`{${c}}`, 999)], 60_000);
@@ -252,7 +252,7 @@ describe('leases with keys on several shards', () => {
     },
   );
 
-  itAtFullSize('end although their values exceed what a transaction may read', async () => {
+  itWithAllCases('end although their values exceed what a transaction may read', async () => {
     const lease = await grantWithKeys('lease', [b], 60_000);
     const value = Buffer.alloc(0.75 * MiB);
     for (const key of numberKeys(`{${b}}`, 55))

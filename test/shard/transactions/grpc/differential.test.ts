@@ -12,7 +12,7 @@ import type {
 } from '../../../../src/shard/apply/command.js';
 import { HistoryRing } from '../../../../src/shard/history/history-ring.js';
 import { isKeyChange } from '../../../../src/shard/history/shard-event.js';
-import { cases, isFullSize } from '../../../support/cases.js';
+import { cases, hasAllCases } from '../../../support/cases.js';
 import {
   bytes,
   get,
@@ -242,12 +242,12 @@ describe('gRPC writes in rounds', function () {
         const [raw, named] = await direct.run([...batch, readAll], logTimeMs);
         expect((await joined.run([...batch, readAll], logTimeMs))[0]).to.equal(raw);
         expect((await spread.run([...batch, readAll], logTimeMs))[1]).to.deep.equal(named);
-        seen += isFullSize ? String(raw) : '';
+        seen += hasAllCases ? String(raw) : '';
       }
       expect(joined.listEvents()).to.deep.equal(direct.listEvents());
     });
     await fc.assert(property, { numRuns: cases(200, 5) });
-    if (isFullSize)
+    if (hasAllCases)
       for (const word of [
         'notInteger',
         'outOfRange',
