@@ -76,7 +76,7 @@ const fullFiles = listFilesInTier('full').filter((file) => !isReleaseOnly(file))
 /** Runs files as `npm test` does: with a tenth of the random cases, and without a real Redis. */
 export const defineQuickTests = (files: readonly string[]): Part => ({
   ...defineMocha('tests', files, ...withoutRedisServer),
-  environment: { TEST_CASES: 'tenth' },
+  environment: { TEST_CASES: '0.1' },
 });
 
 /** Runs the tests of the Redis commands against a real cluster, through a node that does not lead. */

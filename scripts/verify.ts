@@ -36,7 +36,7 @@ async function runPart({ name, command, environment }: Part, isLive: boolean): P
   writeFileSync(logFile, '');
   const variables = {
     ...environment,
-    ...(allCases && { TEST_CASES: 'all' }),
+    ...(allCases && { TEST_CASES: '1' }),
     COST_RECORD: costRecord,
     SUITE_PART: name,
   };

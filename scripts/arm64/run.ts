@@ -57,7 +57,7 @@ if (only !== 'nodes') {
     './dist/test/arm64/timeouts.js',
     ...files.map(toCompiledPath),
   ];
-  if (!runNode('arm64', args, { TEST_CASES: 'tenth' })) process.exitCode = 1;
+  if (!runNode('arm64', args, { TEST_CASES: '0.1' })) process.exitCode = 1;
 }
 if (only !== 'engine') {
   console.log('== nodes');

@@ -126,8 +126,13 @@ function runNode(args: readonly string[]): Promise<ProcessResult> {
   return new Promise((resolve, reject) => {
     const child = spawn(process.execPath, args, {
       cwd: projectRoot,
-      // Whether a check catches its mutant must not depend on a fresh seed, and needs all cases.
-      env: { ...process.env, PROPERTY_SEED: undefined, TEST_CASES: undefined },
+      // Whether a check catches its mutant must not depend on the suite. It has the sizes of CI.
+      env: {
+        ...process.env,
+        PROPERTY_SEED: undefined,
+        TEST_CASES: undefined,
+        FULL_SIZES: undefined,
+      },
       stdio: ['ignore', 'pipe', 'pipe'],
     });
     let output = '';

@@ -8,9 +8,10 @@ import { leaderOf, startCluster, type RunningCluster } from '../support/fixture.
 import { withLoadBalancer } from '../support/load-balancer.js';
 import { killNode } from './node-kill.js';
 import { areProgramsInstalled, RunningProgram } from './running-program.js';
+import { chooseSize } from '../../support/cases.js';
 
 /** The programs add 500 jobs at a time. */
-const jobCount = process.env['FULL_SIZES'] === '1' ? 50_000 : 10_500;
+const jobCount = chooseSize({ small: 10_500, full: 50_000 });
 const programTimeoutMs = 20 * jobCount;
 const programs = {
   'BullMQ with drain': 'bullmq.cjs drain',

@@ -15,9 +15,9 @@ import type { JobLedger } from './job-ledger.js';
 import { killNode } from './node-kill.js';
 import { QueueRun } from './queue-run.js';
 import { areProgramsInstalled } from './running-program.js';
+import { chooseSize, isFullSize } from '../../support/cases.js';
 
-const isFull = process.env['FULL_SIZES'] === '1';
-const jobCount = isFull ? 10_000 : 300;
+const jobCount = chooseSize({ small: 300, full: 10_000 });
 const shardCount = 2;
 /** A block of this many slots holds the queue's list and, in database 0, some of its jobs. */
 const blockSize = 256;
@@ -151,7 +151,7 @@ function runWithFaults(
 /** Defines the tests of job queues, which share one cluster. Database 0 is spread over all shards, and any other is one slot. */
 export function describeJobQueues(title: string, queues: readonly Queue[]): void {
   describe(title, function () {
-    this.timeout(isFull ? 1_800_000 : 400_000);
+    this.timeout(isFullSize ? 1_800_000 : 400_000);
     const withSharedCluster = shareCluster({ shards: shardCount, redis: true });
 
     before(function () {
@@ -181,13 +181,13 @@ export function describeJobQueues(title: string, queues: readonly Queue[]): void
       moveSlots(blockSize, killUnconnectedLeader),
     ];
     for (const queue of queues)
-      for (const database of isFull ? [0, 1] : (queue.databases ?? [0]))
+      for (const database of isFullSize ? [0, 1] : (queue.databases ?? [0]))
         it(`${queue.name} runs each job once in database ${database}, while leaders are killed and slots migrate`, () =>
           withSharedCluster((fixture) =>
             expectEachJobOnce(fixture, queue, {
               database,
               nodes: allNodes.filter((node) => node !== unconnectedNode),
-              faults: isFull ? [...round, moveSlots(slotCount), ...round] : round,
+              faults: isFullSize ? [...round, moveSlots(slotCount), ...round] : round,
             }),
           ));
 
@@ -207,7 +207,7 @@ export function describeJobQueues(title: string, queues: readonly Queue[]): void
 
     // BullMQ retries a lost job after a minute, which is too slow for every run.
     for (const queue of queues.filter(
-      ({ onDisconnect }) => isFull && onDisconnect === 'retries lost jobs',
+      ({ onDisconnect }) => isFullSize && onDisconnect === 'retries lost jobs',
     ))
       it(`${queue.name} loses no job when the nodes that it is connected to are killed`, () =>
         withSharedCluster(async (fixture) => {

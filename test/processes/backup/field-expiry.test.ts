@@ -10,8 +10,8 @@ import { bytes, followerOf, startCluster, type RunningCluster } from '../support
 import { ended, migrate } from '../support/migrating.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
 
-/** The number of fields that expire at once. Set EXPIRING_FIELDS to try a larger hash. */
-const massCount = Number(process.env['EXPIRING_FIELDS'] ?? 10_000);
+/** The number of fields that expire at once. */
+const massCount = 10_000;
 const farMs = 9_000_000_000_000;
 const names = Array.from({ length: 2000 }, (_, n) => `field${n}`);
 

@@ -27,8 +27,8 @@ import {
 } from './grpc-guide/build.js';
 import { NamedNetwork } from './grpc-guide/named-network.js';
 import { Counters, Election, Watchers, type Stage } from './grpc-guide/workload.js';
+import { isFullSize } from '../../support/cases.js';
 
-const isFullSize = process.env['FULL_SIZES'] === '1';
 const [faultMs, increments] = isFullSize ? [90_000, 10_000] : [0, 200];
 /** This many increments are requested just before each fault, so that it hits one in flight. */
 const burstLength = increments / 25;

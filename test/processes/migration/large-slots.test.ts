@@ -3,6 +3,7 @@ import type { OperationMessage } from '../../../proto/messages.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { bytes, text, withCluster, type Fixture } from '../support/fixture.js';
 import { ended, expectNoOthers, migrate, prefixOf, Writing } from '../support/migrating.js';
+import { isFullSize } from '../../support/cases.js';
 
 /** Reads keys that no client writes, one at a time, until it is stopped. */
 class Reading {
@@ -77,10 +78,9 @@ async function expectAll(
 }
 
 /** The documented maximum sizes take more than a minute, so they run only with `FULL_SIZES=1`. */
-const isFull = process.env['FULL_SIZES'] === '1';
 const sizes = [
-  { records: isFull ? 100 : 30, size: 1_000_000 },
-  { records: isFull ? 200_000 : 20_000, size: 20 },
+  { records: isFullSize ? 100 : 30, size: 1_000_000 },
+  { records: isFullSize ? 200_000 : 20_000, size: 20 },
 ];
 
 describe('a hash slot with a large amount of data', function () {

@@ -7,9 +7,10 @@ import { sumBy } from '../../../src/runtime/collections.js';
 import { seededBytes } from '../../support/seeded-random.js';
 import { bytes } from '../support/fixture.js';
 import { RecoverySites } from '../support/recovery-sites.js';
+import { chooseSize } from '../../support/cases.js';
 
 const fullBytes = 1024 * MiB;
-const storedBytes = process.env['FULL_SIZES'] === '1' ? fullBytes : 128 * MiB;
+const storedBytes = chooseSize({ small: 128 * MiB, full: fullBytes });
 const valueBytes = 2 * KiB;
 const keyCount = storedBytes / valueBytes;
 /** The share of changed keys is that of 1,000 keys in 1 GiB. */

@@ -10,6 +10,7 @@ import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { bytes, leaderOf, startCluster, type RunningCluster } from '../support/fixture.js';
 import { ended, migrate, ownerOf } from '../support/migrating.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
+import { chooseSize } from '../../support/cases.js';
 
 /** Values are compared by their hashes, so that a failure does not print megabytes. */
 function hashValue(value: unknown): string {
@@ -45,7 +46,7 @@ describe('large values, through a node that does not lead', function () {
   }
 
   before(async () => {
-    page = randomBytes((process.env['FULL_SIZES'] === undefined ? 5 : 32) * MiB);
+    page = randomBytes(chooseSize({ small: 5, full: 32 }) * MiB);
     // The short log makes a node that returns need a snapshot.
     const flags = { 'log-kept-mib': '1', 'segment-mib': '1' };
     fixture = await startCluster({ redis: true, shards: 2, flags });

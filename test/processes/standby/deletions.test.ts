@@ -2,8 +2,9 @@ import { expect } from 'chai';
 import { bytes } from '../support/fixture.js';
 import { RecoverySites, type Site } from '../support/recovery-sites.js';
 import { follow, put, waitMs, waitUntilApplied } from './standby-sites.js';
+import { chooseSize } from '../../support/cases.js';
 
-const keyCount = process.env['FULL_SIZES'] === '1' ? 1_000_000 : 20_000;
+const keyCount = chooseSize({ small: 20_000, full: 1_000_000 });
 const batchLength = 2000;
 
 /** Counts the engine records of the only shard, which would include any tombstones of an import. */

@@ -18,9 +18,11 @@ import {
 import { ended, migrate, ownerOf, prefixOf } from '../support/migrating.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
 import { readRestored } from '../support/restored-cluster.js';
+import { chooseSize } from '../../support/cases.js';
 
 /** The default size takes over 25 pieces, and stays far below the time limit of a job on busy cores. */
-const [keyCount, fieldCount] = process.env['FULL_SIZES'] === '1' ? [50_000, 100_000] : [1500, 3000];
+const keyCount = chooseSize({ small: 1500, full: 50_000 });
+const fieldCount = 2 * keyCount;
 /** The first key of a transaction makes shard 1 its coordinator. */
 const first = `${prefixOf(0)}first`;
 const hashSlot = 8000;

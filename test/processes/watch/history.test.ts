@@ -16,9 +16,10 @@ import { ownerOf } from '../support/migrating.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
 import { readRestored } from '../support/restored-cluster.js';
 import { GrpcWatch, type WatchOptions } from './grpc-watch.js';
+import { chooseSize } from '../../support/cases.js';
 
 /** The other writes exceed the ring buffer, which holds at most 32 MiB. */
-const otherMib = process.env['FULL_SIZES'] === '1' ? 2048 : 64;
+const otherMib = chooseSize({ small: 64, full: 2048 });
 const serverOptions = { 'watch-retain': '=2h,4096' };
 
 describe('the watch history of real nodes', function () {

@@ -1,6 +1,7 @@
 import { expectSameReplies } from '../support/random-commands.js';
 import { findServer, RealRedis } from '../support/real-redis.js';
 import { maskStreamReply } from '../support/stream-mask.js';
+import { cases } from '../../support/cases.js';
 
 const partMax = '18446744073709551615';
 const times = (count: number, text: string): string[] => Array.from({ length: count }, () => text);
@@ -139,7 +140,7 @@ describe('commands on streams, compared with redis-server of conda-forge', () =>
   for (const version of [2, 3] as const)
     it(`give the same replies in RESP${version}`, async function () {
       this.timeout(300_000);
-      for (let seed = 0; seed < Number(process.env['STREAM_RUNS'] ?? 4); seed++)
+      for (let seed = 0; seed < cases(4); seed++)
         await expectSameReplies(real, {
           seed: 2 * seed + version,
           count: 800,

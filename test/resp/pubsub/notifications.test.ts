@@ -120,7 +120,7 @@ describe('keyspace notifications', () => {
         if (family === 'streams') redis.served.level = 5;
         const commands = [templates, templates, templates, generic].join(',').split(/,\s*/);
         await compare([`SELECT ${index % 2}`]);
-        const count = cases(Number(process.env['REDIS_EVENT_RUNS'] ?? 600));
+        const count = cases(600);
         const all = drawCommands({ seed: index + 1, count, commands, words }).map(toCommands);
         let messages = 0;
         for (const [at, each] of all.entries())

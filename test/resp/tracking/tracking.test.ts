@@ -213,7 +213,7 @@ describe('client-side caching', () => {
       };
       await client.ask(`CLIENT TRACKING ON${options}`);
       let hits = 0;
-      for (let round = 0; round < cases(Number(process.env['REDIS_EVENT_RUNS'] ?? 300)); round++) {
+      for (let round = 0; round < cases(300); round++) {
         watch.isLagging = random.nextInt(2) === 0;
         const key = pick(['{t}a', '{t}b']);
         const write = (): string =>

@@ -2,8 +2,7 @@ import { expect } from 'chai';
 import { cases } from '../../support/cases.js';
 import { MigrationRun } from '../support/migration-run.js';
 
-/** For more runs: `MIGRATION_RUNS=20000 npx mocha dist/test/shard/migration/migration.property.test.js`. */
-const runs = Number(process.env['MIGRATION_RUNS'] ?? cases(40));
+const runs = cases(40);
 const firstSeed = Number(process.env['SEED'] ?? 1);
 const length = 400;
 /** Event coverage is checked only with at least this many runs. */
@@ -59,7 +58,7 @@ describe('slots that migrate among three shards', () => {
       try {
         await new MigrationRun(seed, note).run(length);
       } catch (error) {
-        throw new Error(`to see it again: SEED=${seed} MIGRATION_RUNS=1`, { cause: error });
+        throw new Error(`to see it again: SEED=${seed}`, { cause: error });
       }
     }
     if (runs < runsThatCount) return;

@@ -2,8 +2,7 @@ import { expect } from 'chai';
 import { cases } from '../../support/cases.js';
 import { PinRun } from '../support/pin-run.js';
 
-/** For more runs: `MIGRATION_RUNS=20000 npx mocha dist/test/shard/migration/pins.property.test.js`. */
-const runs = Number(process.env['MIGRATION_RUNS'] ?? cases(40));
+const runs = cases(40);
 const firstSeed = Number(process.env['SEED'] ?? 1);
 const length = 500;
 /** Event coverage is checked only with at least this many runs. */
@@ -54,7 +53,7 @@ describe('keys that are pinned (given a slot of their own) and unpinned while sl
       try {
         await new PinRun(seed, note).run(length);
       } catch (error) {
-        throw new Error(`to see it again: SEED=${seed} MIGRATION_RUNS=1`, { cause: error });
+        throw new Error(`to see it again: SEED=${seed}`, { cause: error });
       }
     }
     if (runs < runsThatCount) return;

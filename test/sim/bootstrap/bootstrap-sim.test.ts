@@ -8,7 +8,7 @@ describe('the simulation of the bootstrap protocol', function () {
 
   it('D91, D92, D93, D94: no faults create a second cluster or voter, and the seeds form a cluster or say why not', () => {
     const outcomes = new Set<Outcome>();
-    const seeds = Number(process.env['BOOTSTRAP_RUNS'] ?? cases(3000));
+    const seeds = cases(3000);
     for (let seed = 1; seed <= seeds; seed++) {
       try {
         outcomes.add(new BootstrapSim(seed).run());

@@ -50,7 +50,7 @@ function runSeed(seed: number): number {
 describe('the fault simulation of a Raft group with quarantined members', () => {
   it('D641: keeps every invariant, serves again, and finishes every rebuild', function () {
     this.timeout(600_000);
-    const seeds = Number(process.env['QUARANTINE_SEEDS'] ?? cases(60));
+    const seeds = cases(60);
     let rebuilds = 0;
     for (let seed = 1; seed <= seeds; seed++) {
       try {

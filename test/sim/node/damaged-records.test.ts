@@ -1,9 +1,9 @@
 import { expect } from 'chai';
 import { DamagedRecords, planOfDamage } from './damaged-records.js';
 import { runNodeScript } from './node-sim.js';
+import { cases } from '../../support/cases.js';
 
-/** Set DAMAGE_SEEDS for a longer run. */
-const seeds = Number(process.env['DAMAGE_SEEDS'] ?? 4);
+const seeds = cases(4);
 
 describe('damaged records on one node while slots move and keys are pinned', () => {
   it('D750 D752: leave all replicas agreed on the owner of each slot, and the other keys intact', async function () {

@@ -8,9 +8,9 @@ import type { NodeOperator } from './node-operator.js';
 import { runNodeScript, type Script } from './node-sim.js';
 import { drawNodePlan, type NodePlan } from './plan.js';
 import type { NodeWorld, SimNode } from './sim-node.js';
+import { cases } from '../../support/cases.js';
 
-/** Set READER_SEEDS for a longer run. */
-const seeds = Number(process.env['READER_SEEDS'] ?? 2);
+const seeds = cases(2);
 const waitMsMax = 200_000;
 
 /** Adds a read replica, plays a scenario, and checks after every event that no reader votes. */

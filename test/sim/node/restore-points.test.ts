@@ -10,10 +10,11 @@ import { runPlan, type NodeRunOptions } from './node-sim.js';
 import { Repairs } from './repairs.js';
 import { pointsCovered, RestorePoints, type PointCoverage } from './restore-points.js';
 import { planOfForms } from './stored-forms.js';
+import { cases } from '../../support/cases.js';
 
-/** Set POINT_SEEDS to run that many seeds of each scenario, and POINT_SEED_FROM to choose the first. */
-const seedsMin = Number(process.env['POINT_SEEDS'] ?? 1);
-const seedFrom = process.env['POINT_SEED_FROM'];
+/** Each scenario runs at least this many seeds. The variable SEED chooses the first. */
+const seedsMin = cases(1);
+const seedFrom = process.env['SEED'];
 /** A scenario runs up to this many further seeds while one of its required events is missing. */
 const extraSeedsMax = 6;
 

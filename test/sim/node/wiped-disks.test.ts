@@ -1,9 +1,9 @@
 import { expect } from 'chai';
 import { runNodeScript } from './node-sim.js';
 import { planOfWipedDisks, WipedDisks } from './wiped-disks.js';
+import { cases } from '../../support/cases.js';
 
-/** Set WIPED_SEEDS for a longer run. */
-const seeds = Number(process.env['WIPED_SEEDS'] ?? 1);
+const seeds = cases(1);
 
 describe('nodes that return with an empty disk', () => {
   for (const nodes of [3, 5])

@@ -1,9 +1,9 @@
-/** Runs the simulation of a standby. `STANDBY_SEEDS=500` runs more seeds. */
+/** Runs the simulation of a standby. */
 import { expect } from 'chai';
 import { cases } from '../../support/cases.js';
 import { situations, StandbySimulation, type Situation } from './standby-sim.js';
 
-const seeds = Number(process.env['STANDBY_SEEDS'] ?? cases(12));
+const seeds = cases(12);
 
 async function simulate(seed: number): Promise<StandbySimulation> {
   const simulation = new StandbySimulation(seed);

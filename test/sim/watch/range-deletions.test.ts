@@ -7,9 +7,9 @@ import { runPlan, type Script } from '../node/node-sim.js';
 import { addressOf, type NodeWorld } from '../node/sim-node.js';
 import { SimRandom } from '../random.js';
 import { drawWatchPlan } from './watch-world.js';
+import { cases } from '../../support/cases.js';
 
-/** Set DELETION_SEEDS for a longer run. */
-const seeds = Number(process.env['DELETION_SEEDS'] ?? 4);
+const seeds = cases(4);
 const keyCount = 6;
 const seconds = 6;
 

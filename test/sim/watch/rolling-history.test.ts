@@ -1,9 +1,9 @@
 import { expect } from 'chai';
 import { runNodeScript } from '../node/node-sim.js';
 import { planRollingHistory, RollingHistory, rollingSteps } from './rolling-history.js';
+import { cases } from '../../support/cases.js';
 
-/** Set ROLLING_SEEDS for a longer run. */
-const seeds = Number(process.env['ROLLING_SEEDS'] ?? 1);
+const seeds = cases(1);
 
 describe('the watch history in a simulated cluster', () => {
   for (const step of rollingSteps)
