@@ -55,7 +55,8 @@ const importInsteadOfBundling = (modules: ReadonlySet<string>): Plugin => ({
 
 /**
  * Moves all code but the imports into one function. V8 treats a function's unchanged variables as
- * constants, whereas it checks a module's functions, classes and imports at every use.
+ * constants, whereas it checks a module's functions, classes and imports at every use. The tests
+ * call that function again, to get modules with fresh state from code that is already compiled.
  */
 function wrapInFunction(code: string): string {
   const importPattern = /^import [^;]*;\n/gm;
@@ -63,9 +64,11 @@ function wrapInFunction(code: string): string {
   if (body === undefined) throw new Error('the bundle does not end with its exports');
   return [
     body.match(importPattern)?.join(''),
-    `export const ${exportedNames} = (() => {`,
+    // The parentheses make V8 compile the function at once, instead of parsing it twice.
+    'export const evaluateModules = (function () {',
     body.replace(importPattern, ''),
-    `return ${exportedNames};\n})();\n`,
+    `return ${exportedNames};\n});`,
+    `export const ${exportedNames} = evaluateModules();\n`,
   ].join('\n');
 }
 

@@ -28,7 +28,8 @@ import { isPortFree, parsePort } from './ports.js';
 
 export type { LocalClusterOptions, LocalNode };
 
-const pollIntervalMs = 50;
+/** The pause between two polls grows from the first of these to the second, because a poll costs every node CPU time. */
+const pollPauseMs = { min: 50, max: 250 };
 const statusTimeoutMs = 2000;
 const defaultStartMsMax = 30_000;
 /** The path of this package's server entry point, compiled or not. */
@@ -70,7 +71,10 @@ export class LocalCluster {
     this.program = options.program ?? defaultServerEntryPoint;
     this.execPath = options.execPath ?? process.execPath;
     this.options = options;
-    this.processes = new NodeProcesses(options.isTemporary ? options.directory : undefined);
+    this.processes = new NodeProcesses(
+      options.isTemporary ? options.directory : undefined,
+      options.launcher,
+    );
     this.admin = this.createClient(this.endpoints);
   }
 
@@ -305,13 +309,14 @@ export class LocalCluster {
 
   /** Polls until `isDone` returns true. Rejects if a node crashes, or at the timeout with each node's state. */
   async waitFor(what: string, timeoutMs: number, isDone: () => Promise<boolean>): Promise<void> {
-    const deadline = performance.now() + timeoutMs;
+    const begunAtMs = performance.now();
     while (!(await isDone())) {
       this.assertRunning();
-      if (performance.now() > deadline) {
+      const waitedMs = performance.now() - begunAtMs;
+      if (waitedMs > timeoutMs) {
         throw new Error(`timed out after ${timeoutMs} ms: ${what}\n${await this.describe()}`);
       }
-      await sleep(pollIntervalMs);
+      await sleep(Math.min(pollPauseMs.min + waitedMs / 10, pollPauseMs.max));
     }
   }
 

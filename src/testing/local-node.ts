@@ -2,6 +2,7 @@
 import { mkdirSync } from 'node:fs';
 import { join } from 'node:path';
 import type { ListenAddresses, Network, NodeAddresses } from './network/network.js';
+import type { NodeLauncher } from './node-processes.js';
 import { freePorts, host, isPortFree } from './ports.js';
 
 /** The distance between the port blocks of two nodes. A block is: client, peer, HTTP, plain Redis. */
@@ -62,6 +63,8 @@ export interface LocalClusterOptions {
   readonly network?: Network;
   /** If true, nodes run in process groups of their own, so that Ctrl-C does not reach them. */
   readonly detached?: boolean;
+  /** Creates the processes of the nodes. Default: each start spawns a new process. */
+  readonly launcher?: NodeLauncher;
 }
 
 /** Chooses a node's addresses and creates its data directory. */

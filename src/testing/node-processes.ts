@@ -16,6 +16,24 @@ export interface NodeCommand {
   readonly detached: boolean;
 }
 
+/** Creates the processes of nodes. Quorate's own tests use one that reuses processes. */
+export interface NodeLauncher {
+  launch(command: NodeCommand): ChildProcess;
+  /**
+   * The cluster calls this for each running node when it stops. The result resolves if the node has
+   * closed and its process belongs to the launcher again. It is undefined if the process must exit.
+   */
+  reclaim?(child: ChildProcess): Promise<void> | undefined;
+}
+
+export function spawnNode({ argv, env, logFile, detached }: NodeCommand): ChildProcess {
+  const [executable = '', ...args] = argv;
+  const log = openSync(logFile, 'a');
+  const child = spawn(executable, args, { stdio: ['ignore', 'ignore', log], env, detached });
+  closeSync(log);
+  return child;
+}
+
 /** The exit of a node that the launcher did not stop. */
 export interface NodeExit {
   readonly node: number;
@@ -33,15 +51,27 @@ interface NodeProcess {
 const isAlive = ({ child }: NodeProcess): boolean =>
   child.exitCode === null && child.signalCode === null;
 
+/** Waits for the end of a node, and kills its process if that takes too long. */
+async function waitForEnd(child: ChildProcess, ended: Promise<unknown>): Promise<void> {
+  const timer = setTimeout(() => child.kill('SIGKILL'), shutdownMsMax);
+  await ended;
+  clearTimeout(timer);
+}
+
 export class NodeProcesses {
   /** Every unexpected exit so far, including those of nodes that have been restarted since. */
   readonly unexpectedExits: NodeExit[] = [];
   private readonly processes = new Map<number, NodeProcess>();
   private readonly allowedToExit = new Set<number>();
   private readonly temporaryDirectory: string | undefined;
+  private readonly launcher: NodeLauncher;
   private watchdog: Watchdog | undefined;
 
-  constructor(temporaryDirectory: string | undefined) {
+  constructor(
+    temporaryDirectory: string | undefined,
+    launcher: NodeLauncher = { launch: spawnNode },
+  ) {
+    this.launcher = launcher;
     this.temporaryDirectory = temporaryDirectory;
   }
 
@@ -57,13 +87,10 @@ export class NodeProcesses {
       .map(([node, { child }]) => ({ node, exitCode: child.exitCode, signal: child.signalCode }));
   }
 
-  start(node: number, { argv, env, logFile, detached }: NodeCommand): ChildProcess {
+  start(node: number, command: NodeCommand): ChildProcess {
     if (this.isRunning(node)) throw new Error(`node ${node} is already running`);
     this.watchdog ??= new Watchdog(this.temporaryDirectory);
-    const [executable = '', ...args] = argv;
-    const log = openSync(logFile, 'a');
-    const child = spawn(executable, args, { stdio: ['ignore', 'ignore', log], env, detached });
-    closeSync(log);
+    const child = this.launcher.launch(command);
     const entry: NodeProcess = { child, isPaused: false, isStopping: false };
     this.processes.set(node, entry);
     this.updateWatchdog();
@@ -116,15 +143,24 @@ export class NodeProcesses {
     if (!isRepeated) child.kill(signal);
     // A paused process handles SIGTERM only after it is resumed.
     if (entry.isPaused) child.kill('SIGCONT');
-    const timer = setTimeout(() => child.kill('SIGKILL'), shutdownMsMax);
-    await exited;
-    clearTimeout(timer);
+    await waitForEnd(child, exited);
   }
 
   async stopAll(signal: 'SIGTERM' | 'SIGKILL'): Promise<void> {
-    await Promise.all([...this.processes.keys()].map((node) => this.stop(node, signal)));
+    await Promise.all([...this.processes.keys()].map((node) => this.reclaimOrStop(node, signal)));
     this.watchdog?.cancel();
     this.watchdog = undefined;
+  }
+
+  private async reclaimOrStop(node: number, signal: 'SIGTERM' | 'SIGKILL'): Promise<void> {
+    const entry = this.processes.get(node);
+    const isActive = entry !== undefined && this.isRunning(node) && !entry.isPaused;
+    const reclaimed = isActive ? this.launcher.reclaim?.(entry.child) : undefined;
+    if (entry === undefined || reclaimed === undefined) return this.stop(node, signal);
+    entry.isStopping = true;
+    await waitForEnd(entry.child, Promise.race([reclaimed, once(entry.child, 'exit')]));
+    this.processes.delete(node);
+    this.updateWatchdog();
   }
 
   private updateWatchdog(): void {

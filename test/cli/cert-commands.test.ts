@@ -3,12 +3,11 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { createCa, createNodeCertificate } from '../../src/auth/issue.js';
-import { argv } from '../processes/support/quorate-command.js';
-import { ReusedQuorateCommand } from '../processes/support/reused-command.js';
+import { argv, QuorateCommand } from '../processes/support/quorate-command.js';
 
 describe('quorate cert', function () {
   this.timeout(60_000);
-  const command = new ReusedQuorateCommand();
+  const command = new QuorateCommand();
   let directory: string;
   let ca: string;
 

@@ -8,6 +8,7 @@ import { KvError, QuorateClient, QuorateLevel } from '../../src/client/index.js'
 import { slotOf } from '../../src/slots/slot.js';
 import { bytes, leaderOf, withCluster } from '../processes/support/fixture.js';
 import { withNodes } from './support/fake-cluster.js';
+import { warmHosts } from '../processes/support/node-hosts.js';
 
 type BytesLevel = QuorateLevel<Uint8Array, string>;
 
@@ -114,7 +115,13 @@ describe('QuorateLevel (the LevelDB-style abstract-level adapter) on one node', 
   let client = new QuorateClient({ endpoints: ['127.0.0.1:1'] });
 
   before(async () => {
-    cluster = await LocalCluster.start({ nodes: 1, directory, basePort: 0, flags: {} });
+    cluster = await LocalCluster.start({
+      launcher: warmHosts,
+      nodes: 1,
+      directory,
+      basePort: 0,
+      flags: {},
+    });
     client = new QuorateClient({ endpoints: cluster.endpoints });
   });
 

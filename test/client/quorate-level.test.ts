@@ -9,6 +9,7 @@ import { join } from 'node:path';
 import { LocalCluster } from '../../src/testing/local-cluster.js';
 import { QuorateClient, QuorateLevel, type QuorateLevelOptions } from '../../src/client/index.js';
 import { tapeTest } from './support/tape-case.js';
+import { warmHosts } from '../processes/support/node-hosts.js';
 
 type Options = Omit<QuorateLevelOptions<string, string>, 'space'>;
 
@@ -33,7 +34,13 @@ describe('the abstract-level contract suite on one node', () => {
   let spaces = 0;
 
   before(async () => {
-    cluster = await LocalCluster.start({ nodes: 1, directory, basePort: 0, flags: {} });
+    cluster = await LocalCluster.start({
+      launcher: warmHosts,
+      nodes: 1,
+      directory,
+      basePort: 0,
+      flags: {},
+    });
     client = new QuorateClient({ endpoints: cluster.endpoints });
   });
 

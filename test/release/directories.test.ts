@@ -4,8 +4,7 @@ import { join } from 'node:path';
 import { connect } from '../../src/client/index.js';
 import { LocalCluster } from '../../src/testing/local-cluster.js';
 import { errorOf } from '../client/support/fake-cluster.js';
-import { argv } from '../processes/support/quorate-command.js';
-import { ReusedQuorateCommand } from '../processes/support/reused-command.js';
+import { argv, QuorateCommand } from '../processes/support/quorate-command.js';
 import {
   clockFrom,
   openRecordedDirectory,
@@ -38,6 +37,7 @@ import {
   type Recorded,
 } from './recorded-state.js';
 import { describeRecordedSites } from './sites-suite.js';
+import { warmHosts } from '../processes/support/node-hosts.js';
 
 /** Compares the cluster state with the recorded one, ignoring settings added after the release. */
 function expectState(now: ClusterState, recorded: ClusterState): void {
@@ -60,7 +60,7 @@ function fieldsOf(value: unknown, path = ''): readonly string[] {
 /** Runs `quorate kv dump`, and compares its file with the recorded keys and values. */
 async function expectDump({ recorded, cluster, directory }: Opened): Promise<void> {
   const file = join(directory, 'dump.jsonl');
-  await new ReusedQuorateCommand(cluster.endpoints).expect(argv`kv dump ${file}`, 0, /records/);
+  await new QuorateCommand(cluster.endpoints).expect(argv`kv dump ${file}`, 0, /records/);
   const lines = readFileSync(file, 'utf8').trimEnd().split('\n');
   const items = lines.map((line) => JSON.parse(line) as Readonly<Record<string, string>>);
   const field = (item: Readonly<Record<string, string>>, name: string): string => {
@@ -107,6 +107,7 @@ async function expectListings({ recorded, cluster, client }: Opened): Promise<vo
 /** Restores the latest recorded backup into new nodes, and compares every key. */
 async function expectRestore({ recorded, directory }: Opened): Promise<void> {
   const cluster = await LocalCluster.prepare({
+    launcher: warmHosts,
     nodes: 1,
     directory: join(directory, 'restored'),
     basePort: 0,
@@ -121,7 +122,7 @@ async function expectRestore({ recorded, directory }: Opened): Promise<void> {
       30_000,
       async () => (await cluster.status(1)) !== undefined,
     );
-    const command = new ReusedQuorateCommand(cluster.endpoints);
+    const command = new QuorateCommand(cluster.endpoints);
     const backups = join(directory, 'backup');
     expect(await command.json(argv`backup list ${backups}`)).to.have.length(2);
     await command.expect(argv`backup verify ${backups}`, 0, /complete/);
@@ -152,14 +153,14 @@ async function expectRestore({ recorded, directory }: Opened): Promise<void> {
 
 /** Resumes the migration that the release has left paused, and waits for its end. */
 async function finishMigration({ admin, endpoints }: LocalCluster): Promise<void> {
-  const command = new ReusedQuorateCommand(endpoints);
+  const command = new QuorateCommand(endpoints);
   const open = (await admin.topology()).migrations.find(({ endedMs }) => endedMs === 0);
   await command.expect(`migration resume ${open?.migrationId}`, 0, /ok/);
   await command.expect(`migration watch ${open?.migrationId}`, 0, /done/);
 }
 
 async function expectUsers({ recorded, cluster, client }: Opened): Promise<void> {
-  const listed = await new ReusedQuorateCommand(cluster.endpoints).json('auth list');
+  const listed = await new QuorateCommand(cluster.endpoints).json('auth list');
   expect(listed).to.deep.equal(recorded.users?.listed);
   await withRedis(cluster, async (redis) => {
     await client.changeCluster({ kind: 'enableRights', enabled: true });
@@ -255,7 +256,7 @@ describe('a data directory written by a release and opened by the current code',
         const entries = await readLasting();
         await finishMigration(cluster);
         expect(await readLasting()).to.have.deep.members([...entries]);
-        await new ReusedQuorateCommand(cluster.endpoints).expect('cluster check', 0, /ok/);
+        await new QuorateCommand(cluster.endpoints).expect('cluster check', 0, /ok/);
       });
 
       if (redisEntries !== undefined) it('keeps its users', () => expectUsers(opened));
@@ -305,7 +306,7 @@ describe('a data directory written by a release and opened by the current code',
           if (recorded.level6 !== undefined) await withRedis(cluster, expectExpiredFields);
           const count = { key: bytesOf('first-count'), delta: 1 };
           expect((await client.increment(count)).value).to.equal(36);
-          const command = new ReusedQuorateCommand(cluster.endpoints);
+          const command = new QuorateCommand(cluster.endpoints);
           await command.expect('cluster check --deep', 0, /ok: .* 0 damaged/);
           await finishMigration(cluster);
           await command.expect('slot unpin first-count --wait', 0, /ok/);

@@ -4,8 +4,8 @@ import { supportedClusterLevel } from '../../src/config/level.js';
 import { defaultServerEntryPoint } from '../../src/testing/local-cluster.js';
 import { withCluster } from '../processes/support/fixture.js';
 import { expectWhole, fill } from '../processes/support/migrating.js';
-import { ReusedQuorateCommand } from '../processes/support/reused-command.js';
 import { loadRelease, previousVersion, releaseCommits, type Version } from './released-versions.js';
+import { QuorateCommand } from '../processes/support/quorate-command.js';
 
 describe('an upgrade in which all nodes stop', function () {
   this.timeout(240_000);
@@ -21,7 +21,7 @@ describe('an upgrade in which all nodes stop', function () {
         cluster.program = defaultServerEntryPoint;
         for (const node of cluster.ids) cluster.startNode(node);
         await cluster.waitUntilReady(60_000);
-        const quorate = new ReusedQuorateCommand(cluster.endpoints);
+        const quorate = new QuorateCommand(cluster.endpoints);
         await quorate.expect(
           'cluster check --timeout 45s',
           0,

@@ -1,9 +1,9 @@
 import { expect } from 'chai';
 import { defaultServerEntryPoint } from '../../src/testing/local-cluster.js';
 import { withCluster, type Fixture } from '../processes/support/fixture.js';
-import { ReusedQuorateCommand } from '../processes/support/reused-command.js';
 import { ForwardedCounters } from './forwarded-counters.js';
 import { loadRelease, previousVersion } from './released-versions.js';
+import { QuorateCommand } from '../processes/support/quorate-command.js';
 
 /**
  * The test needs a kill that loses the reply to an applied write, and stops at the first. About half
@@ -20,7 +20,7 @@ async function killLeader(
   leader: number,
   prefix: string,
 ): Promise<boolean> {
-  await new ReusedQuorateCommand(cluster.endpoints).expect(
+  await new QuorateCommand(cluster.endpoints).expect(
     `shard transfer-leader 1 --to ${leader}`,
     0,
     /./,

@@ -2,7 +2,7 @@
 import { expect } from 'chai';
 import { slotOf } from '../../src/client/index.js';
 import type { LocalCluster } from '../../src/testing/local-cluster.js';
-import { ReusedQuorateCommand } from '../processes/support/reused-command.js';
+import { QuorateCommand } from '../processes/support/quorate-command.js';
 
 /** Lists the slots of a shard that hold strings. */
 async function listUsedSlots({ admin }: LocalCluster, shard: number): Promise<readonly number[]> {
@@ -22,7 +22,7 @@ export async function migrateBothWays(
   leaders: readonly [ofShard1: number, ofShard2: number],
   afterMove: () => Promise<void>,
 ): Promise<void> {
-  const quorate = new ReusedQuorateCommand(cluster.endpoints);
+  const quorate = new QuorateCommand(cluster.endpoints);
   const slots = await listUsedSlots(cluster, 1);
   expect(slots).to.not.deep.equal([]);
   for (const target of [2, 1]) {

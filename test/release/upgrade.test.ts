@@ -6,7 +6,6 @@ import {
   type LocalCluster,
 } from '../../src/testing/local-cluster.js';
 import { startCluster, withCluster, type RunningCluster } from '../processes/support/fixture.js';
-import { ReusedQuorateCommand } from '../processes/support/reused-command.js';
 import { SeedNodes } from '../processes/support/seed-nodes.js';
 import { DashboardClient } from '../support/dashboard-client.js';
 import { Counting } from './counting.js';
@@ -16,6 +15,7 @@ import { migrateBothWays } from './mixed-migrations.js';
 import { expectHistory, historyFlags, writeHistory } from './recorded-history.js';
 import { loadRelease, previousVersion, type Release } from './released-versions.js';
 import { TransactionCounters } from './transaction-counters.js';
+import { QuorateCommand } from '../processes/support/quorate-command.js';
 
 describe(`a rolling upgrade from ${previousVersion}`, function () {
   this.timeout(600_000);
@@ -102,11 +102,7 @@ describe(`a rolling upgrade from ${previousVersion}`, function () {
     /** Runs a step while an old client holds a lock and a watch, and then compares the replicas. */
     async function runStep(step: () => Promise<void>): Promise<void> {
       await whileCoordinating(released.library, cluster, 'upgrade', step);
-      await new ReusedQuorateCommand(cluster.endpoints).expect(
-        'cluster check --timeout 45s',
-        0,
-        /ok/,
-      );
+      await new QuorateCommand(cluster.endpoints).expect('cluster check --timeout 45s', 0, /ok/);
     }
 
     it('serves the dashboard and the lock RPCs from the first upgraded node', () =>
@@ -141,7 +137,7 @@ describe(`a rolling upgrade from ${previousVersion}`, function () {
 
     it('raises the cluster level once every node is upgraded, migrates slots at that level, and fails no request', () =>
       runStep(async () => {
-        const quorate = new ReusedQuorateCommand(cluster.endpoints);
+        const quorate = new QuorateCommand(cluster.endpoints);
         await switchNode(1, today);
         await quorate.expect('cluster upgrade --dry-run', 3, /node 2/);
         await switchAll(today);

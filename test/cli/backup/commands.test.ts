@@ -5,8 +5,7 @@ import { join } from 'node:path';
 import { projectRoot } from '../../../scripts/project-root.js';
 import { BackupRepository } from '../../../src/backup/repository.js';
 import { DirectoryStore } from '../../../src/backup/stores/store.js';
-import { argv } from '../../processes/support/quorate-command.js';
-import { ReusedQuorateCommand } from '../../processes/support/reused-command.js';
+import { argv, QuorateCommand } from '../../processes/support/quorate-command.js';
 
 /**
  * This directory has one recorded backup of each format, and the keys and values that it contains.
@@ -15,7 +14,7 @@ const records = join(projectRoot, 'test/data/backups');
 
 describe('the backup commands', function () {
   this.timeout(30_000);
-  const quorate = new ReusedQuorateCommand();
+  const quorate = new QuorateCommand();
   const directory = mkdtempSync(join(tmpdir(), 'quorate-backup-'));
   after(() => {
     rmSync(directory, { recursive: true });

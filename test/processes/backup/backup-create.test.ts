@@ -5,6 +5,7 @@ import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import type { QuorateClient } from '../../../src/client/index.js';
 import { bytes, startCluster, type RunningCluster } from '../support/fixture.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
+import { warmHosts } from '../support/node-hosts.js';
 
 /**
  * Writes numbered keys one at a time, to different slots, until `signal` aborts. Returns the number
@@ -23,7 +24,13 @@ async function writeChain(client: QuorateClient, signal: AbortSignal): Promise<n
  */
 async function restoreAfterKill(folder: string, directory: string): Promise<readonly string[]> {
   const flags = { 'cluster-id': 'new' };
-  const cluster = await LocalCluster.prepare({ nodes: 1, directory, basePort: 0, flags });
+  const cluster = await LocalCluster.prepare({
+    launcher: warmHosts,
+    nodes: 1,
+    directory,
+    basePort: 0,
+    flags,
+  });
   const quorate = new QuorateCommand(cluster.endpoints);
   const restore = argv`backup restore ${folder} --shards 1 --replicas 1`;
   try {

@@ -17,6 +17,7 @@ import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { Certificates } from '../../auth/certificates.js';
 import { bytes, text } from '../support/fixture.js';
 import { argv, QuorateCommand, type Ended } from '../support/quorate-command.js';
+import { warmHosts } from '../support/node-hosts.js';
 
 interface Site {
   readonly cluster: LocalCluster;
@@ -41,7 +42,13 @@ describe('quorate backup run, on a cluster with access control', function () {
   async function startNodes(name: string, nodes: number): Promise<Site> {
     const flags = { tls: certificates.anyNode, 'cluster-id': name };
     const directory = join(certificates.directory, name);
-    const cluster = await LocalCluster.prepare({ nodes, directory, basePort: 0, flags });
+    const cluster = await LocalCluster.prepare({
+      launcher: warmHosts,
+      nodes,
+      directory,
+      basePort: 0,
+      flags,
+    });
     const { endpoints } = cluster;
     const client = new QuorateClient({ endpoints, tls: admin });
     const site = { cluster, client, quorate: new QuorateCommand(endpoints) };

@@ -14,6 +14,7 @@ import { rpc } from '../../../src/wire/rpc.js';
 import { Certificates } from '../../auth/certificates.js';
 import { bytes } from '../support/fixture.js';
 import { QuorateCommand, type Ended } from '../support/quorate-command.js';
+import { warmHosts } from '../support/node-hosts.js';
 
 const backup = join(projectRoot, 'test/data/backups/format-1');
 const key = bytes('{t}free');
@@ -55,7 +56,13 @@ describe('a backup restored onto nodes with TLS', function () {
     copyFileSync(join(certificates.directory, 'ca.crt'), join(tls, 'ca.crt'));
     const directory = join(certificates.directory, 'nodes');
     const flags = { tls: certificates.anyNode };
-    cluster = await LocalCluster.prepare({ nodes: 3, directory, basePort: 0, flags });
+    cluster = await LocalCluster.prepare({
+      launcher: warmHosts,
+      nodes: 3,
+      directory,
+      basePort: 0,
+      flags,
+    });
     for (const { node } of cluster.nodes) cluster.startNode(node);
     for (const { node } of cluster.nodes)
       await cluster.waitFor('the node answers', 60_000, async () => !!(await cluster.status(node)));

@@ -8,6 +8,7 @@ import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { bytes, text, withCluster } from '../support/fixture.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
+import { warmHosts } from '../support/node-hosts.js';
 
 const count = 300;
 const large = Array.from({ length: 1000 }, (_, n) => String(n));
@@ -79,6 +80,7 @@ describe('a backup', function () {
       await cluster.stop();
 
       const fresh = await LocalCluster.prepare({
+        launcher: warmHosts,
         nodes: 1,
         directory: join(directory, 'new'),
         basePort: 0,

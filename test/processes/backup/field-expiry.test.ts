@@ -9,6 +9,7 @@ import { RedisClient } from '../../support/redis-client.js';
 import { bytes, followerOf, startCluster, type RunningCluster } from '../support/fixture.js';
 import { ended, migrate } from '../support/migrating.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
+import { warmHosts } from '../support/node-hosts.js';
 
 /** The number of fields that expire at once. */
 const massCount = 10_000;
@@ -153,6 +154,7 @@ describe('hashes with expiring fields on three nodes', function () {
     await quorate.expect(argv`backup create ${backups}`, 0, /is complete: 2 keys/);
     const options = { nodes: 1, basePort: 0, redis: true, flags: { 'cluster-id': 'new' } };
     const fresh = (target = await LocalCluster.prepare({
+      launcher: warmHosts,
       ...options,
       directory: join(source.directory, 'new'),
     }));

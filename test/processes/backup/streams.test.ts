@@ -9,6 +9,7 @@ import { bytes, followerOf, startCluster, type RunningCluster } from '../support
 import { ended, migrate } from '../support/migrating.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
 import { blurReply, sampleStreamCommands, sampleStreamQueries } from '../support/sample-streams.js';
+import { warmHosts } from '../support/node-hosts.js';
 
 const databaseCommands = ['SELECT 3', 'SET small text', 'XADD events 1-1 a b', 'SELECT 0'];
 const queries = [...sampleStreamQueries, 'SELECT 3', 'GET small', 'XRANGE events - +', 'DBSIZE'];
@@ -104,6 +105,7 @@ describe('streams and numbered databases', function () {
     const flags = { 'cluster-id': 'new', 'redis-flush': 'true' };
     const directory = join(source.directory, 'new');
     const fresh = await LocalCluster.prepare({
+      launcher: warmHosts,
       nodes: 1,
       directory,
       basePort: 0,

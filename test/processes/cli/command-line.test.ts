@@ -2,14 +2,13 @@ import { expect } from 'chai';
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { withCluster, type Fixture } from '../support/fixture.js';
-import { type Ended } from '../support/quorate-command.js';
-import { ReusedQuorateCommand } from '../support/reused-command.js';
+import { QuorateCommand, type Ended } from '../support/quorate-command.js';
 
 /** Returns a function that runs the CLI against this cluster. */
 function commandLine({
   cluster,
 }: Fixture): (args: readonly string[], input?: string) => Promise<Ended> {
-  const command = new ReusedQuorateCommand(cluster.endpoints);
+  const command = new QuorateCommand(cluster.endpoints);
   return (args, input) => command.run(args, input);
 }
 
@@ -102,7 +101,7 @@ describe('the command line', function () {
     }));
 
   it('reports the error and the endpoints if no node answers', async () => {
-    const child = await new ReusedQuorateCommand(['127.0.0.1:1']).run([
+    const child = await new QuorateCommand(['127.0.0.1:1']).run([
       'kv',
       'get',
       'x',

@@ -9,6 +9,7 @@ import { connect, type KvConnection } from '../../../src/client/index.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { errorOf } from '../../client/support/fake-cluster.js';
 import { argv, QuorateCommand, type Ended } from '../support/quorate-command.js';
+import { warmHosts } from '../support/node-hosts.js';
 
 /** A command that runs in the background. */
 interface Started {
@@ -31,6 +32,7 @@ describe('quorate kv watch, lease, lock and elect, as a user with prefix permiss
     directory = mkdtempSync(join(tmpdir(), 'quorate-locks-'));
     const certificates = await createCertificates(directory);
     cluster = await LocalCluster.start({
+      launcher: warmHosts,
       nodes: 1,
       basePort: 0,
       directory,

@@ -1,16 +1,16 @@
 /** Runs `quorate get`, `put` and `del` against three nodes with several shards. */
 import { expect } from 'chai';
 import { bytes, startCluster, text, type RunningCluster } from '../support/fixture.js';
-import { ReusedQuorateCommand } from '../support/reused-command.js';
+import { QuorateCommand } from '../support/quorate-command.js';
 
 describe('the CLI commands get, put and del', function () {
   this.timeout(120_000);
   let running: RunningCluster;
-  let quorate: ReusedQuorateCommand;
+  let quorate: QuorateCommand;
 
   before(async () => {
     running = await startCluster({ shards: 2 });
-    quorate = new ReusedQuorateCommand(running.cluster.endpoints);
+    quorate = new QuorateCommand(running.cluster.endpoints);
   });
   after(() => running.stop());
 

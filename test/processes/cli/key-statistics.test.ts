@@ -9,8 +9,7 @@ import { parsePort } from '../../../src/testing/ports.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { withLoad } from '../support/background-load.js';
 import { bytes, followerOf, startCluster, type RunningCluster } from '../support/fixture.js';
-import { quorate as program } from '../support/quorate-command.js';
-import { ReusedQuorateCommand } from '../support/reused-command.js';
+import { quorate as program, QuorateCommand } from '../support/quorate-command.js';
 
 interface Listing {
   readonly keys: readonly Readonly<Record<string, unknown>>[];
@@ -24,7 +23,7 @@ const pollIntervalMs = 500;
 describe('the CLI commands kv hot and kv big', function () {
   this.timeout(180_000);
   let running: RunningCluster;
-  let quorate: ReusedQuorateCommand;
+  let quorate: QuorateCommand;
   let follower: number;
   let redis: Redis;
   let database3: Redis;
@@ -43,7 +42,7 @@ describe('the CLI commands kv hot and kv big', function () {
   before(async () => {
     running = await startCluster({ redis: true });
     const { cluster } = running;
-    quorate = new ReusedQuorateCommand(cluster.endpoints);
+    quorate = new QuorateCommand(cluster.endpoints);
     follower = await followerOf(cluster);
     redis = new Redis(parsePort(cluster.node(follower).redisPlainAddress ?? ''), '127.0.0.1');
     database3 = redis.duplicate({ db: 3 });

@@ -4,7 +4,7 @@ import { groupId, replicaId } from '../../../raft/index.js';
 import { stateMachineRange, replicaPrefix, RocksEngine } from '../../../storage/index.js';
 import type { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { bytes, followerOf, withCluster, type Fixture } from '../support/fixture.js';
-import { ReusedQuorateCommand } from '../support/reused-command.js';
+import { QuorateCommand } from '../support/quorate-command.js';
 
 /**
  * Starts writing in the background. The returned function stops the writes and resolves with the
@@ -50,7 +50,7 @@ describe('the operator commands', function () {
   it('show the cluster, its nodes, shards and slots as tables and as JSON', () =>
     withCluster({ nodes: 3, shards: 2 }, async ({ cluster, client }) => {
       await client.put({ key: bytes('a'), value: bytes('1') });
-      const quorate = new ReusedQuorateCommand(cluster.endpoints);
+      const quorate = new QuorateCommand(cluster.endpoints);
       await Promise.all([
         quorate.expect('cluster status', 0, /3 of 3 nodes answer, 2 of 2 shards complete; healthy/),
         quorate.expect('cluster version', 0, /cluster 'local', map version 1\s/),
@@ -102,7 +102,7 @@ describe('the operator commands', function () {
     withCluster({ nodes: 3 }, async (fixture) => {
       const { cluster } = fixture;
       const stop = writing(fixture);
-      const quorate = new ReusedQuorateCommand(cluster.endpoints);
+      const quorate = new QuorateCommand(cluster.endpoints);
       const line = /^ok: 1 shard, 3 replicas, [\d,]+ keys?, hash [0-9a-f]{16} at map version 1\n$/;
       const [one] = await Promise.all([
         quorate.expect('cluster check', 0, line),
@@ -130,7 +130,7 @@ describe('the operator commands', function () {
 
   it('reject impossible changes and unknown commands immediately, each with its exit code', () =>
     withCluster({ nodes: 1 }, async ({ cluster }) => {
-      const quorate = new ReusedQuorateCommand(cluster.endpoints);
+      const quorate = new QuorateCommand(cluster.endpoints);
       await quorate.expect(
         'shard transfer-leader 1',
         1,
@@ -153,7 +153,7 @@ describe('the operator commands', function () {
   it('transfer leaders and change replicas, and warn before the number of replicas is reduced', () =>
     withCluster({ nodes: 3 }, async (fixture) => {
       const { cluster, client } = fixture;
-      const quorate = new ReusedQuorateCommand(cluster.endpoints);
+      const quorate = new QuorateCommand(cluster.endpoints);
       const heir = await followerOf(cluster);
       await quorate.expect(
         `shard transfer-leader 1 --to ${heir}`,
@@ -187,7 +187,7 @@ describe('replacing a node with another by an operator command', function () {
     withCluster({ nodes: 3, shards: 2 }, async ({ cluster, client }) => {
       await client.put({ key: bytes('a'), value: bytes('1') });
       await cluster.addNode();
-      const quorate = new ReusedQuorateCommand(cluster.endpoints);
+      const quorate = new QuorateCommand(cluster.endpoints);
       await cluster.waitFor('node 4 has joined and is heard', 30_000, async () => {
         const peers = (await cluster.status(4))?.peers ?? [];
         return peers.length === 3 && peers.every(({ connected }) => connected);
@@ -206,7 +206,7 @@ describe('invalid input to the operator commands', function () {
 
   it('is rejected with a message that states the limit and the fix, and changes nothing', () =>
     withCluster({ nodes: 3, shards: 2 }, async ({ cluster, client }) => {
-      const quorate = new ReusedQuorateCommand(cluster.endpoints);
+      const quorate = new QuorateCommand(cluster.endpoints);
       const before = await client.topology();
       const taken = cluster.node(2).clientAddress;
       const [, port = ''] = taken.split(':');

@@ -7,8 +7,7 @@ import { createWriteStream, readFileSync, writeFileSync } from 'node:fs';
 import { connect, type Socket } from 'node:net';
 import { join } from 'node:path';
 import { bytes, text, withCluster, type Fixture } from '../support/fixture.js';
-import { argv } from '../support/quorate-command.js';
-import { ReusedQuorateCommand } from '../support/reused-command.js';
+import { argv, QuorateCommand } from '../support/quorate-command.js';
 
 const lineOf = (fields: object): string => `${JSON.stringify(fields)}\n`;
 
@@ -16,10 +15,10 @@ describe('the kv commands of the CLI', function () {
   this.timeout(180_000);
 
   const withCommand = (
-    run: (command: ReusedQuorateCommand, fixture: Fixture) => Promise<void>,
+    run: (command: QuorateCommand, fixture: Fixture) => Promise<void>,
   ): Promise<void> =>
     withCluster({ nodes: 1 }, (fixture) =>
-      run(new ReusedQuorateCommand(fixture.cluster.endpoints), fixture),
+      run(new QuorateCommand(fixture.cluster.endpoints), fixture),
     );
 
   it('store input data unchanged, or reject it with the line number and the cause', () =>
@@ -136,7 +135,7 @@ describe('the kv commands of the CLI', function () {
       try {
         const endpoints = [...cluster.endpoints, `127.0.0.1:${deaf.port}`];
         const begun = performance.now();
-        await new ReusedQuorateCommand(endpoints).expect('kv incr n', 0, /^1\n$/);
+        await new QuorateCommand(endpoints).expect('kv incr n', 0, /^1\n$/);
         // Waiting for the unreachable endpoint would take two minutes, the kernel's connect
         // timeout.
         expect(performance.now() - begun).to.be.below(60_000);

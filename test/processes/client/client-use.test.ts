@@ -22,6 +22,7 @@ import { Line } from '../../support/line.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { bytes, text } from '../support/fixture.js';
 import { QuorateCommand, type Ended } from '../support/quorate-command.js';
+import { warmHosts } from '../support/node-hosts.js';
 
 const connectRedis = (address = ''): RedisClient =>
   new RedisClient(Number(address.split(':').at(-1)));
@@ -35,7 +36,7 @@ describe('a client of a three-node cluster', function () {
   before(async () => {
     directory = mkdtempSync(join(tmpdir(), 'quorate-client-'));
     const options = { nodes: 3, shards: 2, basePort: 0, redis: true };
-    cluster = await LocalCluster.start({ ...options, directory });
+    cluster = await LocalCluster.start({ launcher: warmHosts, ...options, directory });
     client = new QuorateClient({ endpoints: cluster.endpoints, timeoutMs: 20_000 });
   });
 

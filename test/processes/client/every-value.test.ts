@@ -18,6 +18,7 @@ import { QuorateClient } from '../../../src/client/index.js';
 import { isInstalled, RealRedis } from '../../resp/support/real-redis.js';
 import { bytes } from '../support/fixture.js';
 import { QuorateCommand } from '../support/quorate-command.js';
+import { warmHosts } from '../support/node-hosts.js';
 
 const edgeValues = [[], [0], [0x30], [0xff, 0xfe], [0x0a], [0xef, 0xbb, 0xbf]].map((each) =>
   Buffer.from(each),
@@ -53,7 +54,7 @@ describe('edge-case values (empty, binary or of maximum size)', function () {
   before(async () => {
     directory = mkdtempSync(join(tmpdir(), 'quorate-values-'));
     const options = { nodes: 3, shards: 2, basePort: 0, redis: true };
-    cluster = await LocalCluster.start({ ...options, directory });
+    cluster = await LocalCluster.start({ launcher: warmHosts, ...options, directory });
     client = new QuorateClient({ endpoints: cluster.endpoints, timeoutMs: 20_000 });
   });
 

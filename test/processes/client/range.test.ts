@@ -19,6 +19,7 @@ import { errorOf } from '../../client/support/fake-cluster.js';
 import { parseMetrics, valueOf } from '../../support/prometheus-text.js';
 import { bytes } from '../support/fixture.js';
 import { migrate, migrationOf } from '../support/migrating.js';
+import { warmHosts } from '../support/node-hosts.js';
 
 const keys = Array.from({ length: 60_000 }, (_, n) => `key/${n}`).sort();
 const rareKeys = Array.from({ length: 10 }, (_, n) => `rare/${n}`);
@@ -73,7 +74,13 @@ describe('ranges on a real cluster with access control', function () {
     certificates = await createCertificates(directory);
     const flags = { tls: certificates.node };
     const layout = { nodes: 4, shards: 4, replicas: 3 };
-    cluster = await LocalCluster.start({ ...layout, basePort: 0, directory, flags });
+    cluster = await LocalCluster.start({
+      launcher: warmHosts,
+      ...layout,
+      basePort: 0,
+      directory,
+      flags,
+    });
     adminToken = await enableAccessControl(cluster, certificates);
     options = { endpoints: cluster.endpoints, tls: certificates.user, timeoutMs: 60_000 };
     client = new QuorateClient(options);

@@ -13,6 +13,7 @@ import { RedisClient } from '../../support/redis-client.js';
 import { bytes, leaderOf, startCluster, text, type RunningCluster } from '../support/fixture.js';
 import { ended, migrate, ownerOf } from '../support/migrating.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
+import { warmHosts } from '../support/node-hosts.js';
 
 const value = bytes('v');
 const hourMs = 3_600_000;
@@ -393,7 +394,11 @@ describe('leases in a cluster', function () {
       });
     const restore = async (): Promise<void> => {
       const options = { nodes: 1, directory: join(directory, 'new'), basePort: 0 };
-      const fresh = await LocalCluster.prepare({ ...options, flags: { 'cluster-id': 'new' } });
+      const fresh = await LocalCluster.prepare({
+        launcher: warmHosts,
+        ...options,
+        flags: { 'cluster-id': 'new' },
+      });
       restored = fresh;
       fresh.startNode(1);
       await fresh.waitFor('the node answers', 30_000, async () => !!(await fresh.status(1)));

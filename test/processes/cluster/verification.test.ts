@@ -15,8 +15,7 @@ import { slotOf } from '../../../src/slots/slot.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { KeyKind, replicaPrefix, RocksEngine, slotKey } from '../../../storage/index.js';
 import { bytes, shareCluster, text, type Fixture } from '../support/fixture.js';
-import { argv } from '../support/quorate-command.js';
-import { ReusedQuorateCommand } from '../support/reused-command.js';
+import { argv, QuorateCommand } from '../support/quorate-command.js';
 
 const waitMsMax = 90_000;
 
@@ -47,7 +46,7 @@ async function writeVictims({ client }: Fixture, shard: number, prefix = ''): Pr
 async function damage(fixture: Fixture, node: number, all: readonly Victims[]): Promise<void> {
   const { cluster } = fixture;
   // The check makes every replica apply the writes of the keys.
-  await new ReusedQuorateCommand(cluster.endpoints).json('cluster check');
+  await new QuorateCommand(cluster.endpoints).json('cluster check');
   const groups = (await cluster.status(node))?.groups ?? [];
   await cluster.terminate(node);
   const directory = join(cluster.node(node).directory, 'state');
@@ -166,7 +165,7 @@ describe('the scheduled verification of replicas', function () {
       );
       for (const victims of all)
         expect(await readAt(fixture, 3, victims)).to.equal('wrong,wrong,none');
-      const quorate = new ReusedQuorateCommand(cluster.endpoints);
+      const quorate = new QuorateCommand(cluster.endpoints);
       await quorate.expect(
         'cluster check',
         3,
@@ -210,7 +209,7 @@ describe('the scheduled verification of replicas', function () {
       });
       for (const node of [1, 2, 3])
         expect(await readAt(fixture, node, victims)).to.equal('none,right,right');
-      const quorate = new ReusedQuorateCommand(fixture.cluster.endpoints);
+      const quorate = new QuorateCommand(fixture.cluster.endpoints);
       await quorate.expect(
         'cluster status',
         3,
@@ -231,7 +230,7 @@ describe('the scheduled verification of replicas', function () {
   it('D750 D752: loses no key of a slot that migrates away from a damaged leader or follower', () =>
     withSharedCluster(async (fixture) => {
       const { cluster, client } = fixture;
-      const quorate = new ReusedQuorateCommand(cluster.endpoints);
+      const quorate = new QuorateCommand(cluster.endpoints);
       await configure(fixture, 'autopilot', autopilotModes.indexOf('off'));
       await configure(fixture, 'checkEveryMs', 0);
       for (const shard of [1, 2])
@@ -273,7 +272,7 @@ describe('the scheduled verification of replicas', function () {
     withSharedCluster(async (fixture) => {
       await configure(fixture, 'checkEveryMs', 1);
       const before = await waitForStatus(fixture, 'a status', (status) => status);
-      const quorate = new ReusedQuorateCommand(fixture.cluster.endpoints);
+      const quorate = new QuorateCommand(fixture.cluster.endpoints);
       await underLoad(fixture, async () => {
         await quorate.expect('slot pin load-2 --shard 3 --wait', 0, /ok/);
         await quorate.expect('shard split 1 --wait', 0, /./);
@@ -295,7 +294,7 @@ describe('the scheduled verification of replicas', function () {
       await client.put({ key, value });
       for (let n = 1; n < 15; n++)
         await client.put({ key: bytes(`{bad}${n}`), value: randomBytes(200_000) });
-      const quorate = new ReusedQuorateCommand(cluster.endpoints);
+      const quorate = new QuorateCommand(cluster.endpoints);
       await quorate.json('cluster check');
       const listReplicas = async (): Promise<readonly string[] | undefined> =>
         (await cluster.status(2))?.groups.map((each) => `${each.groupId}/${each.replicaId}`).sort();

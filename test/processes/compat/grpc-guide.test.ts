@@ -28,6 +28,7 @@ import {
 import { NamedNetwork } from './grpc-guide/named-network.js';
 import { Counters, Election, Watchers, type Stage } from './grpc-guide/workload.js';
 import { isFullSize } from '../../support/cases.js';
+import { warmHosts } from '../support/node-hosts.js';
 
 const [faultMs, increments] = isFullSize ? [90_000, 10_000] : [0, 200];
 /** This many increments are requested just before each fault, so that it hits one in flight. */
@@ -46,7 +47,14 @@ describe('the programs for generated gRPC stubs', function () {
   async function startStage(layout: { shards: number; replicas: number }): Promise<void> {
     network = new NamedNetwork(directory, await freePortBlock([0]));
     const data = { directory: join(directory, 'nodes'), isTemporary: true };
-    cluster = await LocalCluster.start({ ...layout, ...data, nodes: 3, basePort: 0, network });
+    cluster = await LocalCluster.start({
+      launcher: warmHosts,
+      ...layout,
+      ...data,
+      nodes: 3,
+      basePort: 0,
+      network,
+    });
     const programs = new ExamplePrograms(cluster, { cwd: directory });
     stage = {
       programs,

@@ -13,6 +13,7 @@ import { bootstrapPermissions } from '../../../src/cli/security/auth-steps.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { builds, type Command } from './stock-clients/build.js';
+import { warmHosts } from '../support/node-hosts.js';
 
 const run = promisify(execFile);
 const setups = [
@@ -51,7 +52,14 @@ describe('a standard gRPC client', function () {
           await createNodeCertificate({ ca, directory: tls });
         }
         const flags = { http2, ...(isSecure && { tls }) };
-        cluster = await LocalCluster.start({ nodes: 1, shards: 1, directory, basePort: 0, flags });
+        cluster = await LocalCluster.start({
+          launcher: warmHosts,
+          nodes: 1,
+          shards: 1,
+          directory,
+          basePort: 0,
+          flags,
+        });
         target.push(...cluster.endpoints);
         if (!isSecure) return;
         const client = new QuorateClient({ endpoints: cluster.endpoints, tls });

@@ -3,7 +3,7 @@ import type { TopologyReply } from '../../../proto/messages.js';
 import type { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { bytes, withCluster } from '../support/fixture.js';
-import { ReusedQuorateCommand } from '../support/reused-command.js';
+import { QuorateCommand } from '../support/quorate-command.js';
 
 /** With a limit of 0 running migrations, new ones stay queued, so their state is deterministic. */
 const queued = ['cluster settings migrationsMax 0', 0, /^ok, map version \d+\n$/] as const;
@@ -30,7 +30,7 @@ describe('the CLI commands for slot migration', function () {
 
   it('start, show, pause, resume, throttle and cancel migrations', () =>
     withCluster({ nodes: 3, shards: 3 }, async ({ cluster }) => {
-      const quorate = new ReusedQuorateCommand(cluster.endpoints);
+      const quorate = new QuorateCommand(cluster.endpoints);
       await quorate.expect(...queued);
       await quorate.expect(
         'migration start --slots 5400-5499,0-9 --to 3',
@@ -85,7 +85,7 @@ describe('the CLI commands for slot migration', function () {
 
   it('plan and run a rebalance, and split, merge and remove shards', () =>
     withCluster({ nodes: 3, shards: 2 }, async ({ cluster, client }) => {
-      const quorate = new ReusedQuorateCommand(cluster.endpoints);
+      const quorate = new QuorateCommand(cluster.endpoints);
       await quorate.expect(...queued);
       await quorate.expect('cluster rebalance --dry-run', 0, /^nothing to move: every shard has/);
       await quorate.expect('shard create --replicas 1', 0, /^ok, .*shard 3\n$/);
@@ -127,7 +127,7 @@ describe('the CLI commands for slot migration', function () {
 
   it('D01: move slots with their keys, and merge a shard without leaving data behind', () =>
     withCluster({ nodes: 3, shards: 2 }, async ({ cluster, client }) => {
-      const quorate = new ReusedQuorateCommand(cluster.endpoints);
+      const quorate = new QuorateCommand(cluster.endpoints);
       const keys = Array.from({ length: 200 }, (_, at) => bytes(`key-${at}`));
       await Promise.all(keys.map((key) => client.put({ key, value: key })));
       await quorate.expect('shard create --replicas 3', 0, /^ok, .*shard 3\n$/);
@@ -156,7 +156,7 @@ describe('the CLI commands for slot migration', function () {
 
   it('reject invalid input with a message that states the limit and the fix, and change nothing', () =>
     withCluster({ nodes: 3, shards: 2 }, async ({ cluster, client }) => {
-      const quorate = new ReusedQuorateCommand(cluster.endpoints);
+      const quorate = new QuorateCommand(cluster.endpoints);
       const before = await client.topology();
       const rows: readonly (readonly [line: string, code: number, shown: RegExp])[] = [
         [

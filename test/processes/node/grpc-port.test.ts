@@ -15,6 +15,7 @@ import { QuorateClient } from '../../../src/client/index.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { bytes, followerOf, text } from '../support/fixture.js';
+import { warmHosts } from '../support/node-hosts.js';
 
 const inFlight = 8;
 
@@ -76,6 +77,7 @@ describe('the client port of nodes without a temporary directory', function () {
     directory = mkdtempSync(join(tmpdir(), 'quorate-test-'));
     const environment = { TMPDIR: join(directory, 'missing') };
     cluster = await LocalCluster.start({
+      launcher: warmHosts,
       nodes: 3,
       directory,
       basePort: 0,

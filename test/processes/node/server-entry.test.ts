@@ -35,7 +35,7 @@ describe('the server entry point', () => {
     });
 
   it('shares its error classes with the bundle, and so logs no stack for an operator error', () =>
-    withCluster({ nodes: 1 }, async ({ cluster }) => {
+    withCluster({ nodes: 1, hasFreshProcesses: true }, async ({ cluster }) => {
       await cluster.terminate(1);
       cluster.startNode(1, { 'cluster-id': 'another' });
       const failure = await cluster.waitUntilReady(30_000).catch(String);

@@ -8,7 +8,7 @@ describe('a node that receives a stop signal', function () {
   this.timeout(120_000);
 
   it('exits even while it waits for a cluster change that cannot commit', () =>
-    withCluster({ nodes: 3 }, async ({ cluster }) => {
+    withCluster({ nodes: 3, hasFreshProcesses: true }, async ({ cluster }) => {
       const [last, ...others] = cluster.nodes;
       if (last === undefined) throw new Error('three nodes');
       for (const { node } of others) await cluster.kill(node);

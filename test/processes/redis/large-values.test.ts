@@ -11,6 +11,7 @@ import { bytes, leaderOf, startCluster, type RunningCluster } from '../support/f
 import { ended, migrate, ownerOf } from '../support/migrating.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
 import { chooseSize } from '../../support/cases.js';
+import { warmHosts } from '../support/node-hosts.js';
 
 /** Values are compared by their hashes, so that a failure does not print megabytes. */
 function hashValue(value: unknown): string {
@@ -146,6 +147,7 @@ describe('large values, through a node that does not lead', function () {
     await quorate.expect(argv`kv dump ${dump} --timeout 45s`, 0, /4/);
     const { out: printed } = await quorate.run(argv`backup cat ${backups}`);
     const fresh = await LocalCluster.prepare({
+      launcher: warmHosts,
       nodes: 1,
       directory,
       basePort: 0,

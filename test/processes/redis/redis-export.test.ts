@@ -16,6 +16,7 @@ import { RunningProgram } from '../applications/running-program.js';
 import { bytes } from '../support/fixture.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
 import { repeatCall, useServers, useTarget } from './import/support.js';
+import { warmHosts } from '../support/node-hosts.js';
 
 const runExport = (words: readonly string[]): Promise<unknown> =>
   exportCommand().parseAsync(words, { from: 'user' });
@@ -114,7 +115,13 @@ describe('quorate redis export by a user who may only read', function () {
     const directory = mkdtempSync(join(tmpdir(), 'quorate-export-'));
     const certificates = await createCertificates(directory);
     const flags = { tls: certificates.node };
-    const cluster = await LocalCluster.start({ nodes: 1, basePort: 0, directory, flags });
+    const cluster = await LocalCluster.start({
+      launcher: warmHosts,
+      nodes: 1,
+      basePort: 0,
+      directory,
+      flags,
+    });
     const admin = new QuorateClient({ endpoints: cluster.endpoints, tls: certificates.node });
     try {
       await enableAccessControl(cluster, certificates);

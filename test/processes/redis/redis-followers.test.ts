@@ -8,6 +8,7 @@ import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { followerOf, leaderOf } from '../support/fixture.js';
 import { QuorateCommand } from '../support/quorate-command.js';
+import { warmHosts } from '../support/node-hosts.js';
 
 const portOf = (address = ''): number => Number(address.split(':').at(-1));
 const range = (length: number): number[] => Array.from({ length }, (_, n) => n);
@@ -61,6 +62,7 @@ describe('Redis clients of a follower', function () {
   before(async () => {
     directory = mkdtempSync(join(tmpdir(), 'quorate-test-'));
     cluster = await LocalCluster.start({
+      launcher: warmHosts,
       nodes: 3,
       shards: 1,
       redis: true,

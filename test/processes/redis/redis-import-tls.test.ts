@@ -4,6 +4,7 @@ import { join } from 'node:path';
 import { createCertificates } from '../../../src/cli/local/secure.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
+import { warmHosts } from '../support/node-hosts.js';
 
 describe('an import from a Redis server', function () {
   this.timeout(60_000);
@@ -13,6 +14,7 @@ describe('an import from a Redis server', function () {
     const certificates = await createCertificates(directory);
     const start = (name: string, flags: Readonly<Record<string, string>>): Promise<LocalCluster> =>
       LocalCluster.start({
+        launcher: warmHosts,
         directory: join(directory, name),
         nodes: 1,
         basePort: 0,

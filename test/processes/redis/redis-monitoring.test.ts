@@ -9,6 +9,7 @@ import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { freePorts, parsePort } from '../../../src/testing/ports.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { followerOf, leaderOf } from '../support/fixture.js';
+import { warmHosts } from '../support/node-hosts.js';
 
 const range = (length: number): number[] => Array.from({ length }, (_, n) => n);
 const exporterProgram = 'prometheus-redis-exporter';
@@ -39,6 +40,7 @@ describe('Redis monitoring and WAIT through a follower', function () {
   before(async () => {
     directory = mkdtempSync(join(tmpdir(), 'quorate-redis-monitoring-'));
     cluster = await LocalCluster.start({
+      launcher: warmHosts,
       nodes: 3,
       shards: 2,
       redis: true,

@@ -7,6 +7,7 @@ import { Redis } from 'ioredis';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { parsePort } from '../../../src/testing/ports.js';
 import { RedisClient } from '../../support/redis-client.js';
+import { warmHosts } from '../support/node-hosts.js';
 
 describe('the plain ports of three nodes, as one Redis server', function () {
   this.timeout(120_000);
@@ -48,6 +49,7 @@ describe('the plain ports of three nodes, as one Redis server', function () {
   before(async () => {
     directory = mkdtempSync(join(tmpdir(), 'quorate-redis-one-server-'));
     cluster = await LocalCluster.start({
+      launcher: warmHosts,
       nodes: 3,
       shards: 2,
       redis: true,

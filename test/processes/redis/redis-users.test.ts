@@ -9,6 +9,7 @@ import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { enableAccessControl, createCertificates } from '../../../src/cli/local/secure.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { bytes, followerOf, leaderOf } from '../support/fixture.js';
+import { warmHosts } from '../support/node-hosts.js';
 
 const messageOf = (work: Promise<unknown>): Promise<string> => work.then(String, String);
 
@@ -50,6 +51,7 @@ describe('Redis users who are each restricted to a key prefix, connected to a fo
     ca = readFileSync(join(certificates.user, 'ca.crt'));
     const flags = { tls: certificates.node };
     cluster = await LocalCluster.start({
+      launcher: warmHosts,
       nodes: 3,
       shards: 1,
       redis: true,

@@ -8,6 +8,7 @@ import { toKvError } from '../../../src/wire/status.js';
 import { dayMs, sign, writeCredentials, type Signed } from '../../auth/company-ca.js';
 import { bytes } from '../support/fixture.js';
 import { QuorateCommand } from '../support/quorate-command.js';
+import { warmHosts } from '../support/node-hosts.js';
 
 describe('certificates that expire while a cluster runs', function () {
   this.timeout(60_000);
@@ -30,7 +31,13 @@ describe('certificates that expire while a cluster runs', function () {
     const usages = ['serverAuth', 'clientAuth'] as const;
     const node = await sign('node.quorate', { by: middle, days: 300, usages });
     const tls = writeCredentials(join(directory, 'node'), [node, middle], [root]);
-    cluster = await LocalCluster.start({ nodes: 1, basePort: 0, directory, flags: { tls } });
+    cluster = await LocalCluster.start({
+      launcher: warmHosts,
+      nodes: 1,
+      basePort: 0,
+      directory,
+      flags: { tls },
+    });
     const admin = connect(tls);
     const role = { name: 'all', read: [''], write: [''], backup: false, operate: true };
     await admin.changeCluster({ kind: 'setRole', ...role });

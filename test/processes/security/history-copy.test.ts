@@ -16,6 +16,7 @@ import { toKvError } from '../../../src/wire/status.js';
 import { Certificates, pemOf } from '../../auth/certificates.js';
 import { bytes } from '../support/fixture.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
+import { warmHosts } from '../support/node-hosts.js';
 
 const prefix = '{config}/';
 
@@ -55,6 +56,7 @@ describe('the watch history of a cluster with TLS and access control', function 
     certificates = await Certificates.make();
     adminCertificate = await certificates.user('ann');
     cluster = await LocalCluster.prepare({
+      launcher: warmHosts,
       nodes: 3,
       basePort: 0,
       directory: certificates.directory,

@@ -10,6 +10,7 @@ import { Certificates } from '../../auth/certificates.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { bytes, text, withCluster } from '../support/fixture.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
+import { warmHosts } from '../support/node-hosts.js';
 
 const codeOf = (work: Promise<unknown>): Promise<string> =>
   work.then(
@@ -145,6 +146,7 @@ describe('a cluster with access control', function () {
     const certificates = await Certificates.make();
     const [ann, eve] = [await certificates.user('ann'), await certificates.user('eve')];
     const cluster = await LocalCluster.prepare({
+      launcher: warmHosts,
       nodes: 1,
       basePort: 0,
       directory: certificates.directory,

@@ -11,6 +11,7 @@ import { QuorateClient } from '../../../src/client/index.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { errorOf } from '../../client/support/fake-cluster.js';
 import { bytes } from '../support/fixture.js';
+import { warmHosts } from '../support/node-hosts.js';
 
 describe('a user with only write permission', function () {
   this.timeout(120_000);
@@ -24,7 +25,13 @@ describe('a user with only write permission', function () {
     directory = mkdtempSync(join(tmpdir(), 'quorate-writer-'));
     const certificates = await createCertificates(directory);
     const flags = { tls: certificates.node };
-    cluster = await LocalCluster.start({ nodes: 2, basePort: 0, directory, flags });
+    cluster = await LocalCluster.start({
+      launcher: warmHosts,
+      nodes: 2,
+      basePort: 0,
+      directory,
+      flags,
+    });
     const options = { endpoints: cluster.endpoints, tls: certificates.user, timeoutMs: 20_000 };
     const admin = new QuorateClient(options);
     const write = [Buffer.from('in/').toString('base64')];

@@ -1,4 +1,4 @@
-/** A child process of `ReusedQuorateCommand`, which runs one `quorate` command for each message. */
+/** A child process of `reused-command.ts`, which runs one `quorate` command for each message. */
 import { runCommand } from '../../../src/cli/run-command.js';
 import { installConsoleEscaping } from '../../../src/cli/terminal.js';
 import type { Ended } from './quorate-command.js';

@@ -5,6 +5,7 @@ import { join } from 'node:path';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import type { Network } from '../../../src/testing/network/network.js';
 import { QuorateClient } from '../../../src/client/index.js';
+import { warmHosts } from './node-hosts.js';
 
 export const shard = 1;
 
@@ -29,6 +30,8 @@ export interface ClusterOptions {
   readonly redis?: boolean;
   /** If true, the election timeout is as short as in production. Tests of elections set this. */
   readonly hasDefaultTimers?: boolean;
+  /** If true, no node runs in a reused process. Tests of a process's start, memory or CPU time set this. */
+  readonly hasFreshProcesses?: boolean;
   readonly flags?: Readonly<Record<string, string>>;
   /** Returns the environment variables that only one node gets. */
   readonly nodeEnvironment?: (node: number) => Readonly<Record<string, string>>;
@@ -56,6 +59,7 @@ export async function startCluster(options: ClusterOptions): Promise<RunningClus
     const cluster = await LocalCluster.start({
       nodes: 3,
       ...options,
+      ...(options.hasFreshProcesses !== true && { launcher: warmHosts }),
       directory,
       basePort: 0,
       flags,

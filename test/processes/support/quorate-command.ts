@@ -1,9 +1,13 @@
-/** Runs the `quorate` CLI as a child process, as a user or a script would. */
+/**
+ * Runs the `quorate` CLI as a user or a script would. The first command of each `QuorateCommand` is a
+ * process of its own, and later ones share a process where that makes no difference.
+ */
 import { expect } from 'chai';
 import { spawn, type ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
 import { join } from 'node:path';
 import type { Writable } from 'node:stream';
+import { fitsWorker, runInWorker } from './reused-command.js';
 
 const extension = import.meta.filename.endsWith('.ts') ? 'ts' : 'js';
 /** The path of the CLI's entry point. */
@@ -42,7 +46,8 @@ export function argv(
 }
 
 export class QuorateCommand {
-  protected readonly env: Readonly<Record<string, string | undefined>>;
+  private readonly env: Readonly<Record<string, string | undefined>>;
+  private hasSpawned = false;
 
   /** `endpoints` replaces the CLI's default endpoints, and `variables` are added to its environment. */
   constructor(endpoints?: readonly string[], variables: NodeJS.ProcessEnv = {}) {
@@ -57,17 +62,21 @@ export class QuorateCommand {
   run(
     args: readonly string[],
     input = '',
-    onOutput: (out: string, child: ChildProcess) => void = () => undefined,
+    onOutput?: (out: string, child: ChildProcess) => void,
   ): Promise<Ended> {
+    const request = { args, env: this.env };
+    if (this.hasSpawned && input === '' && onOutput === undefined && fitsWorker(request))
+      return runInWorker(request);
+    this.hasSpawned = true;
     return new Promise((resolve, reject) => {
       const child = spawn(process.execPath, [...process.execArgv, quorate, ...args], {
         env: this.env,
       });
       let [out, err] = ['', ''];
-      onOutput(out, child);
+      onOutput?.(out, child);
       child.stdout.on('data', (piece: Buffer) => {
         out += piece.toString();
-        onOutput(out, child);
+        onOutput?.(out, child);
       });
       child.stderr.on('data', (piece: Buffer) => (err += piece.toString()));
       child.on('error', reject);

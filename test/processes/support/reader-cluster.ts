@@ -1,6 +1,6 @@
 /** Starts three voters and a read replica, and checks that the read replica has what a test has written. */
 import { bytes, startCluster, type ClusterOptions, type RunningCluster } from './fixture.js';
-import { ReusedQuorateCommand } from './reused-command.js';
+import { QuorateCommand } from './quorate-command.js';
 
 /** The number of the read replica in the launcher. */
 export const reader = 4;
@@ -8,7 +8,7 @@ export const waitMs = 120_000;
 
 export interface ReaderCluster extends RunningCluster {
   /** Runs CLI commands against the voters. */
-  readonly quorate: ReusedQuorateCommand;
+  readonly quorate: QuorateCommand;
   /** Writes a few new keys, of which the first is `key-0`. Each has its name as its value. */
   writeKeys(): Promise<void>;
   /** Waits until the reader is ready, holds every key, and is a voter in no shard. */
@@ -18,7 +18,7 @@ export interface ReaderCluster extends RunningCluster {
 export async function startReaderCluster(options: ClusterOptions): Promise<ReaderCluster> {
   const running = await startCluster({ ...options, startMsMax: waitMs });
   const { cluster } = running;
-  const quorate = new ReusedQuorateCommand(cluster.endpoints);
+  const quorate = new QuorateCommand(cluster.endpoints);
   let written = 0;
 
   async function writeKeys(): Promise<void> {

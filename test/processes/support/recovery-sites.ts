@@ -20,6 +20,7 @@ import { QuorateClient } from '../../../src/client/index.js';
 import { LocalCluster, type LocalClusterOptions } from '../../../src/testing/local-cluster.js';
 import { patientTimers, type Fixture } from './fixture.js';
 import { argv, QuorateCommand } from './quorate-command.js';
+import { warmHosts } from './node-hosts.js';
 import { RunningCommand } from './running-command.js';
 
 const startMsMax = 120_000;
@@ -116,7 +117,8 @@ export class RecoverySites {
   private addDefaults(clusterId: string, options: SiteOptions): LocalClusterOptions {
     const directory = join(this.directory, clusterId);
     const flags = { ...patientTimers, 'cluster-id': clusterId, ...options.flags };
-    return { nodes: 3, basePort: 0, isTemporary: true, startMsMax, directory, ...options, flags };
+    const defaults = { nodes: 3, basePort: 0, isTemporary: true, launcher: warmHosts, startMsMax };
+    return { ...defaults, directory, ...options, flags };
   }
 
   private addSite(cluster: LocalCluster, { clientTls: tls }: SiteOptions): Site {

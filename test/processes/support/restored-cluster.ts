@@ -1,6 +1,7 @@
 import { QuorateClient } from '../../../src/client/index.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { argv, QuorateCommand } from './quorate-command.js';
+import { warmHosts } from './node-hosts.js';
 
 /** Restores the latest backup in `folder` into a new cluster in `directory`, and reads from that. */
 export async function readRestored<T>(
@@ -9,7 +10,13 @@ export async function readRestored<T>(
   read: (client: QuorateClient) => Promise<T>,
 ): Promise<T> {
   const flags = { 'cluster-id': 'new' };
-  const cluster = await LocalCluster.prepare({ nodes: 1, directory, basePort: 0, flags });
+  const cluster = await LocalCluster.prepare({
+    launcher: warmHosts,
+    nodes: 1,
+    directory,
+    basePort: 0,
+    flags,
+  });
   const client = new QuorateClient({ endpoints: cluster.endpoints, timeoutMs: 20_000 });
   try {
     cluster.startNode(1);

@@ -1,29 +1,34 @@
 /** Runs many `quorate` commands in few processes, because starting one costs more than most commands do. */
 import { fork, type ChildProcess } from 'node:child_process';
 import { join } from 'node:path';
+import { isDeepStrictEqual } from 'node:util';
+import { isFullSize } from '../../support/cases.js';
 import type { CommandRequest } from './command-worker.js';
-import { QuorateCommand, type Ended } from './quorate-command.js';
+import { splitVariables } from './node-hosts.js';
+import type { Ended } from './quorate-command.js';
 
-/** These commands read standard input, handle signals or start processes, so each needs its own process. */
-const ownProcessPattern =
-  /^(server|dev|demo|lock|elect|bench|redis|backup (create|restore)|kv (load|dump|shell|watch))\b/;
+/** These commands read no standard input, handle no signals, start no processes and keep no state. */
+const reusablePattern =
+  /^(kv (?!load|dump|shell|watch)|backup (list|show|verify|prune)|get|put|del|status|cluster|node|shard|slot|migration|auth|lease)/;
+/** A worker has this environment, and takes only the variables QUORATE_* from each command. */
+const workerVariables = splitVariables({ ...process.env, NO_COLOR: '1' }).others;
 
-const spawnedVerbs = new Set<string>();
 const idleWorkers: ChildProcess[] = [];
 
-/** The first use of each verb starts a real process, and later uses share a worker. */
-export class ReusedQuorateCommand extends QuorateCommand {
-  override run(...call: Parameters<QuorateCommand['run']>): Promise<Ended> {
-    const [args, input, onOutput] = call;
-    const [verb = ''] = args;
-    const isPlain = !input && onOutput === undefined && !ownProcessPattern.test(args.join(' '));
-    if (isPlain && spawnedVerbs.has(verb)) return runInWorker({ args, env: this.env });
-    spawnedVerbs.add(verb);
-    return super.run(...call);
-  }
+/** At full size, every command gets its own process. S3 credentials belong to a process too. */
+export function fitsWorker({ args, env }: CommandRequest): boolean {
+  const line = args.join(' ');
+  const { options, others } = splitVariables(env);
+  return (
+    !isFullSize &&
+    reusablePattern.test(line) &&
+    !line.includes('s3://') &&
+    options['QUORATE_UNBUNDLED'] === undefined &&
+    isDeepStrictEqual(others, workerVariables)
+  );
 }
 
-function runInWorker(request: CommandRequest): Promise<Ended> {
+export function runInWorker(request: CommandRequest): Promise<Ended> {
   const worker =
     idleWorkers.pop() ??
     fork(join(import.meta.dirname, 'command-worker.js'), {

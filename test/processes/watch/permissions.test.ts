@@ -10,6 +10,7 @@ import { QuorateClient } from '../../../src/client/index.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { bytes } from '../support/fixture.js';
 import { GrpcWatch } from './grpc-watch.js';
+import { warmHosts } from '../support/node-hosts.js';
 
 describe('KV.Watch with access control, on grpc-js', function () {
   this.timeout(120_000);
@@ -31,7 +32,13 @@ describe('KV.Watch with access control, on grpc-js', function () {
     directory = mkdtempSync(join(tmpdir(), 'quorate-watch-'));
     const certificates = await createCertificates(directory);
     const flags = { tls: certificates.node, http2: 'node' };
-    cluster = await LocalCluster.start({ nodes: 1, basePort: 0, directory, flags });
+    cluster = await LocalCluster.start({
+      launcher: warmHosts,
+      nodes: 1,
+      basePort: 0,
+      directory,
+      flags,
+    });
     admin = new QuorateClient({ endpoints: cluster.endpoints, tls: certificates.user });
     await enableAccessControl(cluster, certificates);
     await allow('a/', 'b/');
