@@ -50,8 +50,8 @@ describe("the dashboard's actions", function () {
     withTab(`${url}#/slots`, async (tab) => {
       const { page, dialog } = tab;
       await setCopyRate(65_536);
-      const writing = new Writing(running, { writers: 2, pauseMs: 50, prefix: prefixOf(255) });
-      try {
+      const writing = new Writing(running, { workers: 2, perSecond: 20, prefix: prefixOf(255) });
+      await writing.stopAfter(async () => {
         const map = page.getByRole('application', { name: 'Slot map' });
         await map.hover({ position: { x: 2, y: 2 } });
         await page.mouse.down();
@@ -78,11 +78,7 @@ describe("the dashboard's actions", function () {
         await tab.confirm('Resume migration', /quorate migration resume 1/);
         await tab.see('Done', tab.row('History', '1'));
         await tab.see('256 of 256', tab.row('History', '1'));
-      } finally {
-        await writing.stop();
-      }
-      expect(writing.failures).to.deep.equal([]);
-      expect(writing.acknowledged).to.be.above(0);
+      });
       expect(await ownerOf(running.client, 255)).to.equal(2);
       await expectWhole(running, filled, writing.expected);
     }));

@@ -59,6 +59,6 @@ describe("the dashboard's hot keys and big keys", function () {
           expect((await quorate.expect(line, 0, /shop\//)).out).to.not.contain('secret');
         await quorate.expect('kv big --prefix secret', 0, /^no keys found/);
       });
-    await withLoad(() => cluster.admin.batch(reads), observe);
+    await withLoad({ perSecond: 5 }, () => cluster.admin.batch(reads), observe);
   });
 });

@@ -21,7 +21,7 @@ describe("the dashboard's pages", function () {
   before(async () => {
     running = await startCluster({ shards: 3, flags: { dashboard: 'full' } });
     const { client } = running;
-    writing = new Writing(running, { writers: 1, pauseMs: 100, keysMax: 4 });
+    writing = new Writing(running, { workers: 1, perSecond: 10, keysMax: 4 });
     await fill(client, { count: 200, size: 10, prefix: 'many' });
     for (const [key, value] of [
       [bytes(`odd:${markup}`), bytes(markup)],
@@ -44,8 +44,11 @@ describe("the dashboard's pages", function () {
     await client.changeCluster({ kind: 'setLabels', node: 2, labels: { zone: 'b' } });
   });
   after(async () => {
-    await writing?.stop();
-    await running?.stop();
+    try {
+      await writing?.stop();
+    } finally {
+      await running?.stop();
+    }
   });
 
   it('shows markup, control characters and invalid UTF-8 in keys and values as text', () =>

@@ -3,6 +3,7 @@ import { expect } from 'chai';
 import { buildCommit } from '../../jepsen/build-commit.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { defaultServerEntryPoint } from '../../src/testing/local-cluster.js';
+import { startLoadForEach } from '../processes/support/background-load.js';
 import { bytes, startCluster, type RunningCluster } from '../processes/support/fixture.js';
 import { migrate, migrationTo } from '../processes/support/migrating.js';
 import { QuorateCommand } from '../processes/support/quorate-command.js';
@@ -142,34 +143,29 @@ describe('collections that release 0.4.0 has damaged', function () {
   it('are found and repaired at cluster level 6, while clients write and a slot migrates', async () => {
     const { client } = running;
     const [writer, bystander] = [connect(2), connect(3)];
-    const failures: RedisValue[] = [];
-    let isLoaded = true;
-    const repeat = async (
-      redis: RedisClient,
-      toCommands: (n: number) => string[],
-    ): Promise<number> => {
-      let n = 0;
-      for (; isLoaded && n < 1_000_000; n++)
-        failures.push(
-          ...(await redis.askAll(toCommands(n))).filter((reply) => /^-[A-Z]/.test(String(reply))),
-        );
-      return n;
-    };
     for (const first of [0, 10_000, 20_000])
       await send([
         `ZADD busy ${range(first, first + 9999)
           .map((n) => `${n} m${n}`)
           .join(' ')}`,
       ]);
-    const load = Promise.all([
-      repeat(writer, (n) => [
-        `ZADD busy ${30_000 + n} n${n}`,
-        'ZPOPMIN busy',
-        `XADD log MAXLEN 5 * f ${n}`,
-      ]),
-      repeat(bystander, (n) => [`SET small ${n}`]),
-    ]);
+    const clients = [
+      {
+        redis: writer,
+        listCommands: (n: number) => [
+          `ZADD busy ${30_000 + n} n${n}`,
+          'ZPOPMIN busy',
+          `XADD log MAXLEN 5 * f ${n}`,
+        ],
+      },
+      { redis: bystander, listCommands: (n: number) => [`SET small ${n}`] },
+    ];
+    const load = startLoadForEach(clients, 100, async ({ redis, listCommands }, turn) => {
+      for (const reply of await redis.askAll(listCommands(turn)))
+        expect(String(reply)).to.not.match(/^-[A-Z]/);
+    });
     try {
+      await load.waitForSteps();
       const slot = slotOf(bytes('busy'));
       const { shards, slots } = await client.topology();
       const source = slots.find(({ first, last }) => first <= slot && slot <= last)?.shardId ?? 0;
@@ -196,12 +192,12 @@ describe('collections that release 0.4.0 has damaged', function () {
       );
       await migrationTo(running, id, 'ends', ({ endedMs }) => endedMs > 0);
       await cli.expect('cluster check --deep', 0, /ok: 11 large collections checked, 0 damaged\n$/);
+      await load.waitForSteps();
+      await load.stop();
     } finally {
-      isLoaded = false;
-      expect(Math.min(...(await load))).to.be.above(0);
+      load.abort();
       for (const redis of [writer, bystander]) redis.close();
     }
-    expect(failures).to.deep.equal([]);
   });
 
   it('have their hidden members back, and no discarded entry', async () => {

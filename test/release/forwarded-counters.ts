@@ -7,16 +7,24 @@ import type { QuorateClient } from '../../src/client/index.js';
 import { KvError, type Outcome } from '../../src/runtime/errors.js';
 import type { LocalCluster } from '../../src/testing/local-cluster.js';
 import { rpc } from '../../src/wire/rpc.js';
+import {
+  noProgress,
+  startLoadForEach,
+  type BackgroundLoad,
+} from '../processes/support/background-load.js';
 import { bytes } from '../processes/support/fixture.js';
 import { RedisClient } from '../support/redis-client.js';
 
 const countersPerPort = 8;
+/** The rate of all counters together. A test lifts it for the moment of a kill. */
+const perSecond = 200;
 
 /** Adds 1 to a key, and returns the new value, or the outcome if the request failed. */
 type Increment = (key: string) => Promise<number | Outcome>;
 
 interface Counter {
   readonly key: string;
+  readonly increment: Increment;
   /** The number of increments that succeeded. */
   acknowledged: number;
   /** The number of increments with an unknown outcome, each of which may be applied once. */
@@ -26,12 +34,9 @@ interface Counter {
 }
 
 export class ForwardedCounters {
-  readonly failures: string[] = [];
-  private readonly cluster: LocalCluster;
+  private readonly load: BackgroundLoad;
   private readonly counters: Counter[] = [];
-  private readonly writers: Promise<void>[] = [];
   private readonly connections: RedisClient[] = [];
-  private isStopped = false;
 
   /** Starts writers at the gRPC port and the plain Redis port of each of `entryNodes`. */
   constructor(
@@ -39,18 +44,18 @@ export class ForwardedCounters {
     options: { client: QuorateClient; entryNodes: readonly number[]; prefix: string },
   ) {
     const { client, entryNodes, prefix } = options;
-    this.cluster = cluster;
     for (const node of entryNodes) {
       const { clientAddress, redisPlainAddress } = cluster.node(node);
       for (let n = 0; n < countersPerPort; n++) {
         const redis = new RedisClient(Number(redisPlainAddress?.split(':').at(-1)));
         this.connections.push(redis);
-        this.start(`${prefix}-redis-${node}-${n}`, (key) => incrementByRedis(redis, key));
-        this.start(`${prefix}-grpc-${node}-${n}`, (key) =>
+        this.addCounter(`${prefix}-redis-${node}-${n}`, (key) => incrementByRedis(redis, key));
+        this.addCounter(`${prefix}-grpc-${node}-${n}`, (key) =>
           incrementByGrpc(client, clientAddress, key),
         );
       }
     }
+    this.load = startLoadForEach(this.counters, perSecond, advanceCounter);
   }
 
   /** True if an increment was applied although its reply was lost. A retry would have doubled it. */
@@ -58,44 +63,29 @@ export class ForwardedCounters {
     return this.counters.some(({ value, acknowledged }) => value > acknowledged);
   }
 
-  /** Waits until every counter has had further successful increments. */
-  async waitForProgress(): Promise<void> {
-    const goals = this.counters.map((counter) => ({ counter, goal: counter.acknowledged + 3 }));
-    await this.cluster.waitFor('every counter advances', 30_000, () =>
-      Promise.resolve(
-        this.failures.length > 0 ||
-          goals.every(({ counter, goal }) => counter.acknowledged >= goal),
-      ),
-    );
-  }
-
-  async stop(): Promise<void> {
-    this.isStopped = true;
-    await Promise.all(this.writers);
-    for (const connection of this.connections) connection.close();
-  }
-
-  private start(key: string, increment: Increment): void {
-    const counter: Counter = { key, acknowledged: 0, unknown: 0, value: 0 };
-    this.counters.push(counter);
-    this.writers.push(
-      this.write(counter, increment).catch((error: unknown) => {
-        this.failures.push(`${key}: ${String(error)}`);
-      }),
-    );
-  }
-
-  private async write(counter: Counter, increment: Increment): Promise<void> {
-    while (!this.isStopped) {
-      const result = await increment(counter.key);
-      if (result === 'unknown') counter.unknown += 1;
-      if (typeof result !== 'number') continue;
-      counter.acknowledged += 1;
-      counter.value = result;
-      if (result < counter.acknowledged || result > counter.acknowledged + counter.unknown)
-        throw new Error(`an impossible value: ${JSON.stringify(counter)}`);
+  /** Runs `work`, and then stops the writers. Rejects if a counter had an impossible value. */
+  async stopAfter(work: (load: BackgroundLoad) => Promise<void>): Promise<void> {
+    try {
+      await this.load.stopAfter(work);
+    } finally {
+      for (const connection of this.connections) connection.close();
     }
   }
+
+  private addCounter(key: string, increment: Increment): void {
+    this.counters.push({ key, increment, acknowledged: 0, unknown: 0, value: 0 });
+  }
+}
+
+async function advanceCounter(counter: Counter): Promise<unknown> {
+  const result = await counter.increment(counter.key);
+  if (result === 'unknown') counter.unknown += 1;
+  if (typeof result !== 'number') return noProgress;
+  counter.acknowledged += 1;
+  counter.value = result;
+  if (result < counter.acknowledged || result > counter.acknowledged + counter.unknown)
+    throw new Error(`an impossible value: ${JSON.stringify(counter)}`);
+  return result;
 }
 
 async function incrementByGrpc(

@@ -27,14 +27,14 @@ async function killLeader(
   );
   const entryNodes = cluster.ids.filter((node) => node !== leader);
   const counters = new ForwardedCounters(cluster, { client, entryNodes, prefix });
-  try {
-    await counters.waitForProgress();
-    await cluster.kill(leader);
-    await counters.waitForProgress();
-  } finally {
-    await counters.stop();
-  }
-  expect(counters.failures).to.deep.equal([]);
+  await counters.stopAfter(async (load) => {
+    // Only an increment that is in flight at the kill can lose its reply.
+    await load.withoutPauses(async () => {
+      await load.waitForSteps(2);
+      await cluster.kill(leader);
+    });
+    await load.waitForSteps(2);
+  });
   cluster.startNode(leader);
   await cluster.waitUntilReady(30_000);
   return counters.hasLostReply;

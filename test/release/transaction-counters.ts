@@ -3,9 +3,9 @@
  * writer increments its own counters in four shards. The gRPC writers contend for the same slots. A
  * Redis writer has slots of its own, because a Redis command fails if contention delays it for 9 s.
  */
-import { setTimeout as sleep } from 'node:timers/promises';
 import { slotOf, type QuorateClient } from '../../src/client/index.js';
 import type { LocalCluster } from '../../src/testing/local-cluster.js';
+import { BackgroundLoad } from '../processes/support/background-load.js';
 import { bytes } from '../processes/support/fixture.js';
 import { RedisClient } from '../support/redis-client.js';
 
@@ -17,12 +17,11 @@ interface Writer {
   /** The node to which a Redis writer is connected. */
   readonly node: number | undefined;
   count: number;
-  isStopped: boolean;
 }
 
 const shardCount = 4;
-/** The pause between transactions leaves CPU time for the nodes that are restarting. */
-const pauseMs = 200;
+/** The rate of each writer leaves CPU time for the nodes that are restarting. */
+const perSecond = 5;
 
 /** Returns a hash tag in each quarter of the slots, and thus in each shard of a new cluster. */
 function findTagPerShard(prefix: string): readonly string[] {
@@ -36,81 +35,69 @@ const sharedTags = findTagPerShard('shared');
 const script = `return{${sharedTags.map((_, n) => `redis.call('incr',KEYS[${n + 1}])`).join()}}`;
 
 export class TransactionCounters {
-  readonly failures: string[] = [];
   private readonly cluster: LocalCluster;
-  private readonly writers = new Map<Writer, Promise<void>>();
+  private readonly loads = new Map<Writer, BackgroundLoad>();
+  private readonly connections = new Map<Writer, RedisClient>();
 
   /** Starts a writer for each gRPC client, and for the plain Redis port of each node. */
   constructor(cluster: LocalCluster, clients: Readonly<Record<string, QuorateClient>>) {
     this.cluster = cluster;
     for (const [name, client] of Object.entries(clients)) {
-      const writer: Writer = { name, node: undefined, count: 0, isStopped: false };
-      this.writers.set(
-        writer,
-        this.write(writer, (keys) => incrementByTxn(client, keys)),
-      );
+      const writer: Writer = { name, node: undefined, count: 0 };
+      this.start(writer, (keys) => incrementByTxn(client, keys));
     }
-    for (const node of cluster.ids)
-      this.connect({ name: `redis${node}`, node, count: 0, isStopped: false });
+    for (const node of cluster.ids) this.connect({ name: `redis${node}`, node, count: 0 });
   }
 
   /** Takes a node out of use during `restart`, as a load balancer would. Redis clients do not retry. */
   async avoid(node: number, restart: () => Promise<void>): Promise<void> {
-    const found = [...this.writers].find(([writer]) => writer.node === node);
-    if (found === undefined) throw new Error(`node ${node} has no writer`);
-    const [writer, ended] = found;
-    writer.isStopped = true;
-    await ended;
+    const writer = [...this.loads.keys()].find((each) => each.node === node);
+    if (writer === undefined) throw new Error(`node ${node} has no writer`);
+    await this.stopWriter(writer);
     await restart();
-    writer.isStopped = false;
     this.connect(writer);
   }
 
   /** Waits until every writer has committed each form of its transaction again. Throws after a failure. */
   async waitForProgress(): Promise<void> {
-    const goals = [...this.writers.keys()].map((writer) => ({ writer, goal: writer.count + 8 }));
-    await this.cluster.waitFor('every writer commits transactions', 120_000, () =>
-      Promise.resolve(
-        this.failures.length > 0 || goals.every(({ writer, goal }) => writer.count >= goal),
-      ),
-    );
-    if (this.failures.length > 0) throw new Error(this.failures.join('\n'));
+    await Promise.all([...this.loads.values()].map((load) => load.waitForSteps(8, 120_000)));
   }
 
   async stop(): Promise<void> {
-    for (const writer of this.writers.keys()) writer.isStopped = true;
-    await Promise.all(this.writers.values());
+    await Promise.all([...this.loads.keys()].map((writer) => this.stopWriter(writer)));
+  }
+
+  private async stopWriter(writer: Writer): Promise<void> {
+    await this.loads
+      .get(writer)
+      ?.stop()
+      .finally(() => this.connections.get(writer)?.close());
   }
 
   private connect(writer: Writer): void {
     const { redisPlainAddress } = this.cluster.node(writer.node ?? 0);
     const redis = new RedisClient(Number(redisPlainAddress?.split(':').at(-1)));
-    const writing = this.write(writer, async (keys) => {
+    this.connections.set(writer, redis);
+    this.start(writer, async (keys) => {
       const commands =
         writer.count % 8 < 4
           ? ['MULTI', ...keys.map((key) => `INCR ${key}`), 'EXEC']
           : [`EVAL ${script} ${keys.length} ${keys.join(' ')}`];
       return (await redis.askAll(commands)).at(-1);
     });
-    this.writers.set(
-      writer,
-      writing.finally(() => redis.close()),
-    );
   }
 
-  private async write(writer: Writer, increment: Increment): Promise<void> {
+  private start(writer: Writer, increment: Increment): void {
     const tags = writer.node === undefined ? sharedTags : findTagPerShard(writer.name);
-    while (!writer.isStopped) {
+    const load = new BackgroundLoad({ perSecond }, async () => {
       // The first key rotates, so that old and new nodes coordinate.
       const keys = tags.map((_, n) => `{${tags[(writer.count + n) % tags.length]}}${writer.name}`);
       const seen = await increment(keys).then(String, String);
       writer.count++;
-      if (seen !== keys.map(() => writer.count).join()) {
-        this.failures.push(`${writer.name}: ${seen} at ${writer.count}`);
-        return;
-      }
-      await sleep(pauseMs);
-    }
+      if (seen !== keys.map(() => writer.count).join())
+        throw new Error(`${writer.name}: ${seen} at ${writer.count}`);
+    });
+    this.loads.set(writer, load);
   }
 }
 

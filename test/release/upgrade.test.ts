@@ -5,10 +5,11 @@ import {
   defaultServerEntryPoint as today,
   type LocalCluster,
 } from '../../src/testing/local-cluster.js';
+import { type BackgroundLoad } from '../processes/support/background-load.js';
 import { startCluster, withCluster, type RunningCluster } from '../processes/support/fixture.js';
 import { SeedNodes } from '../processes/support/seed-nodes.js';
 import { DashboardClient } from '../support/dashboard-client.js';
-import { Counting } from './counting.js';
+import { startCounting } from './counting.js';
 import { MixedFeatures } from './mixed-features.js';
 import { expectLockClientsExcludeEachOther, whileCoordinating } from './mixed-locks.js';
 import { migrateBothWays } from './mixed-migrations.js';
@@ -31,7 +32,7 @@ describe(`a rolling upgrade from ${previousVersion}`, function () {
     let running: RunningCluster;
     let cluster: LocalCluster;
     let clients: Readonly<Record<string, QuorateClient>>;
-    let counting: Counting;
+    let counting: BackgroundLoad;
     let transactions: TransactionCounters;
     let features: MixedFeatures;
     /** A resume token for changes that the release has put into its watch history. */
@@ -53,7 +54,7 @@ describe(`a rolling upgrade from ${previousVersion}`, function () {
         today: new QuorateClient(options),
         released: new released.library.QuorateClient(options),
       };
-      counting = new Counting(clients);
+      counting = startCounting(clients);
       transactions = new TransactionCounters(cluster, clients);
       features = new MixedFeatures(cluster);
       historyToken = await writeHistory(cluster);
@@ -61,20 +62,22 @@ describe(`a rolling upgrade from ${previousVersion}`, function () {
     });
 
     after(async () => {
-      await Promise.all([counting.stop(), transactions.stop()]);
-      for (const each of Object.values(clients)) each.close();
-      await running.stop();
-      expect([...counting.failures, ...transactions.failures]).to.deep.equal([]);
+      try {
+        await Promise.all([counting.stop(), transactions.stop()]);
+      } finally {
+        for (const each of Object.values(clients)) each.close();
+        await running.stop();
+      }
     });
 
     async function expectService(): Promise<void> {
       await Promise.all([
-        counting.goesOn(cluster),
+        counting.waitForSteps(3, 120_000),
         transactions.waitForProgress(),
         features.runRound(),
       ]);
       await expectHistory(cluster, historyToken);
-      expect(counting.failures).to.deep.equal([]);
+      counting.throwIfFailed();
     }
 
     /** Restarts a node on a program, unless it runs that one already. */

@@ -2,21 +2,10 @@ import { expect } from 'chai';
 import type { ChildProcess } from 'node:child_process';
 import { join } from 'node:path';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
-import type { QuorateClient } from '../../../src/client/index.js';
+import { withLoad } from '../support/background-load.js';
 import { bytes, startCluster, type RunningCluster } from '../support/fixture.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
 import { warmHosts } from '../support/node-hosts.js';
-
-/**
- * Writes numbered keys one at a time, to different slots, until `signal` aborts. Returns the number
- * of keys written.
- */
-async function writeChain(client: QuorateClient, signal: AbortSignal): Promise<number> {
-  let written = 0;
-  for (; !signal.aborted; written++)
-    await client.put({ key: bytes(`chain-${written}`), value: bytes('x') });
-  return written;
-}
 
 /**
  * Restores a backup into a one-shard cluster, kills the restore midway, and repeats it. Returns all
@@ -72,11 +61,15 @@ describe('quorate backup create', function () {
     const { client } = running;
     await client.put({ key: bytes('large'), value: Buffer.alloc(900_000, 'x') });
     await client.command(bytes('list'), ['RPUSH', 'list', 'a', 'b']);
-    const stop = new AbortController();
-    const writing = writeChain(client, stop.signal);
-    await quorate.expect(argv`backup create ${folder}`, 0, /is complete: [\d,]+ keys/);
-    stop.abort();
-    const written = await writing;
+    let written = 0;
+    const extendChain = (): Promise<unknown> =>
+      client.put({ key: bytes(`chain-${written++}`), value: bytes('x') });
+    // The rate is high, so that an inconsistent cut would have writes between its shards.
+    await withLoad({ perSecond: 200 }, extendChain, async (load) => {
+      await load.waitForSteps();
+      await quorate.expect(argv`backup create ${folder}`, 0, /is complete: [\d,]+ keys/);
+      await load.waitForSteps();
+    });
     const { out } = await quorate.run(['backup', 'cat', folder]);
     const numbers = [...out.matchAll(/"key":"chain-(\d+)"/g)].map(([, n]) => Number(n));
     expect(numbers.length).to.be.greaterThan(0);

@@ -80,7 +80,7 @@ describe('the CLI commands kv hot and kv big', function () {
         readLocally(clientAddress, 'hot:follower'),
         readLocally(reader.clientAddress, 'hot:reader'),
       ]);
-    await withLoad(step, async () => {
+    await withLoad({ perSecond: 5 }, step, async () => {
       const out = await waitForHotKeys(['--limit', '4', '-o', 'json'], /("hot:.*){4}/);
       const { keys } = JSON.parse(out) as Listing;
       const find = (name: string): unknown => keys.find(({ key }) => key === name);
@@ -104,7 +104,7 @@ describe('the CLI commands kv hot and kv big', function () {
         database3.mget(Array.from({ length: 500 }, () => 'jobs')),
       ]);
     let out = '';
-    await withLoad(step, async () => {
+    await withLoad({ perSecond: 5 }, step, async () => {
       out = await waitForHotKeys(['-e', cluster.endpoints.join()], /(quorate slot pin.*){3}/s);
     });
     const env = { ...process.env, NODE: process.execPath, PROGRAM: program };

@@ -3,25 +3,9 @@ import { join } from 'node:path';
 import { groupId, replicaId } from '../../../raft/index.js';
 import { stateMachineRange, replicaPrefix, RocksEngine } from '../../../storage/index.js';
 import type { LocalCluster } from '../../../src/testing/local-cluster.js';
-import { bytes, followerOf, withCluster, type Fixture } from '../support/fixture.js';
+import { withLoad, type StepPosition } from '../support/background-load.js';
+import { bytes, followerOf, withCluster } from '../support/fixture.js';
 import { QuorateCommand } from '../support/quorate-command.js';
-
-/**
- * Starts writing in the background. The returned function stops the writes and resolves with the
- * number acknowledged.
- */
-function writing({ client }: Fixture): () => Promise<number> {
-  let [stopped, written] = [false, 0];
-  const done = (async (): Promise<void> => {
-    for (; !stopped; written++)
-      await client.put({ key: bytes(`load-${written % 500}`), value: Buffer.alloc(200, written) });
-  })();
-  return async () => {
-    stopped = true;
-    await done;
-    return written;
-  };
-}
 
 /** Corrupts one value directly in the engine of a stopped node, bypassing the state machine. */
 async function damage(cluster: LocalCluster, node: number, replica: number): Promise<void> {
@@ -101,15 +85,20 @@ describe('the operator commands', function () {
   it('compare all replicas at one log index under load, and identify a corrupted one', () =>
     withCluster({ nodes: 3 }, async (fixture) => {
       const { cluster } = fixture;
-      const stop = writing(fixture);
+      const put = ({ turn }: StepPosition): Promise<unknown> =>
+        fixture.client.put({ key: bytes(`load-${turn % 500}`), value: Buffer.alloc(200, turn) });
       const quorate = new QuorateCommand(cluster.endpoints);
       const line = /^ok: 1 shard, 3 replicas, [\d,]+ keys?, hash [0-9a-f]{16} at map version 1\n$/;
-      const [one] = await Promise.all([
-        quorate.expect('cluster check', 0, line),
-        quorate.expect('cluster check', 0, line),
-      ]);
-      expect(one.err).to.equal('');
-      expect(await stop()).to.be.above(0);
+      // At this rate, the log advances while the replicas are compared.
+      await withLoad({ perSecond: 100 }, put, async (load) => {
+        await load.waitForSteps(10);
+        const [one] = await Promise.all([
+          quorate.expect('cluster check', 0, line),
+          quorate.expect('cluster check', 0, line),
+        ]);
+        expect(one.err).to.equal('');
+        await load.waitForSteps();
+      });
       const node = await followerOf(cluster);
       const replica =
         (await cluster.status(node))?.groups.find(({ groupId: id }) => id === 1)?.replicaId ?? 0;

@@ -1,5 +1,6 @@
 import { expect } from 'chai';
 import { KvError, QuorateClient } from '../../../src/client/index.js';
+import { noProgress, withLoad, type StepPosition } from '../support/background-load.js';
 import { bytes, leaderOf, text, withCluster } from '../support/fixture.js';
 
 describe('client batches against real nodes', function () {
@@ -21,38 +22,31 @@ describe('client batches against real nodes', function () {
     withCluster({ shards: 3 }, async ({ client, cluster }) => {
       const counters = ['hot', 'hot', 'hot', ...Array.from({ length: 20 }, (_, n) => `n-${n}`)];
       const counts = new Map<string, { acknowledged: number; unknown: number }>();
-      let stopped = false;
-      let total = 0;
-      const work = Array.from({ length: 600 }, async (_, n) => {
-        const key = counters[n % counters.length] ?? '';
+      const increment = async ({ worker }: StepPosition): Promise<unknown> => {
+        const key = counters[worker % counters.length] ?? '';
         const count = counts.get(key) ?? { acknowledged: 0, unknown: 0 };
         counts.set(key, count);
-        while (!stopped) {
-          try {
-            await client.increment({ key: bytes(key), delta: 1 });
-            count.acknowledged += 1;
-            total += 1;
-          } catch (error) {
-            if (!(error instanceof KvError)) throw error;
-            if (error.outcome === 'unknown') count.unknown += 1;
-          }
+        try {
+          await client.increment({ key: bytes(key), delta: 1 });
+          return ++count.acknowledged;
+        } catch (error) {
+          if (!(error instanceof KvError)) throw error;
+          if (error.outcome === 'unknown') count.unknown += 1;
+          return noProgress;
+        }
+      };
+      await withLoad({ perSecond: 600, workers: 600 }, increment, async (load) => {
+        for (let round = 0; round < 2; round++) {
+          const leader = await leaderOf(cluster);
+          // Large batches must be in flight at the kill, so that the client retries them.
+          await load.withoutPauses(async () => {
+            await cluster.kill(leader);
+            cluster.startNode(leader);
+            await load.waitForSteps();
+          });
+          await cluster.waitUntilReady(30_000);
         }
       });
-      for (let round = 0; round < 2; round++) {
-        for (const when of ['before', 'after']) {
-          const from = total;
-          await cluster.waitFor(`progress ${when} the kill`, 30_000, () =>
-            Promise.resolve(total > from + 3000),
-          );
-          if (when === 'after') continue;
-          const leader = await leaderOf(cluster);
-          await cluster.kill(leader);
-          cluster.startNode(leader);
-        }
-        await cluster.waitUntilReady(30_000);
-      }
-      stopped = true;
-      await Promise.all(work);
       let unknown = 0;
       for (const [key, count] of counts) {
         const { kv } = await client.get({ key: bytes(key) });

@@ -1,6 +1,7 @@
 import { expect } from 'chai';
 import { KvError, QuorateClient, ReadLevel } from '../../../src/client/index.js';
 import { slotOf } from '../../../src/slots/slot.js';
+import { noProgress, startLoadForEach } from '../support/background-load.js';
 import { bytes, leaderOf, text, withCluster } from '../support/fixture.js';
 
 /** Counts the acknowledged writes and the unknown outcomes of one kind of request. */
@@ -8,13 +9,14 @@ class Tally {
   acknowledged = 0;
   unknown = 0;
 
-  async count(work: () => Promise<unknown>): Promise<void> {
+  async count(work: () => Promise<unknown>): Promise<unknown> {
     try {
       await work();
-      this.acknowledged += 1;
+      return ++this.acknowledged;
     } catch (error) {
       if (!(error instanceof KvError)) throw error;
       if (error.outcome === 'unknown') this.unknown += 1;
+      return noProgress;
     }
   }
 
@@ -56,62 +58,36 @@ describe('a client whose nodes are killed', function () {
       await client.batch(fixed.map((key) => ({ put: { key: bytes(key), value: bytes(key) } })));
       const tallies = { single: new Tally(), batched: new Tally(), txn: new Tally() };
       const puts = new Set<string>();
-      let scans = 0;
-      let n = 0;
-      let stopped = false;
-      const repeat = async (work: () => Promise<void>): Promise<void> => {
-        while (!stopped) await work();
-      };
       const increment = (each: QuorateClient, key: string) => () =>
         each.increment({ key: bytes(key), delta: 1 });
       const both = ['{pair}a', '{pair}b'].map((key) => ({
         increment: { key: bytes(key), delta: 1 },
       }));
-      const work = [
-        ...Array.from({ length: 4 }, () =>
-          repeat(() => tallies.single.count(increment(single, 'single'))),
+      const steps: readonly ((turn: number) => Promise<unknown>)[] = [
+        ...Array.from({ length: 4 }, () => () => tallies.single.count(increment(single, 'single'))),
+        ...Array.from(
+          { length: 8 },
+          () => () => tallies.batched.count(increment(client, 'batched')),
         ),
-        ...Array.from({ length: 8 }, () =>
-          repeat(() => tallies.batched.count(increment(client, 'batched'))),
-        ),
-        repeat(() => tallies.txn.count(() => client.txn({ then: both }))),
-        repeat(() => tallies.txn.count(() => single.txn({ then: both }))),
-        repeat(async () => {
-          const key = `put-${n++}`;
+        () => tallies.txn.count(() => client.txn({ then: both })),
+        () => tallies.txn.count(() => single.txn({ then: both })),
+        async (turn) => {
+          const key = `put-${turn}`;
           await client.put({ key: bytes(key), value: bytes(key) });
           puts.add(key);
-        }),
-        repeat(async () => {
-          expect(await scanned(client, 'fixed-')).to.deep.equal(inOrder(fixed));
-          scans += 1;
-        }),
+        },
+        async () => expect(await scanned(client, 'fixed-')).to.deep.equal(inOrder(fixed)),
       ];
-      const all = Promise.all(work);
-      const { single: ones, batched, txn } = tallies;
-      const figures = (): number[] => [
-        scans * 20,
-        puts.size,
-        ...[ones, batched, txn].map(({ acknowledged }) => acknowledged),
-      ];
-      /** Waits until each kind of request has made progress. Rejects as soon as one fails. */
-      const goOn = async (): Promise<void> => {
-        const before = figures();
-        const hasGoneOn = (): boolean =>
-          figures().every((each, at) => each >= (before[at] ?? 0) + 20);
-        await Promise.race([
-          all,
-          cluster.waitFor('work of each kind', 30_000, () => Promise.resolve(hasGoneOn())),
-        ]);
-      };
-      await goOn();
-      const leader = await leaderOf(cluster);
-      await cluster.kill(leader);
-      await goOn();
-      cluster.startNode(leader);
-      await cluster.waitUntilReady(30_000);
-      await goOn();
-      stopped = true;
-      await all;
+      const load = startLoadForEach(steps, 60, (step, turn) => step(turn));
+      await load.stopAfter(async () => {
+        const leader = await leaderOf(cluster);
+        // Requests of each kind must be in flight at the kill, so that the clients retry them.
+        await load.withoutPauses(() => cluster.kill(leader));
+        await load.waitForSteps(2);
+        cluster.startNode(leader);
+        await cluster.waitUntilReady(30_000);
+        await load.waitForSteps(2);
+      });
       const valueOf = async (key: string): Promise<number> =>
         Number(text((await client.get({ key: bytes(key) })).kv?.value));
       tallies.single.check(await valueOf('single'), 'increments one by one');

@@ -13,6 +13,7 @@ import {
 } from '../../../src/client/index.js';
 import { getLockCalls } from '../../../src/client/coordination/lock-calls.js';
 import { errorOf } from '../../client/support/fake-cluster.js';
+import { withLoad } from '../support/background-load.js';
 import { bytes, leaderOf, startCluster, text, type RunningCluster } from '../support/fixture.js';
 import { ended, migrate, ownerOf } from '../support/migrating.js';
 
@@ -294,31 +295,27 @@ describe('locks, elections and leases of the client', function () {
     const watch = kv.watch({ key: '{moving}count', current: true });
     await watch.ready;
     const fences: number[] = [];
-    let [count, isDone] = [0, false];
-    const work = async (): Promise<void> => {
-      while (!isDone) {
-        const lock = await kv.lock('moving', { ttlMs: 60_000 });
-        fences.push(lock.fence);
-        expect(await increment(lock, '{moving}count')).to.equal(true);
-        count += 1;
-        await lock.release();
-      }
+    let count = 0;
+    const incrementUnderLock = async (): Promise<void> => {
+      const lock = await kv.lock('moving', { ttlMs: 60_000 });
+      fences.push(lock.fence);
+      expect(await increment(lock, '{moving}count')).to.equal(true);
+      count += 1;
+      await lock.release();
     };
-    const progress = (goal = count + 10): Promise<void> =>
-      cluster.waitFor('more handovers', 30_000, () => Promise.resolve(count >= goal));
-    const disturb = async (): Promise<void> => {
+    // The load has no pauses, because the lock must have waiters at the migration and at the kill.
+    await withLoad({ perSecond: Infinity, workers: 3 }, incrementUnderLock, async (load) => {
       const slot = slotOf(bytes('moving'));
       const source = await ownerOf(client, slot);
-      await progress();
+      await load.waitForSteps(3);
       await ended(
         running,
         await migrate(client, { source, target: 3 - source, first: slot, last: slot }),
       );
-      await progress();
+      await load.waitForSteps(3);
       await cluster.kill(await leaderOf(cluster, 3 - source));
-      await progress();
-    };
-    await Promise.all([work(), work(), work(), disturb().finally(() => (isDone = true))]);
+      await load.waitForSteps(3);
+    });
     expect(fences).to.deep.equal([...new Set(fences)].sort((one, other) => one - other));
     expect(await kv.get('{moving}count')).to.equal(String(count));
     const values: number[] = [];

@@ -1,12 +1,12 @@
 /** Starts real clusters with `auto` as their number of shards. */
 import { expect } from 'chai';
 import { join } from 'node:path';
-import { setTimeout as sleep } from 'node:timers/promises';
 import { Redis } from 'ioredis';
 import { QuorateClient } from '../../../src/client/index.js';
 import { isUnfinished } from '../../../src/overview/slot-moves.js';
 import { processClock } from '../../../src/runtime/clock.js';
 import { pollUntil } from '../../../src/runtime/retry.js';
+import { startLoadForEach, type BackgroundLoad } from '../support/background-load.js';
 import { bytes, text } from '../support/fixture.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
 import { SeedNodes } from '../support/seed-nodes.js';
@@ -15,34 +15,8 @@ import { SeedNodes } from '../support/seed-nodes.js';
 const commonFlags = argv`--tick-ms 150 --memory-mib 1024`;
 const plainPortOffset = 4;
 
-/** Repeats steps that check their own replies. A step's first failure ends it, and is kept. */
-class Load {
-  readonly failures: string[] = [];
-  private isRunning = true;
-  private readonly workers: Promise<unknown>;
-
-  constructor(steps: readonly ((turn: number) => Promise<void>)[]) {
-    this.workers = Promise.all(
-      steps.map((step) =>
-        this.repeat(step).catch((error: unknown) => this.failures.push(String(error))),
-      ),
-    );
-  }
-
-  /** Lets each step run once more, so that it also sees the final layout. */
-  async stop(): Promise<void> {
-    this.isRunning = false;
-    await this.workers;
-  }
-
-  private async repeat(step: (turn: number) => Promise<void>): Promise<void> {
-    let turn = 1;
-    for (; this.isRunning; await sleep(50)) await step(turn++);
-    await step(turn);
-  }
-}
-
-function startLoad(client: QuorateClient, connections: readonly Redis[]): Load {
+/** Starts a load whose steps check their own replies. */
+function startLoad(client: QuorateClient, connections: readonly Redis[]): BackgroundLoad {
   const listKeys = (prefix: string): string[] =>
     Array.from({ length: 8 }, (_, at) => `${prefix}-${at}`);
   const useGrpc = async (turn: number): Promise<void> => {
@@ -58,7 +32,7 @@ function startLoad(client: QuorateClient, connections: readonly Redis[]): Load {
     await redis.mset(new Map(keys.map((key) => [key, turn])));
     expect(await redis.mget(keys)).to.deep.equal(keys.map(() => String(turn)));
   });
-  return new Load([useGrpc, ...useRedis]);
+  return startLoadForEach([useGrpc, ...useRedis], 20, (step, turn) => step(turn + 1));
 }
 
 describe('a cluster whose number of shards is auto', function () {
@@ -95,14 +69,14 @@ describe('a cluster whose number of shards is auto', function () {
         new Redis(`redis://${nodes.address(node, plainPortOffset)}`, { retryStrategy: () => null }),
     );
     const load = startLoad(client, connections);
-    cleanUps.push(async () => {
-      await load.stop();
+    cleanUps.push(() => {
+      load.abort();
       client.close();
       for (const redis of connections) redis.disconnect();
     });
     const waitForShards = async (count: number): Promise<void> => {
       const isReached = async (): Promise<boolean> => {
-        expect(load.failures).to.deep.equal([]);
+        load.throwIfFailed();
         const { shards, migrations } = await client.topology();
         return shards.length === count && !migrations.some(isUnfinished);
       };
@@ -130,8 +104,9 @@ describe('a cluster whose number of shards is auto', function () {
     for (const key of keys) await client.put({ key, value });
     await waitForShards(3);
 
+    // Each step runs once more, so that it also sees the final layout.
+    await load.waitForSteps();
     await load.stop();
-    expect(load.failures).to.deep.equal([]);
     for (const key of keys) expect((await client.get({ key })).kv?.value).to.deep.equal(value);
     await new QuorateCommand(endpoints).expect('cluster check', 0, /^ok: 3 shards, 9 replicas/m);
   });

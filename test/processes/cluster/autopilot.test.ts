@@ -9,6 +9,7 @@ import type { ClusterOverview } from '../../../src/overview/overview.js';
 import { checkLinearizable, HistoryRecorder, registerModel } from '../../../src/testing/index.js';
 import { SimRandom } from '../../sim/random.js';
 import { testSeed } from '../../support/property-seed.js';
+import { startLoadForEach, type BackgroundLoad } from '../support/background-load.js';
 import { bytes, text } from '../support/fixture.js';
 import { SeedNodes } from '../support/seed-nodes.js';
 
@@ -31,7 +32,7 @@ describe('a cluster that runs itself', function () {
   let nodes: SeedNodes;
   const recorder = new HistoryRecorder();
   let client: QuorateClient;
-  let isRunning = true;
+  let load: BackgroundLoad | undefined;
 
   function start(node: number): void {
     nodes.start(node, [
@@ -44,9 +45,9 @@ describe('a cluster that runs itself', function () {
     ]);
   }
 
-  async function useRegisters(id: number): Promise<void> {
-    const random = new SimRandom(testSeed + id);
-    for (let turn = 0; isRunning; turn++) {
+  function startRegisterLoad(): BackgroundLoad {
+    const users = [1, 2, 3].map((id) => ({ id, random: new SimRandom(testSeed + id) }));
+    return startLoadForEach(users, 25, async ({ id, random }, turn) => {
       const key = `register-${random.integer(0, 63)}`;
       const written = `${id}-${turn}`;
       await (turn % 2 === 0
@@ -57,8 +58,7 @@ describe('a cluster that runs itself', function () {
             const { kv } = await client.get({ key: bytes(key) });
             return kv ? text(kv.value) : null;
           }));
-      await sleep(100);
-    }
+    });
   }
 
   async function forKeys(
@@ -112,7 +112,7 @@ describe('a cluster that runs itself', function () {
   }
 
   after(async () => {
-    isRunning = false;
+    load?.abort();
     client.close();
     await nodes.close();
   });
@@ -126,7 +126,7 @@ describe('a cluster that runs itself', function () {
     for (const [name, setting] of Object.entries(settings))
       await client.changeCluster({ kind: 'setSetting', name, value: setting });
     await forKeys(0, fewKeys, (key) => client.put({ key, value }));
-    const workload = Promise.all([1, 2, 3].map(useRegisters));
+    load = startRegisterLoad();
 
     // The nodes join in turn, so that their ids follow their numbers.
     for (let node = 1; node < zones.length; node++) {
@@ -180,8 +180,8 @@ describe('a cluster that runs itself', function () {
       expect((await client.get({ key })).kv?.value).to.deep.equal(value);
     });
 
-    isRunning = false;
-    await workload;
+    await load.waitForSteps();
+    await load.stop();
     expect(recorder.history.filter(({ status }) => status !== 'ok')).to.deep.equal([]);
     checkLinearizable(recorder.history, registerModel);
   });

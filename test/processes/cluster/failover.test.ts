@@ -5,6 +5,7 @@ import { expect } from 'chai';
 import { findUp } from '../../../src/config/find-up.js';
 import { writeDump, loadDump } from '../../../src/cli/kv/load-dump.js';
 import { KvError, QuorateClient } from '../../../src/client/index.js';
+import { noProgress, startLoadForEach, withLoad } from '../support/background-load.js';
 import {
   bytes,
   expectEqualReplicas,
@@ -17,13 +18,10 @@ import {
   withCluster,
 } from '../support/fixture.js';
 
-/**
- * Increments a counter in a loop until it is stopped. Every acknowledged increment must survive.
- */
+/** Counts the outcomes of a client's increments. Every acknowledged increment must survive. */
 class Counter {
   acknowledged = 0;
   unknown = 0;
-  stopped = false;
   private readonly client: QuorateClient;
   private readonly key: Uint8Array;
 
@@ -32,15 +30,14 @@ class Counter {
     this.key = bytes(key);
   }
 
-  async run(): Promise<void> {
-    while (!this.stopped) {
-      try {
-        await this.client.increment({ key: this.key, delta: 1 });
-        this.acknowledged += 1;
-      } catch (error) {
-        if (!(error instanceof KvError)) throw error;
-        if (error.outcome === 'unknown') this.unknown += 1;
-      }
+  async increment(): Promise<unknown> {
+    try {
+      await this.client.increment({ key: this.key, delta: 1 });
+      return ++this.acknowledged;
+    } catch (error) {
+      if (!(error instanceof KvError)) throw error;
+      if (error.outcome === 'unknown') this.unknown += 1;
+      return noProgress;
     }
   }
 }
@@ -73,23 +70,17 @@ describe('a cluster of real processes', function () {
         const own = new QuorateClient({ endpoints: cluster.endpoints, timeoutMs: 20_000 });
         return { own, counter: new Counter(own, `counter-${n}`) };
       });
-      const running = counters.map(({ counter }) => counter.run());
-      for (let round = 0; round < 3; round++) {
-        const before = counters[0]?.counter.acknowledged ?? 0;
-        await cluster.waitFor('progress before the kill', 20_000, () =>
-          Promise.resolve((counters[0]?.counter.acknowledged ?? 0) > before + 20),
-        );
-        const leader = await leaderOf(cluster);
-        await cluster.kill(leader);
-        const after = counters[0]?.counter.acknowledged ?? 0;
-        await cluster.waitFor('progress after the kill', 20_000, () =>
-          Promise.resolve((counters[0]?.counter.acknowledged ?? 0) > after + 20),
-        );
-        cluster.startNode(leader);
-        await cluster.waitUntilReady(30_000);
-      }
-      for (const { counter } of counters) counter.stopped = true;
-      await Promise.all(running);
+      const load = startLoadForEach(counters, 50, ({ counter }) => counter.increment());
+      await load.stopAfter(async () => {
+        for (let round = 0; round < 3; round++) {
+          const leader = await leaderOf(cluster);
+          // Increments must be in flight at the kill, so that clients retry them.
+          await load.withoutPauses(() => cluster.kill(leader));
+          await load.waitForSteps(2, 20_000);
+          cluster.startNode(leader);
+          await cluster.waitUntilReady(30_000);
+        }
+      });
       for (const [n, { own, counter }] of counters.entries()) {
         const reply = await client.get({ key: bytes(`counter-${n}`) });
         const value = Number(text(reply.kv?.value));
@@ -152,14 +143,15 @@ describe('a cluster of real processes', function () {
         timeoutMs: 20_000,
       });
       const counter = new Counter(client, 'n');
-      const running = counter.run();
-      await cluster.terminate(leader);
-      const after = counter.acknowledged;
-      await cluster.waitFor('progress', 20_000, () =>
-        Promise.resolve(counter.acknowledged > after + 20),
+      await withLoad(
+        { perSecond: 50 },
+        () => counter.increment(),
+        async (load) => {
+          // An increment must be in flight during the transfer.
+          await load.withoutPauses(() => cluster.terminate(leader));
+          await load.waitForSteps(5, 20_000);
+        },
       );
-      counter.stopped = true;
-      await running;
       expect(counter.unknown).to.equal(0);
       client.close();
     });

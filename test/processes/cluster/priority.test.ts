@@ -1,6 +1,6 @@
 import { expect } from 'chai';
-import { setTimeout as sleep } from 'node:timers/promises';
 import { checkLinearizable, HistoryRecorder, registerModel } from '../../../src/testing/index.js';
+import { withLoad, type StepPosition } from '../support/background-load.js';
 import { bytes, shareCluster, text, type Fixture } from '../support/fixture.js';
 import { QuorateCommand } from '../support/quorate-command.js';
 
@@ -18,22 +18,23 @@ function waitForLeader({ cluster }: Fixture, node: number): Promise<void> {
 /** Runs `injectFaults` while three clients use registers, and then checks their history. */
 async function runUnderLoad({ client }: Fixture, injectFaults: () => Promise<void>): Promise<void> {
   const recorder = new HistoryRecorder();
-  const ended = new AbortController();
-  const useRegisters = async (id: number): Promise<void> => {
-    for (let turn = 0; !ended.signal.aborted; turn++) {
-      const key = `register-${turn % 8}`;
-      const value = `${id}-${turn}`;
-      await recorder.record(
-        { client: id, op: 'read', key },
-        async () => text((await client.get({ key: bytes(key) })).kv?.value) ?? null,
-      );
-      await recorder.record({ client: id, op: 'write', key, value }, () =>
-        client.put({ key: bytes(key), value: bytes(value) }),
-      );
-      await sleep(50);
-    }
+  const useRegisters = async ({ worker, turn }: StepPosition): Promise<void> => {
+    const id = worker + 1;
+    const key = `register-${turn % 8}`;
+    const value = `${id}-${turn}`;
+    await recorder.record(
+      { client: id, op: 'read', key },
+      async () => text((await client.get({ key: bytes(key) })).kv?.value) ?? null,
+    );
+    await recorder.record({ client: id, op: 'write', key, value }, () =>
+      client.put({ key: bytes(key), value: bytes(value) }),
+    );
   };
-  await Promise.all([injectFaults().finally(() => ended.abort()), ...[1, 2, 3].map(useRegisters)]);
+  await withLoad({ perSecond: 30, workers: 3 }, useRegisters, async (load) => {
+    await load.waitForSteps();
+    await injectFaults();
+    await load.waitForSteps();
+  });
   expect(recorder.history.filter(({ status }) => status !== 'ok')).to.eql([]);
   checkLinearizable(recorder.history, registerModel);
 }

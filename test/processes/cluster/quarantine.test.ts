@@ -4,6 +4,7 @@ import { Redis } from 'ioredis';
 import { RepairAction } from '../../../proto/messages.js';
 import type { RepairReplicaReply, RepairReplicaRequest } from '../../../proto/messages.js';
 import { rpc } from '../../../src/wire/rpc.js';
+import { startLoadForEach } from '../support/background-load.js';
 import {
   bytes,
   followerOf,
@@ -78,35 +79,31 @@ describe('RepairReplica on real nodes', function () {
         async (n: number) =>
           expect((await client.increment({ key: bytes('counter') })).value).to.equal(n),
       ];
-      const stop = new AbortController();
-      const load = Promise.allSettled(
-        steps.map(async (step) => {
-          for (let n = 1; !stop.signal.aborted; n++) await step(n);
-        }),
-      );
+      const quarantineLeader = async (groupId: number): Promise<number> => {
+        let leader = 0;
+        await cluster.waitFor('a replica in service leads', 30_000, async () => {
+          leader = await leaderOf(cluster, groupId);
+          return (await findReason(fixture, leader, groupId)) === undefined;
+        });
+        await repair(fixture, leader, { groupId });
+        return leader;
+      };
+      const load = startLoadForEach(steps, 50, (step, turn) => step(turn + 1));
       try {
-        for (const groupId of [0, 1, 2, 1, 2]) {
-          const damaged = [];
-          for (let count = 0; count < 2; count++) {
-            let leader = 0;
-            await cluster.waitFor('a replica in service leads', 30_000, async () => {
-              leader = await leaderOf(cluster, groupId);
-              return (await findReason(fixture, leader, groupId)) === undefined;
-            });
-            await repair(fixture, leader, { groupId });
-            damaged.push(leader);
+        await load.stopAfter(async () => {
+          for (const groupId of [0, 1, 2, 1, 2]) {
+            // Requests must be in flight when a leader goes out of service.
+            const damaged = await load.withoutPauses(async () => [
+              await quarantineLeader(groupId),
+              await quarantineLeader(groupId),
+            ]);
+            await Promise.all(damaged.map((node) => rebuild(fixture, node, groupId)));
           }
-          await Promise.all(damaged.map((node) => rebuild(fixture, node, groupId)));
-        }
+          await load.waitForSteps();
+        });
       } finally {
-        stop.abort();
-        await load;
         for (const redis of connections) redis.disconnect();
       }
-      const failures = (await load).flatMap((each) =>
-        each.status === 'rejected' ? [String(each.reason)] : [],
-      );
-      expect(failures).to.deep.equal([]);
     }));
 
   it('saves a private diagnosis file, and keeps the quarantine across a restart until it is released', () =>

@@ -1,6 +1,7 @@
 import { expect } from 'chai';
 import { KvError, QuorateClient } from '../../../src/client/index.js';
 import { slotOf } from '../../../src/slots/slot.js';
+import { noProgress, startLoadForEach } from '../support/background-load.js';
 import { bytes, shareCluster, text } from '../support/fixture.js';
 
 const keys = Array.from({ length: 200 }, (_, i) => `key-${i}`);
@@ -73,35 +74,24 @@ describe('a cluster of several shards', function () {
     withSharedCluster(async ({ cluster, client }) => {
       const counters = Array.from({ length: 8 }, (_, i) => `counter-${i}`);
       const acknowledged = new Map<string, number>();
-      let stopped = false;
-      const work = counters.map(async (key) => {
-        while (!stopped) {
-          try {
-            await client.increment({ key: bytes(key), delta: 1 });
-            acknowledged.set(key, (acknowledged.get(key) ?? 0) + 1);
-          } catch (error) {
-            if (!(error instanceof KvError)) throw error;
-          }
+      const load = startLoadForEach(counters, 50, async (key) => {
+        try {
+          await client.increment({ key: bytes(key), delta: 1 });
+          return acknowledged.set(key, (acknowledged.get(key) ?? 0) + 1);
+        } catch (error) {
+          if (!(error instanceof KvError)) throw error;
+          return noProgress;
         }
       });
-      /** Waits until each counter has advanced by `by`. */
-      const goOn = async (by: number): Promise<void> => {
-        const before = new Map(acknowledged);
-        await cluster.waitFor('every counter goes on', 30_000, () =>
-          Promise.resolve(
-            counters.every((key) => (acknowledged.get(key) ?? 0) >= (before.get(key) ?? 0) + by),
-          ),
-        );
-      };
-      for (const node of [1, 3]) {
-        await goOn(30);
-        await cluster.kill(node);
-        await goOn(30);
-        cluster.startNode(node);
-        await cluster.waitUntilReady(30_000);
-      }
-      stopped = true;
-      await Promise.all(work);
+      await load.stopAfter(async () => {
+        for (const node of [1, 3]) {
+          // Increments must be in flight at the kill, so that the client retries them.
+          await load.withoutPauses(() => cluster.kill(node));
+          await load.waitForSteps(2);
+          cluster.startNode(node);
+          await cluster.waitUntilReady(30_000);
+        }
+      });
       for (const key of counters) {
         const { kv } = await client.get({ key: bytes(key) });
         expect(Number(text(kv?.value)), key).to.equal(acknowledged.get(key));

@@ -2,7 +2,6 @@ import { expect } from 'chai';
 import { randomBytes } from 'node:crypto';
 import { existsSync, readdirSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { setTimeout as sleep } from 'node:timers/promises';
 import {
   ReadLevel,
   type CheckFinding,
@@ -14,6 +13,7 @@ import { autopilotModes } from '../../../src/config/autopilot.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { KeyKind, replicaPrefix, RocksEngine, slotKey } from '../../../storage/index.js';
+import { withLoad, type StepPosition } from '../support/background-load.js';
 import { bytes, shareCluster, text, type Fixture } from '../support/fixture.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
 
@@ -128,16 +128,15 @@ function waitForFinding(
 
 /** Runs `work` while a client writes keys, half of which expire. Rejects if one of its requests fails. */
 async function underLoad({ client }: Fixture, work: () => Promise<void>): Promise<void> {
-  let isDone = false;
-  const write = async (): Promise<void> => {
-    for (let n = 0; !isDone; n++) {
-      const key = bytes(`load-${n % 300}`);
-      await client.put({ key, value: bytes(`${n}`), ttlMs: (n % 2) * 200 });
-      if (n % 2 === 0) expect(text((await client.get({ key })).kv?.value)).to.equal(`${n}`);
-      await sleep(10);
-    }
+  const write = async ({ turn }: StepPosition): Promise<void> => {
+    const key = bytes(`load-${turn % 300}`);
+    await client.put({ key, value: bytes(`${turn}`), ttlMs: (turn % 2) * 200 });
+    if (turn % 2 === 0) expect(text((await client.get({ key })).kv?.value)).to.equal(`${turn}`);
   };
-  await Promise.all([write(), work().finally(() => (isDone = true))]);
+  await withLoad({ perSecond: 30 }, write, async (load) => {
+    await work();
+    await load.waitForSteps();
+  });
 }
 
 const configure = ({ client }: Fixture, name: string, value: number): Promise<unknown> =>

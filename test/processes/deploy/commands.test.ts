@@ -6,6 +6,7 @@ import { BackupRepository } from '../../../src/backup/repository.js';
 import { DirectoryStore } from '../../../src/backup/stores/store.js';
 import { connect, QuorateClient } from '../../../src/client/index.js';
 import { isUnfinished } from '../../../src/overview/slot-moves.js';
+import { startLoadForEach, type BackgroundLoad } from '../support/background-load.js';
 import { bytes, text } from '../support/fixture.js';
 import { QuorateCommand } from '../support/quorate-command.js';
 import {
@@ -21,33 +22,13 @@ import {
 } from './deploy-files.js';
 import { Orchestrator } from './orchestrator.js';
 
-/** Increments counters without a pause, and remembers each failure and each wrong sum. */
-class Load {
-  readonly failures: string[] = [];
-  increments = 0;
-  private isRunning = true;
-  private readonly workers: Promise<unknown>;
-
-  constructor(client: QuorateClient) {
-    const keys = Array.from({ length: 8 }, (_, index) => bytes(`counter-${index}`));
-    this.workers = Promise.all(keys.map((key) => this.count(client, key)));
-  }
-
-  async stop(): Promise<void> {
-    this.isRunning = false;
-    await this.workers;
-  }
-
-  private async count(client: QuorateClient, key: Uint8Array): Promise<void> {
-    try {
-      for (let sum = 1; this.isRunning; sum++, this.increments++) {
-        await client.increment({ key, delta: 1 });
-        expect(text((await client.get({ key })).kv?.value)).to.equal(String(sum));
-      }
-    } catch (error) {
-      this.failures.push(String(error));
-    }
-  }
+/** Increments counters, and fails at the first error or wrong sum. */
+function startCounting(client: QuorateClient): BackgroundLoad {
+  const keys = Array.from({ length: 8 }, (_, index) => bytes(`counter-${index}`));
+  return startLoadForEach(keys, 50, async (key, turn) => {
+    await client.increment({ key, delta: 1 });
+    expect(text((await client.get({ key })).kv?.value)).to.equal(String(turn + 1));
+  });
 }
 
 describe('as processes', function () {
@@ -208,21 +189,14 @@ describe('as processes', function () {
     usePlatform('helm');
     let pods: [Workload, Workload, Workload, Workload, Workload];
     let client: QuorateClient | undefined;
-    let load: Load | undefined;
+    let load: BackgroundLoad | undefined;
 
     afterEach('the load continues without a failure', async () => {
-      if (load === undefined) return;
-      const { increments, failures } = load;
-      await platform.waitFor(
-        'the load continues',
-        async () => failures.length > 0 || load?.increments !== increments,
-      );
-      expect(failures).to.deep.equal([]);
+      await load?.waitForSteps(1, 90_000);
     });
 
     after(async () => {
-      client?.close();
-      await load?.stop();
+      await load?.stop().finally(() => client?.close());
     });
 
     async function waitForTopology(
@@ -255,7 +229,7 @@ describe('as processes', function () {
         tls: platform.certificates.admin,
         timeoutMs: 30_000,
       });
-      load = new Load(client);
+      load = startCounting(client);
     });
 
     it('labels each node with its zone, and takes a backup', async () => {

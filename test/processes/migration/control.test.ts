@@ -23,7 +23,7 @@ describe('a slot migration that operators control', function () {
       const { client } = fixture;
       const filled = await fill(client, { count: 600, size: 500 });
       const writing = new Writing(fixture);
-      try {
+      await writing.stopAfter(async () => {
         const id = await migrate(client, {
           source: 1,
           target: 2,
@@ -43,8 +43,7 @@ describe('a slot migration that operators control', function () {
           'is paused',
           ({ state }) => state === 'paused',
         );
-        const before = writing.acknowledged;
-        await migrationTo(fixture, id, 'is written to', () => writing.acknowledged > before + 300);
+        await writing.load.waitForSteps(5, 90_000);
         // Slots that were already frozen at the pause are still handed over.
         expect((await migrationOf(client, id)).moved).to.be.at.most(paused.moved + 256);
         await throttle(1024);
@@ -78,10 +77,7 @@ describe('a slot migration that operators control', function () {
           .catch((error: unknown) => error);
         expect(refused).to.be.instanceOf(KvError);
         expect(String(refused)).to.match(/migration \d+ is done: all its slots belong to shard 2/);
-      } finally {
-        await writing.stop();
-      }
-      expect(writing.failures.map(String)).to.deep.equal([]);
+      });
       await expectWhole(fixture, filled, writing.expected);
     }));
 });

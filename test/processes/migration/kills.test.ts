@@ -2,6 +2,7 @@ import { expect } from 'chai';
 import type { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { SimRandom } from '../../sim/random.js';
 import { testSeed } from '../../support/property-seed.js';
+import { type BackgroundLoad } from '../support/background-load.js';
 import { leaderOf, withCluster, type Fixture } from '../support/fixture.js';
 import { ended, expectWhole, fill, migrate, migrationTo, Writing } from '../support/migrating.js';
 
@@ -28,7 +29,12 @@ const everyNode: Victims = ({ nodes }) => Promise.resolve(nodes.map(({ node }) =
 /**
  * Kills and restarts nodes at arbitrary points of a migration, which must still complete by itself.
  */
-async function killDuring(fixture: Fixture, round: number, choose: Victims): Promise<void> {
+async function killDuring(
+  fixture: Fixture,
+  load: BackgroundLoad,
+  round: number,
+  choose: Victims,
+): Promise<void> {
   const { client, cluster } = fixture;
   const [source, target] = round % 2 === 0 ? [1, 2] : [2, 1];
   const id = await migrate(client, { source, target, first, last, bytesPerSecond });
@@ -36,7 +42,8 @@ async function killDuring(fixture: Fixture, round: number, choose: Victims): Pro
   try {
     await migrationTo(fixture, id, `has moved ${moment} slots`, ({ moved }) => moved >= moment);
     const killed = await choose(cluster, { source, target });
-    await Promise.all(killed.map((node) => cluster.kill(node)));
+    // Writes must be in flight at the kill.
+    await load.withoutPauses(() => Promise.all(killed.map((node) => cluster.kill(node))));
     for (const node of killed) cluster.startNode(node);
     const end = await ended(fixture, id);
     expect(end).to.include({ state: 'done', moved: slots, reason: '' });
@@ -53,12 +60,10 @@ describe('R73, R77: a slot migration whose nodes are killed', function () {
     await withCluster({ shards: 2 }, async (fixture) => {
       const filled = await fill(fixture.client, { count: 1600, size: 500 });
       const writing = new Writing(fixture);
-      try {
-        for (const [round, choose] of order.entries()) await killDuring(fixture, round, choose);
-      } finally {
-        await writing.stop();
-      }
-      expect(writing.failures.map(String)).to.deep.equal([]);
+      await writing.stopAfter(async () => {
+        for (const [round, choose] of order.entries())
+          await killDuring(fixture, writing.load, round, choose);
+      });
       await expectWhole(fixture, filled, writing.expected);
     });
   }

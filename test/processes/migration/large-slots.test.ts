@@ -1,46 +1,29 @@
 import { expect } from 'chai';
 import type { OperationMessage } from '../../../proto/messages.js';
 import { QuorateClient } from '../../../src/client/index.js';
+import { withLoad, type StepPosition } from '../support/background-load.js';
 import { bytes, text, withCluster, type Fixture } from '../support/fixture.js';
 import { ended, expectNoOthers, migrate, prefixOf, Writing } from '../support/migrating.js';
-import { isFullSize } from '../../support/cases.js';
+import { chooseSize, isFullSize } from '../../support/cases.js';
 
-/** Reads keys that no client writes, one at a time, until it is stopped. */
-class Reading {
-  reads = 0;
-  slowestMs = 0;
-  readonly wrong: string[] = [];
-  private readonly client: QuorateClient;
-  private readonly expected: readonly (readonly [string, string])[];
-  private readonly running: Promise<void>;
-  private stopped = false;
-
-  constructor({ cluster }: Fixture, expected: ReadonlyMap<string, string>) {
-    this.client = new QuorateClient({ endpoints: cluster.endpoints, timeoutMs: 45_000 });
-    this.expected = [...expected];
-    this.running = this.read();
-  }
-
-  private async read(): Promise<void> {
-    while (!this.stopped) {
-      const [key, value] = this.expected[(this.reads * 7919) % this.expected.length] ?? ['', ''];
-      const sinceMs = performance.now();
-      try {
-        const { kv } = await this.client.get({ key: bytes(key) });
-        if (text(kv?.value) !== value) this.wrong.push(`${key} at read ${this.reads}`);
-      } catch (error) {
-        this.wrong.push(`${key}: ${String(error)}`);
-      }
-      this.slowestMs = Math.max(this.slowestMs, performance.now() - sinceMs);
-      this.reads++;
-    }
-  }
-
-  async stop(): Promise<void> {
-    this.stopped = true;
-    await this.running;
-    this.client.close();
-  }
+/** Runs `work` while a client reads keys that no client writes, one at a time. */
+async function whileReading(
+  { cluster }: Fixture,
+  expected: ReadonlyMap<string, string>,
+  work: () => Promise<void>,
+): Promise<void> {
+  const client = new QuorateClient({ endpoints: cluster.endpoints, timeoutMs: 45_000 });
+  const records = [...expected];
+  const read = async ({ turn }: StepPosition): Promise<void> => {
+    const [key, value] = records[(turn * 7919) % records.length] ?? ['', ''];
+    const { kv } = await client.get({ key: bytes(key) });
+    if (text(kv?.value) !== value) throw new Error(`${key} is wrong at read ${turn}`);
+  };
+  await withLoad({ perSecond: chooseSize({ small: 25, full: 500 }) }, read, async (reading) => {
+    await reading.waitForSteps(1, 60_000);
+    await work();
+    await reading.waitForSteps(1, 60_000);
+  }).finally(() => client.close());
 }
 
 /** Writes the records in transactions of at most 1,000 records and 1 MiB. */
@@ -89,27 +72,18 @@ describe('a hash slot with a large amount of data', function () {
   for (const { records, size } of sizes)
     it(`R70: migrates to another shard during reads and writes when it holds ${records} values of ${size} bytes`, () =>
       withCluster({ shards: 2 }, async (fixture) => {
-        const { client, cluster } = fixture;
+        const { client } = fixture;
         const prefix = prefixOf(100);
         const filled = new Map<string, string>();
         for (let n = 0; n < records; n++) filled.set(`${prefix}/${n}`, `${n} `.padEnd(size, 'v'));
         await load(client, filled);
-        const writing = new Writing(fixture, { writers: 4, prefix: `${prefix}-` });
-        const reading = new Reading(fixture, filled);
-        try {
-          const id = await migrate(client, { source: 1, target: 2, first: 100, last: 100 });
-          expect(await ended(fixture, id)).to.include({ state: 'done', moved: 1, reason: '' });
-          const before = writing.acknowledged;
-          const atTarget = (): Promise<boolean> =>
-            Promise.resolve(writing.acknowledged > before + 100);
-          await cluster.waitFor('writes to the target', 60_000, atTarget);
-        } finally {
-          await writing.stop();
-          await reading.stop();
-        }
-        expect(reading.wrong).to.deep.equal([]);
-        expect(reading.reads, 'reads meanwhile').to.be.greaterThan(0);
-        expect(writing.failures.map(String)).to.deep.equal([]);
+        const writing = new Writing(fixture, { workers: 4, prefix: `${prefix}-` });
+        await writing.stopAfter(() =>
+          whileReading(fixture, filled, async () => {
+            const id = await migrate(client, { source: 1, target: 2, first: 100, last: 100 });
+            expect(await ended(fixture, id)).to.include({ state: 'done', moved: 1, reason: '' });
+          }),
+        );
         await expectAll(client, `${prefix}/`, filled);
         await expectAll(client, `${prefix}-`, writing.expected);
         await expectNoOthers(fixture, [...filled.keys(), ...writing.expected.keys()]);

@@ -1,5 +1,6 @@
 import { expect } from 'chai';
 import { slotOf } from '../../../src/slots/slot.js';
+import { startLoadForEach } from '../support/background-load.js';
 import { bytes, text, withCluster } from '../support/fixture.js';
 import { ended, migrate } from '../support/migrating.js';
 
@@ -33,29 +34,21 @@ describe('slots that migrate in a running cluster', function () {
         .filter((key) => slotOf(bytes(key)) >= 6144 && slotOf(bytes(key)) <= 9215)
         .slice(0, 40);
       const acknowledged = new Map<string, number>();
-      const failures: unknown[] = [];
-      let stopped = false;
-      const work = counters.map(async (key) => {
-        while (!stopped) {
-          try {
-            await client.increment({ key: bytes(key), delta: 1 });
-            acknowledged.set(key, (acknowledged.get(key) ?? 0) + 1);
-            await client.get({ key: bytes(key) });
-          } catch (error) {
-            failures.push(error);
-          }
-        }
+      // Every counter is in a slot that moves, so at this rate requests meet frozen slots.
+      const load = startLoadForEach(counters, 200, async (key) => {
+        await client.increment({ key: bytes(key), delta: 1 });
+        acknowledged.set(key, (acknowledged.get(key) ?? 0) + 1);
+        await client.get({ key: bytes(key) });
       });
-      try {
+      await load.stopAfter(async () => {
+        await load.waitForSteps();
         const id = await migrate(client, { source: 1, target: 2, first: 6144, last: 8191 });
         expect(await ended(fixture, id)).to.include({ state: 'done', moved: 2048 });
+        await load.waitForSteps();
         const back = await migrate(client, { source: 2, target: 1, first: 7168, last: 9215 });
         expect(await ended(fixture, back)).to.include({ state: 'done', moved: 2048 });
-      } finally {
-        stopped = true;
-        await Promise.all(work);
-      }
-      expect(failures.map(String)).to.deep.equal([]);
+        await load.waitForSteps();
+      });
       for (const key of counters) {
         const { kv } = await client.get({ key: bytes(key) });
         expect(text(kv?.value), key).to.equal(String(acknowledged.get(key)));

@@ -5,6 +5,7 @@ import { Connections } from '../../../src/client/connections.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { asKvError, callUnary } from '../../../src/client/unary-call.js';
 import { slotCount, slotOf } from '../../../src/slots/slot.js';
+import { startLoadForEach, type BackgroundLoad } from '../support/background-load.js';
 import { bytes, text, withCluster, type Fixture } from '../support/fixture.js';
 import { ended, migrate, ownerOf } from '../support/migrating.js';
 import { QuorateCommand } from '../support/quorate-command.js';
@@ -14,45 +15,13 @@ const teamKeys = ['a', 'b', 'c', 'd', 'e'].map((name) => `{team}${name}`);
 const besideKeys = ['x', 'y'].map((name) => `{busy}${name}`);
 const counters = ['busy', ...teamKeys, ...besideKeys, 'far', '{teams}z'];
 
-/** Increments every counter in turn until it is stopped. No increment may fail. */
-class Counting {
-  readonly counts = new Map<string, number>();
-  readonly failures: unknown[] = [];
-  private readonly client: QuorateClient;
-  private readonly running: Promise<unknown>;
-  private stopped = false;
-
-  constructor(client: QuorateClient) {
-    this.client = client;
-    this.running = Promise.all(counters.map((key) => this.count(key)));
-  }
-
-  private async count(key: string): Promise<void> {
-    while (!this.stopped) {
-      try {
-        await this.client.increment({ key: bytes(key), delta: 1 }, { timeoutMs: 45_000 });
-        this.counts.set(key, (this.counts.get(key) ?? 0) + 1);
-      } catch (error) {
-        this.failures.push(error);
-      }
-      await new Promise((resolve) => setTimeout(resolve, 5));
-    }
-  }
-
-  async stop(): Promise<void> {
-    this.stopped = true;
-    await this.running;
-  }
-
-  /** Waits until every counter has been incremented again. */
-  async goesOn({ cluster }: Fixture): Promise<void> {
-    const before = new Map(this.counts);
-    await cluster.waitFor('every counter goes on', 60_000, () =>
-      Promise.resolve(
-        counters.every((key) => (this.counts.get(key) ?? 0) > (before.get(key) ?? 0)),
-      ),
-    );
-  }
+/** Increments every counter, and records the acknowledged sums in `counts`. No increment may fail. */
+function startCounting(client: QuorateClient, counts: Map<string, number>): BackgroundLoad {
+  // Each key gets an increment every 50 ms, so that some arrive while its pin is being moved.
+  return startLoadForEach(counters, 20 * counters.length, async (key) => {
+    await client.increment({ key: bytes(key), delta: 1 }, { timeoutMs: 45_000 });
+    counts.set(key, (counts.get(key) ?? 0) + 1);
+  });
 }
 
 const base64Of = (key: string): string => Buffer.from(key).toString('base64');
@@ -120,9 +89,10 @@ describe('pinned keys (keys that have a slot of their own)', function () {
     withCluster({ shards: 2 }, async (fixture) => {
       const { client, cluster } = fixture;
       const command = new QuorateCommand(cluster.endpoints);
-      const counting = new Counting(client);
+      const counts = new Map<string, number>();
+      const counting = startCounting(client, counts);
       try {
-        await counting.goesOn(fixture);
+        await counting.waitForSteps(1, 60_000);
         const home = await ownerOf(client, slotOf(bytes('busy')));
         const other = home === 1 ? 2 : 1;
         const team = (await ownerOf(client, slotOf(bytes('{team}')))) === 1 ? 2 : 1;
@@ -132,7 +102,7 @@ describe('pinned keys (keys that have a slot of their own)', function () {
         await pinTo(fixture, { key: '{team}', isPrefix: true, shard: team }, () =>
           restartLeader(fixture, team === 1 ? 2 : 1),
         );
-        await counting.goesOn(fixture);
+        await counting.waitForSteps(1, 60_000);
         await cluster.waitUntilReady(30_000);
         expect(pin).to.include({ hashSlot: slotOf(bytes('busy')), prefix: false });
         expect(pin.slot).to.be.at.least(slotCount);
@@ -164,14 +134,13 @@ describe('pinned keys (keys that have a slot of their own)', function () {
         await cluster.waitFor('no pin is left', 60_000, async () => {
           return (await pinsOf(client)).length === 0;
         });
-        await counting.goesOn(fixture);
+        await counting.waitForSteps(1, 60_000);
       } finally {
         await counting.stop();
       }
-      expect(counting.failures.map(String)).to.deep.equal([]);
       await cluster.waitUntilReady(30_000);
       expect(await scanned(client)).to.deep.equal(counters.toSorted(bySlot));
-      for (const [key, count] of counting.counts)
+      for (const [key, count] of counts)
         expect(text((await client.get({ key: bytes(key) })).kv?.value), key).to.equal(
           String(count),
         );

@@ -74,13 +74,8 @@ describe('a migration while the metadata group has no majority', function () {
       expect(others, 'nodes with a vote in the metadata group and nothing else').to.have.length(3);
       const filled = await fill(client, { count: 400, size: 500 });
       const writing = new Writing(fixture);
-      const written = async (): Promise<void> => {
-        const before = writing.acknowledged;
-        await cluster.waitFor('writes', 60_000, () =>
-          Promise.resolve(writing.acknowledged > before + 300),
-        );
-      };
-      try {
+      const written = (): Promise<void> => writing.load.waitForSteps(3, 60_000);
+      await writing.stopAfter(async () => {
         const move = { source: 1, target: 2, first: 0, last: 8191, bytesPerSecond: 65_536 };
         const id = await migrate(client, move);
         await migrationTo(fixture, id, 'has begun', ({ moved }) => moved > 0);
@@ -103,10 +98,7 @@ describe('a migration while the metadata group has no majority', function () {
         expect(refused, 'of the metadata group').to.be.instanceOf(KvError);
         for (const node of others) cluster.startNode(node);
         expect(await ended(fixture, id)).to.include({ state: 'done', moved: 8192, reason: '' });
-      } finally {
-        await writing.stop();
-      }
-      expect(writing.failures.map(String)).to.deep.equal([]);
+      });
       await expectWhole(fixture, filled, writing.expected);
     }));
 });

@@ -57,7 +57,7 @@ describe('replicas that change while slots migrate', function () {
       const { client, cluster } = fixture;
       const filled = await fill(client, { count: 400, size: 500 });
       const writing = new Writing(fixture);
-      try {
+      await writing.stopAfter(async () => {
         const throttle = (bytesPerSecond: number): Promise<unknown> =>
           client.changeCluster({ kind: 'throttleMigration', id, bytesPerSecond });
         const move = { source: 1, target: 2, first, last, bytesPerSecond: 65_536 };
@@ -72,10 +72,7 @@ describe('replicas that change while slots migrate', function () {
         expect(await migrationOf(client, id)).to.include({ state: 'running' });
         await throttle(100_000_000);
         expect(await ended(fixture, id)).to.include({ state: 'done', reason: '' });
-      } finally {
-        await writing.stop();
-      }
-      expect(writing.failures.map(String)).to.deep.equal([]);
+      });
       await expectWhole(fixture, filled, writing.expected);
     }));
 });

@@ -24,16 +24,14 @@ describe('a slot migration between shards', function () {
       await to(1, 7);
 
       const hot = prefixOf(300);
-      const writing = new Writing(fixture, { writers: 12, pauseMs: 0, prefix: hot });
-      try {
+      // The load has no pauses, because the migration must end although the slot is never idle.
+      const writing = new Writing(fixture, { workers: 12, perSecond: Infinity, prefix: hot });
+      await writing.stopAfter(async () => {
         const id = await migrate(client, { source: 1, target: 2, first: 250, last: 350 });
         expect(await ended(fixture, id)).to.include({ state: 'done', moved: 101 });
         const back = await migrate(client, { source: 2, target: 1, first: 300, last: 300 });
         expect(await ended(fixture, back)).to.include({ state: 'done', moved: 1 });
-      } finally {
-        await writing.stop();
-      }
-      expect(writing.failures.map(String)).to.deep.equal([]);
+      });
       await expectWhole(fixture, ends, writing.expected);
     }));
 });

@@ -3,6 +3,7 @@ import { Redis } from 'ioredis';
 import { slotOf } from '../../../src/slots/slot.js';
 import { parsePort } from '../../../src/testing/ports.js';
 import { RedisClient } from '../../support/redis-client.js';
+import { startLoadForEach } from '../support/background-load.js';
 import {
   bytes,
   findRoles,
@@ -178,35 +179,31 @@ describe('Redis scripts and commands over any keys, on three nodes with four sha
     const single = `{${a}}list`;
     const script = 'for _, key in ipairs(KEYS) do redis.call("rpush", key, 1) end';
     const listing = `${script} return #redis.call("keys", "once*")`;
-    const state = { isDone: false, rounds: 0, pushes: 0 };
-    const workers = range(8).map(async (n) => {
+    const state = { rounds: 0, pushes: 0 };
+    const jobs = range(8).map((n) => {
       const redis = connect(follower);
-      while (!state.isDone)
+      return async (): Promise<void> => {
         if (n === 0)
           expect(await redis.eval(listing, 3, a, b, c).finally(() => state.rounds++)).to.equal(3);
         else if (n % 2 === 0) await redis.eval(script, 3, a, b, c).then(() => state.rounds++);
         else await redis.rpush(single, 1).then(() => state.pushes++);
+      };
     });
-    const countInPipelines = async (n: number): Promise<void> => {
+    const pipelines = range(4).map((n) => {
       const redis = connect(follower);
       // Both keys are in the shard whose leader is killed.
       const [[up], [down]] = [createKeys(`up${n}:`), createKeys(`down${n}:`)];
-      for (let count = 1; !state.isDone; count++) {
+      return async (count: number): Promise<void> => {
         const replies = await redis.pipeline().incr(up).decr(down).exec();
         expect(replies?.flat()).to.deep.equal([null, count, null, -count]);
-      }
-    };
-    workers.push(...range(4).map(countInPipelines));
-    const waitForMore = (count = state.rounds + 20): Promise<unknown> =>
-      Promise.race([
-        Promise.all(workers),
-        cluster.waitFor('more jobs', 60_000, () => Promise.resolve(state.rounds >= count)),
-      ]);
-    await waitForMore();
-    await cluster.kill(leader);
-    await waitForMore();
-    state.isDone = true;
-    await Promise.all(workers);
+      };
+    });
+    const load = startLoadForEach([...jobs, ...pipelines], 100, (step, turn) => step(turn + 1));
+    await load.stopAfter(async () => {
+      // Jobs must be in flight at the kill.
+      await load.withoutPauses(() => cluster.kill(leader));
+      await load.waitForSteps(3, 60_000);
+    });
     const redis = connect(follower);
     const lengths = await Promise.all([a, b, c, single].map((key) => redis.llen(key)));
     expect(lengths).to.deep.equal([state.rounds, state.rounds, state.rounds, state.pushes]);

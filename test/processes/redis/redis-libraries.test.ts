@@ -1,10 +1,10 @@
 import { execFile } from 'node:child_process';
-import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import { expect } from 'chai';
 import { Cluster } from 'ioredis';
 import { createCluster } from 'redis';
 import type { LocalCluster } from '../../../src/testing/local-cluster.js';
+import { BackgroundLoad, noProgress, type StepPosition } from '../support/background-load.js';
 import { leaderOf, withCluster } from '../support/fixture.js';
 import { migrate, migrationTo } from '../support/migrating.js';
 import { QuorateCommand } from '../support/quorate-command.js';
@@ -56,15 +56,16 @@ async function openNodeRedis(ports: readonly number[]): Promise<Library> {
 /** Runs concurrent writers, each of which increments counters one at a time until it is stopped. */
 class Counting {
   readonly errors: string[] = [];
+  readonly load: BackgroundLoad;
   private readonly acknowledged = new Map<string, number>();
   private readonly library: Library;
-  private readonly writers: Promise<unknown>;
   private total = 0;
-  private isOver = false;
 
   constructor(library: Library) {
     this.library = library;
-    this.writers = Promise.all(Array.from({ length: writersCount }, (_, n) => this.write(n)));
+    this.load = new BackgroundLoad({ perSecond: 80, workers: writersCount }, (position) =>
+      this.increment(position),
+    );
   }
 
   /** Resolves when every counter has been incremented again. */
@@ -83,8 +84,7 @@ class Counting {
    * surplus increments.
    */
   async end(): Promise<{ readonly lost: readonly string[]; readonly more: number }> {
-    this.stop();
-    await this.writers;
+    await this.load.stop();
     const lost: string[] = [];
     let sum = 0;
     for (const [key, count] of this.acknowledged) {
@@ -95,21 +95,15 @@ class Counting {
     return { lost, more: sum - this.total };
   }
 
-  stop(): void {
-    this.isOver = true;
-  }
-
-  private async write(writer: number): Promise<void> {
-    for (let n = writer; !this.isOver; n = (n + writersCount) % keysCount) {
-      const key = `${this.library.name}-${n}`;
-      try {
-        await this.library.increment(key);
-        this.acknowledged.set(key, (this.acknowledged.get(key) ?? 0) + 1);
-        this.total++;
-      } catch (error) {
-        this.errors.push(String(error));
-      }
-      await sleep(5);
+  private async increment({ worker, turn }: StepPosition): Promise<unknown> {
+    const key = `${this.library.name}-${(worker + turn * writersCount) % keysCount}`;
+    try {
+      await this.library.increment(key);
+      this.acknowledged.set(key, (this.acknowledged.get(key) ?? 0) + 1);
+      return ++this.total;
+    } catch (error) {
+      this.errors.push(String(error));
+      return noProgress;
     }
   }
 }
@@ -126,21 +120,31 @@ describe('unmodified Redis Cluster client libraries', function () {
       const [ioredis, nodeRedis] = countings;
       const allGoOn = (): Promise<unknown> =>
         Promise.all(countings.map((each) => each.goesOn(cluster)));
+      // Commands must be in flight at each fault and at each handover of a slot.
+      const withoutPauses = (work: () => Promise<unknown>): Promise<unknown> =>
+        countings.reduce(
+          (inner, { load }) =>
+            () =>
+              load.withoutPauses(inner),
+          work,
+        )();
       try {
         await allGoOn();
         const leader = await leaderOf(cluster, 1);
-        await cluster.kill(leader);
+        await withoutPauses(() => cluster.kill(leader));
         await allGoOn();
         cluster.startNode(leader);
         await cluster.waitUntilReady(30_000);
         await allGoOn();
 
         const failed = nodeRedis?.errors.length;
-        const id = await migrate(client, { source: 1, target: 2, first: 0, last: 999 });
-        await migrationTo(fixture, id, 'is done', ({ endedMs }) => endedMs > 0);
-        const quorate = new QuorateCommand(cluster.endpoints);
-        for (const { name } of libraries)
-          await quorate.expect(`slot pin ${name}-3 --shard 3 --wait`, 0, /ok/);
+        await withoutPauses(async () => {
+          const id = await migrate(client, { source: 1, target: 2, first: 0, last: 999 });
+          await migrationTo(fixture, id, 'is done', ({ endedMs }) => endedMs > 0);
+          const quorate = new QuorateCommand(cluster.endpoints);
+          for (const { name } of libraries)
+            await quorate.expect(`slot pin ${name}-3 --shard 3 --wait`, 0, /ok/);
+        });
         await allGoOn();
         // node-redis passes such error replies to the application, so the node must wait until the
         // slot has moved.
@@ -148,7 +152,7 @@ describe('unmodified Redis Cluster client libraries', function () {
         expect(replies).to.deep.equal([]);
 
         const next = await leaderOf(cluster, 2);
-        await cluster.terminate(next);
+        await withoutPauses(() => cluster.terminate(next));
         await allGoOn();
         // On a busy machine, a leader may be deposed during a write, whose outcome is then unknown.
         expect(ioredis?.errors.filter((text) => !text.includes('UNKNOWN'))).to.deep.equal([]);
@@ -160,7 +164,7 @@ describe('unmodified Redis Cluster client libraries', function () {
           expect(more).to.be.within(0, 2 * writersCount + counting.errors.length);
         }
       } finally {
-        for (const counting of countings) counting.stop();
+        for (const counting of countings) counting.load.abort();
         for (const library of libraries) library.close();
       }
     }));

@@ -6,39 +6,9 @@ import { defaultServerEntryPoint } from '../../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { supportedClusterLevel } from '../../../src/config/level.js';
 import { Certificates } from '../../auth/certificates.js';
+import { startLoadForEach } from '../support/background-load.js';
 import { bytes, text, withCluster } from '../support/fixture.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
-
-/** Increments counters through the current client until it is stopped. */
-class Load {
-  done = 0;
-  readonly failures: string[] = [];
-  private stopped = false;
-  private readonly ended: Promise<unknown>;
-
-  constructor(client: () => QuorateClient, keys: readonly string[]) {
-    this.ended = Promise.all(
-      keys.map(async (key) => {
-        for (let count = 1; !this.stopped; count++) {
-          try {
-            await client().increment({ key: bytes(key), delta: 1 });
-            const { kv } = await client().get({ key: bytes(key) });
-            if (text(kv?.value) !== String(count)) this.failures.push(`${key} is not ${count}`);
-            this.done++;
-          } catch (error) {
-            this.failures.push(String(error));
-          }
-          await new Promise((resolve) => setTimeout(resolve, 5));
-        }
-      }),
-    );
-  }
-
-  async stop(): Promise<void> {
-    this.stopped = true;
-    await this.ended;
-  }
-}
 
 describe('a running cluster without TLS', function () {
   this.timeout(120_000);
@@ -69,7 +39,11 @@ describe('a running cluster without TLS', function () {
       const { endpoints } = cluster;
       const secure = new QuorateClient({ endpoints, tls: old.anyNode, timeoutMs: 20_000 });
       let client = plain;
-      const load = new Load(() => client, ['a', 'b', 'c', 'd']);
+      const load = startLoadForEach(['a', 'b', 'c', 'd'], 40, async (key, turn) => {
+        await client.increment({ key: bytes(key), delta: 1 });
+        const { kv } = await client.get({ key: bytes(key) });
+        expect(text(kv?.value), key).to.equal(String(turn + 1));
+      });
 
       const statuses = () => Promise.all(endpoints.map((endpoint) => client.status(endpoint)));
       const isWhole = async (): Promise<boolean> => {
@@ -83,23 +57,17 @@ describe('a running cluster without TLS', function () {
           )
         );
       };
-      const goesOn = (): Promise<void> => {
-        const before = load.done;
-        return cluster.waitFor('the load goes on', 30_000, () =>
-          Promise.resolve(load.done > before + 8),
-        );
-      };
       const restartAll = async (flags: Readonly<Record<string, string>>): Promise<void> => {
         for (const { node } of cluster.nodes) {
           await cluster.terminate(node);
           cluster.startNode(node, flags);
           await cluster.waitFor('all nodes are connected', 30_000, isWhole);
-          await goesOn();
+          await load.waitForSteps(2);
         }
       };
 
       try {
-        await goesOn();
+        await load.waitForSteps(2);
         const quorate = new QuorateCommand(endpoints);
         const backup = argv`backup create ${join(directory, 'backup')}`;
         if (program !== defaultServerEntryPoint)
@@ -108,7 +76,7 @@ describe('a running cluster without TLS', function () {
         await restartAll({ tls: old.anyNode, 'tls-mode': 'prefer' });
         expect((await statuses()).map(({ tls }) => tls)).to.deep.equal(Array(3).fill('prefer'));
         client = secure;
-        await goesOn();
+        await load.waitForSteps(2);
         plain.close();
         await cluster.waitFor('no client without TLS', 10_000, async () => {
           const open = (await statuses()).map(({ plainConnections = 0 }) => plainConnections);
@@ -128,11 +96,10 @@ describe('a running cluster without TLS', function () {
           );
         await client.changeCluster({ kind: 'setLevel', level: supportedClusterLevel });
         await client.changeCluster({ kind: 'enableRights', enabled: true });
-        await goesOn();
+        await load.waitForSteps(2);
         await load.stop();
-        expect(load.failures).to.deep.equal([]);
       } finally {
-        await load.stop();
+        load.abort();
         secure.close();
       }
     }));

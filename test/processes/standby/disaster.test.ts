@@ -77,7 +77,7 @@ describe('a standby whose primary is lost under load', function () {
         if (!isLost) throw error;
       });
     };
-    await withLoad(transfer, async () => {
+    await withLoad({ perSecond: 5 }, transfer, async () => {
       await waitUntilApplied(standby, agent, await sites.waitForFreshPoint(points));
       await disturb(primary);
       workers.kill();

@@ -78,7 +78,7 @@ describe('the operation of a standby of three nodes', function () {
   });
 
   it('survives a rolling restart that waits for /readyz', () =>
-    withLoad(write, async () => {
+    withLoad({ perSecond: 5 }, write, async () => {
       const { cluster } = standby;
       for (const node of cluster.ids) {
         await cluster.terminate(node);
@@ -89,7 +89,7 @@ describe('the operation of a standby of three nodes', function () {
     }));
 
   it('replaces a node that has lost its disk, and its replicas are equal afterwards', () =>
-    withLoad(write, async () => {
+    withLoad({ perSecond: 5 }, write, async () => {
       const { cluster, client, quorate } = standby;
       await client.changeCluster({ kind: 'setSetting', name: 'suspectAfterMs', value: 2000 });
       await client.changeCluster({ kind: 'setSetting', name: 'downAfterMs', value: 4000 });

@@ -9,17 +9,18 @@
  * ledger.expectConsistent(await readPoint(store, header.number), header);
  */
 import { expect } from 'chai';
-import { setTimeout as sleep } from 'node:timers/promises';
 import type { PointHeader } from '../../../src/backup/points/point-file.js';
 import type { QuorateClient } from '../../../src/client/index.js';
 import { sumBy } from '../../../src/runtime/collections.js';
 import { slotOf } from '../../../src/slots/slot.js';
+import { BackgroundLoad } from './background-load.js';
 import { bytes } from './fixture.js';
 
 const accountCount = 12;
 const laneCount = 8;
-/** The pause between two requests of a client leaves CPU time for the test itself. */
-const pauseMs = 20;
+const numbersPerSecond = 40;
+/** At this rate, a cut often meets a transfer that is in flight. */
+const transfersPerSecond = 40;
 
 const formatAccountKey = (n: number): string => `account:${n % accountCount}`;
 const formatNumberKey = (n: number): string => `number:{${n % laneCount}}${n}`;
@@ -35,7 +36,7 @@ export class LedgerWorkload {
   /** Number N was sent and acknowledged at the times in element N - 1. */
   private readonly writes: { readonly sentMs: number; acknowledgedMs: number }[] = [];
   private transfers = 0;
-  private isRunning = false;
+  private numberLoad: BackgroundLoad | undefined;
 
   constructor(client: QuorateClient) {
     this.client = client;
@@ -52,20 +53,17 @@ export class LedgerWorkload {
 
   /** Writes until `work` has ended. Rejects if `work` or any write fails. */
   async runDuring(work: () => Promise<unknown>): Promise<void> {
-    this.isRunning = true;
-    const repeat = async (step: () => Promise<void>): Promise<void> => {
-      for (; this.isRunning; await sleep(pauseMs)) await step();
-    };
-    const steps = [() => this.writeNumber(), () => this.transfer(), () => this.transfer()];
-    const tasks = [...steps.map(repeat), work()];
-    await Promise.all(tasks.map((task) => task.finally(() => (this.isRunning = false))));
+    const transferRate = { perSecond: transfersPerSecond, workers: 2 };
+    const transfers = new BackgroundLoad(transferRate, () => this.transfer());
+    const numbers = new BackgroundLoad({ perSecond: numbersPerSecond }, () => this.writeNumber());
+    this.numberLoad = numbers;
+    await transfers.stopAfter(() => numbers.stopAfter(work));
   }
 
   /** Resolves once this many further numbers have been acknowledged. It needs `runDuring`. */
   async waitForNumbers(count: number): Promise<void> {
-    const goal = this.lastNumber + count;
-    while (this.isRunning && this.lastNumber < goal) await sleep(pauseMs);
-    expect(this.lastNumber, 'the last acknowledged number').to.be.at.least(goal);
+    if (this.numberLoad === undefined) throw new Error('the workload has not been started');
+    await this.numberLoad.waitForSteps(count, 120_000);
   }
 
   /**

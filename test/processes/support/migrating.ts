@@ -3,6 +3,8 @@ import { expect } from 'chai';
 import type { MigrationInfo } from '../../../proto/messages.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { slotCount, slotOf } from '../../../src/slots/slot.js';
+import { chooseSize } from '../../support/cases.js';
+import { BackgroundLoad } from './background-load.js';
 import { bytes, text, type Fixture } from './fixture.js';
 import { QuorateCommand } from './quorate-command.js';
 
@@ -67,47 +69,49 @@ export function ended(
   return migrationTo(fixture, id, 'ended', ({ endedMs }) => endedMs > 0);
 }
 
-/** Increments counters and adds keys until it is stopped, and records what was acknowledged. */
+interface WritingOptions {
+  readonly workers?: number;
+  /** The rate of steps, each of which is an increment and a put. */
+  readonly perSecond?: number;
+  /** The number of keys that each worker adds, before it overwrites them. */
+  readonly keysMax?: number;
+  readonly prefix?: string;
+}
+
+/** Increments counters and adds keys until it is stopped. No write may fail. */
 export class Writing {
   /** Maps each key to its expected value. */
   readonly expected = new Map<string, string>();
-  readonly failures: unknown[] = [];
-  acknowledged = 0;
+  readonly load: BackgroundLoad;
   private readonly client: QuorateClient;
-  private readonly running: Promise<unknown>;
-  private stopped = false;
 
-  constructor({ cluster }: Fixture, { writers = 8, pauseMs = 5, keysMax = 100, prefix = '' } = {}) {
+  constructor({ cluster }: Fixture, options: WritingOptions = {}) {
+    const { workers = 8, keysMax = 100, prefix = '' } = options;
+    const { perSecond = chooseSize({ small: 50, full: 800 }) } = options;
     this.client = new QuorateClient({ endpoints: cluster.endpoints, timeoutMs: 45_000 });
-    this.running = Promise.all(
-      Array.from({ length: writers }, (_, n) => this.write(`${prefix}${n}`, { pauseMs, keysMax })),
-    );
+    this.load = new BackgroundLoad({ perSecond, workers }, async ({ worker, turn }) => {
+      const counter = `${prefix}${worker}-counter-${turn % 8}`;
+      await this.client.increment({ key: bytes(counter), delta: 1 });
+      this.expected.set(counter, String(Number(this.expected.get(counter) ?? '0') + 1));
+      const added = `${prefix}${worker}-added-${turn % keysMax}`;
+      await this.client.put({ key: bytes(added), value: bytes(String(turn)) });
+      this.expected.set(added, String(turn));
+    });
   }
 
-  private async write(
-    writer: string,
-    { pauseMs, keysMax }: { readonly pauseMs: number; readonly keysMax: number },
-  ): Promise<void> {
-    for (let n = 0; !this.stopped; n++) {
-      try {
-        const counter = `${writer}-counter-${n % 8}`;
-        await this.client.increment({ key: bytes(counter), delta: 1 });
-        this.expected.set(counter, String(Number(this.expected.get(counter) ?? '0') + 1));
-        const added = `${writer}-added-${n % keysMax}`;
-        await this.client.put({ key: bytes(added), value: bytes(String(n)) });
-        this.expected.set(added, String(n));
-        this.acknowledged += 2;
-      } catch (error) {
-        this.failures.push(error);
-      }
-      if (pauseMs > 0) await new Promise((resolve) => setTimeout(resolve, pauseMs));
-    }
+  /** Runs `work`, with acknowledged writes before and after it, and then stops. */
+  async stopAfter(work: () => Promise<void>): Promise<void> {
+    await this.load
+      .stopAfter(async (load) => {
+        await load.waitForSteps(1, 60_000);
+        await work();
+        await load.waitForSteps(1, 60_000);
+      })
+      .finally(() => this.client.close());
   }
 
-  async stop(): Promise<void> {
-    this.stopped = true;
-    await this.running;
-    this.client.close();
+  stop(): Promise<void> {
+    return this.load.stop().finally(() => this.client.close());
   }
 }
 

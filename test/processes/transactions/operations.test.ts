@@ -7,6 +7,7 @@ import { QuorateClient } from '../../../src/client/index.js';
 import { parsePort } from '../../../src/testing/ports.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { RedisClient } from '../../support/redis-client.js';
+import { withLoad, type StepPosition } from '../support/background-load.js';
 import { bytes, startCluster, text, type RunningCluster } from '../support/fixture.js';
 import { ended, migrate, ownerOf } from '../support/migrating.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
@@ -32,28 +33,22 @@ async function whileTransferring(
   const opening = accounts.map((key, n) => ({ key: bytes(key), delta: n % 2 === 0 ? 1e9 : -1e9 }));
   await client.txn({ then: opening.map((increment) => ({ increment })) });
   const expected = [...(await readBalances(client))];
-  const stop = new AbortController();
-  const transfer = async (worker: number): Promise<void> => {
-    for (let n = worker; !stop.signal.aborted; n += 7) {
-      const moves = [
-        { index: n % accounts.length, delta: -n },
-        { index: (n + 1 + worker) % accounts.length, delta: n },
-      ];
-      await client.txn({
-        then: moves.map(({ index, delta }) => ({
-          increment: { key: bytes(accounts[index] ?? ''), delta },
-        })),
-      });
-      for (const { index, delta } of moves) expected[index] = (expected[index] ?? 0) + delta;
-      if (n % 5 === 0) expect(sum(await readBalances(client))).to.equal(0);
-    }
+  const transfer = async ({ worker, turn }: StepPosition): Promise<void> => {
+    const n = worker + 1 + 7 * turn;
+    const moves = [
+      { index: n % accounts.length, delta: -n },
+      { index: (n + 2 + worker) % accounts.length, delta: n },
+    ];
+    await client.txn({
+      then: moves.map(({ index, delta }) => ({
+        increment: { key: bytes(accounts[index] ?? ''), delta },
+      })),
+    });
+    for (const { index, delta } of moves) expected[index] = (expected[index] ?? 0) + delta;
+    if (n % 5 === 0) expect(sum(await readBalances(client))).to.equal(0);
   };
-  const working = work().finally(() => {
-    stop.abort();
-  });
-  await Promise.all([working, ...[1, 2, 3, 4].map(transfer)]).finally(() => {
-    stop.abort();
-  });
+  // The load has no pauses, because each operation must meet slots that are locked.
+  await withLoad({ perSecond: Infinity, workers: 4 }, transfer, work);
   expect(await readBalances(client)).to.deep.equal(expected);
   cluster.assertRunning();
 }

@@ -5,6 +5,7 @@ import type { KeyWatchReply } from '../../../proto/messages.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { startCluster, type TestCluster } from '../../../src/testing/index.js';
+import { startLoadForEach, type BackgroundLoad } from '../support/background-load.js';
 import { bytes, patientTimers } from '../support/fixture.js';
 import { ownerOf } from '../support/migrating.js';
 import { GrpcWatch, type WatchOptions } from './grpc-watch.js';
@@ -49,18 +50,18 @@ describe('KV.Watch with a plain gRPC client', function () {
   /** Increments the keys in turn while `work` runs, and returns the events that must result. */
   async function countDuring(
     keys: readonly string[],
-    work: () => Promise<void>,
+    work: (load: BackgroundLoad) => Promise<void>,
   ): Promise<string[]> {
     const events: string[] = [];
-    const state = { isDone: false };
-    const count = async (key: string): Promise<void> => {
-      for (let [n, isLast] = [1, false]; !isLast; n++) {
-        isLast = state.isDone;
-        await client.increment({ key: bytes(key), delta: 1 });
-        events.push(`put ${key} ${n}`);
-      }
-    };
-    await Promise.all([...keys.map(count), work().finally(() => (state.isDone = true))]);
+    // Each key changes every 40 ms, so that some events fall into the handover of its slot.
+    const load = startLoadForEach(keys, 25 * keys.length, async (key, turn) => {
+      await client.increment({ key: bytes(key), delta: 1 });
+      events.push(`put ${key} ${turn + 1}`);
+    });
+    await load.stopAfter(async () => {
+      await work(load);
+      await load.waitForSteps();
+    });
     return events;
   }
 
@@ -216,9 +217,10 @@ describe('KV.Watch with a plain gRPC client', function () {
     const options = { key: 'k/', prefix: true };
     const all = await openEverywhere(options);
     const leader = await cluster.leaderOf('k/0');
-    const events = await countDuring(['k/0', 'k/1', 'k/2', 'k/3'], async () => {
+    const events = await countDuring(['k/0', 'k/1', 'k/2', 'k/3'], async (load) => {
       await all[leader - 1]?.received('put k/0 3');
-      await cluster.kill(leader);
+      // Events must be in flight at the kill.
+      await load.withoutPauses(() => cluster.kill(leader));
     });
     const [lost] = all.splice(leader - 1, 1);
     expect(await lost?.failure()).to.match(/^UNAVAILABLE/);

@@ -6,15 +6,15 @@ import { spawn, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
 import { join } from 'node:path';
 import { createInterface } from 'node:readline';
-import { setTimeout as sleep } from 'node:timers/promises';
 import { Redis } from 'ioredis';
 import { createSentinel } from 'redis';
 import { projectRoot } from '../../../../scripts/project-root.js';
+import { BackgroundLoad } from '../../support/background-load.js';
 
 export const database = 1;
 const host = '127.0.0.1';
 const python = '/usr/bin/python3';
-const writeIntervalMs = 10;
+const writesPerSecond = 50;
 
 export interface Writer {
   readonly key: string;
@@ -71,18 +71,15 @@ function startLoop(
 ): Writer {
   const acknowledged: string[] = [];
   const errors: string[] = [];
-  const stopping = new AbortController();
-  void (async () => {
-    for (let number = 1; !stopping.signal.aborted; number++) {
-      await append(key, String(number)).then(
-        () => acknowledged.push(String(number)),
-        (error: unknown) => errors.push(String(error)),
-      );
-      await sleep(writeIntervalMs);
-    }
-  })();
+  const load = new BackgroundLoad({ perSecond: writesPerSecond }, ({ turn }) =>
+    append(key, String(turn + 1)).then(
+      () => acknowledged.push(String(turn + 1)),
+      (error: unknown) => errors.push(String(error)),
+    ),
+  );
   const stop = (): Promise<void> => {
-    stopping.abort();
+    // A library may hold a command until it is closed, so the stop does not wait for one.
+    load.abort();
     return close();
   };
   return { key, acknowledged, errors, stop };
