@@ -1,22 +1,19 @@
 /**
- * `npm run node-versions -- 22 24` runs the demo and `npm test` on newer versions of Node.js. With
+ * `npm run node-versions -- 22 24 26` runs the demo and `npm test` on newer versions of Node.js. With
  * `--sockets`, it runs only the tests of HTTP/2 and sockets. It ends with `N passed, N failed`.
  */
 import { existsSync, mkdirSync } from 'node:fs';
 import { delimiter, dirname, join } from 'node:path';
 import { Argument, Command } from 'commander';
 import { projectRoot } from './project-root.js';
-import { countResults, runProgram } from './run-program.js';
-import { defineQuickTests } from './suites.js';
-import { listFilesInTier } from './test-files.js';
+import { countResults, formatFailure, runProgram } from './run-program.js';
 
 const exactVersions = new Map([
   ['22', '22.24.0'],
   ['24', '24.24.0'],
+  ['26', '26.15.1'],
 ]);
-const socketTestPattern = /^(api|transport|wire)\//;
-/** Number of output lines shown for a failure. */
-const failureOutputLines = 60;
+const socketTests = 'api,transport,wire';
 
 /**
  * Installs a Node.js version from the npm registry, cached in .build. Rejects with the reason if it
@@ -46,18 +43,23 @@ const program = new Command('npm run node-versions --')
   .option('--sockets', 'run only the tests of HTTP/2 and sockets')
   .parse();
 const { sockets = false } = program.opts<{ sockets?: boolean }>();
-const tests = defineQuickTests(
-  listFilesInTier('quick').filter((file) => !sockets || socketTestPattern.test(file)),
-);
+// A suite runs this script beside other units, so it takes only one core.
+const quickSuite = ['node', 'dist/scripts/verify.js', 'quick', '--jobs', '1'] as const;
+const commands = [
+  ['node', 'dist/src/cli/quorate.js', 'demo'],
+  [...quickSuite, ...(sockets ? ['--only', socketTests] : [])],
+] as const;
+const resultsDirectory = process.env['RESULTS_DIRECTORY'] ?? join(projectRoot, '.build');
 
 const total = { passed: 0, failed: 0 };
 for (const [major, version] of exactVersions) {
   if (!program.args.includes(major)) continue;
   // Both commands, and the processes that they start, find this version of `node` first.
   const PATH = [dirname(await installNode(version)), process.env['PATH']].join(delimiter);
-  for (const command of [['node', 'dist/src/cli/quorate.js', 'demo'] as const, tests.command]) {
-    const { code, output } = await runProgram(command, { ...tests.environment, PATH });
-    if (code !== 0) console.log(output.trimEnd().split('\n').slice(-failureOutputLines).join('\n'));
+  const RESULTS_DIRECTORY = join(resultsDirectory, 'logs', `node-${major}`);
+  for (const command of commands) {
+    const { code, output } = await runProgram(command, { PATH, RESULTS_DIRECTORY });
+    if (code !== 0) console.log(formatFailure(output));
     const { passed, failed } = countResults({ code, output });
     total.passed += passed;
     total.failed += failed;

@@ -36,6 +36,18 @@ export function runProgram(
   });
 }
 
+/** This many of the last lines of a failed program are shown. */
+const failureLinesMax = 150;
+
+/** Returns the end of a failed program's output, without the lines of the units that it has passed. */
+export function formatFailure(output: string): string {
+  const lines = output.trimEnd().split('\n');
+  return lines
+    .filter((line) => !/^(ok)? +[\d.]+ s CPU /.test(line))
+    .slice(-failureLinesMax)
+    .join('\n');
+}
+
 /**
  * Reads the counts from a last line of the form `N passed, N failed`. A program without such a line
  * counts as one test. A nonzero exit code is a failure, even if the program reported none.

@@ -1,184 +1,185 @@
 /**
- * Defines the three test suites: `npm test`, CI and the release suite. What a suite runs follows from
- * fixed lists alone, and only the release suite takes a seed. test/README.md describes the suites.
+ * Defines the units of each test suite. What `npm test` and CI run follows from the files alone, and only
+ * the release suite takes a seed. test/README.md describes the suites.
  */
 import { smokeFaults } from '../jepsen/smoke.js';
+import type { Environment, ProgramUnit, TestUnit, Unit } from './runner/unit.js';
 import {
   filterBySource,
-  isReleaseOnly,
-  listFilesInTier,
+  findTier,
   listTestFiles,
+  needsSystem,
   toCompiledPath,
   type FileTier,
 } from './test-files.js';
 
-/** One command of a suite, such as a mocha run or a simulation. */
-export interface Part {
-  readonly name: string;
-  readonly command: readonly [string, ...string[]];
-  readonly environment?: Readonly<Record<string, string>>;
+/** Until a file has been measured, its tier decides when it starts. */
+const estimatedSecondsByTier: Readonly<Record<FileTier, number>> = {
+  quick: 1,
+  slow: 30,
+  servers: 20,
+};
+/** Most files in these directories take minutes, so they must not start last. */
+const longFilePattern = /^(release|processes\/(applications|compat|deploy))\//;
+/** These patterns select the tests that start a real Redis, which `npm test` must not need, and all others. */
+const titlesWithRedis = 'redis-server';
+const titlesWithoutRedis = '^(?![^]*redis-server)';
+
+export function defineTests(file: string, environment: Environment = {}): TestUnit {
+  const estimatedSeconds = longFilePattern.test(file)
+    ? 100
+    : estimatedSecondsByTier[findTier(file)];
+  return { kind: 'tests', name: file, path: toCompiledPath(file), environment, estimatedSeconds };
 }
 
-/** One step of a suite, as a list of rows. The rows run in parallel, and the parts of a row in order. */
-type Stage = readonly (readonly Part[])[];
+/** Runs a file as `npm test` does: without a real Redis, and by default with a tenth of its cases. */
+export function defineQuickTests(file: string, hasAllCases: boolean): TestUnit {
+  const environment = { TEST_CASES: hasAllCases ? '1' : '0.1' };
+  return { ...defineTests(file, environment), titles: titlesWithoutRedis };
+}
 
-/** The stages of a suite run in order. */
-export type Suite = readonly Stage[];
+export function defineProgram(
+  name: string,
+  estimatedSeconds: number,
+  command: ProgramUnit['command'],
+): ProgramUnit {
+  return { kind: 'program', name, command, environment: {}, estimatedSeconds };
+}
 
-const defineScript = (name: string, file: string, flags = ''): Part => ({
-  name,
-  command: ['node', `dist/${file}.js`, ...flags.split(' ').filter((flag) => flag !== '')],
-});
+/** `line` is the path of a script in `dist/`, without `.js`, and its arguments. */
+function defineScript(name: string, estimatedSeconds: number, line: string): ProgramUnit {
+  const [script = '', ...args] = line.split(' ');
+  return defineProgram(name, estimatedSeconds, ['node', `dist/${script}.js`, ...args]);
+}
 
-/** Lowers the priority of a part that has no timeout to miss. */
-const runInBackground = (part: Part): Part => ({
-  ...part,
-  command: ['nice', '-n', '19', ...part.command],
-});
-
-const defineSimulation = (name: string, flags: string): Part =>
-  runInBackground(defineScript(`sim-${name}`, 'scripts/sim', flags));
+/** Defines `count` units that share one job. They are numbered from 1. */
+function defineSlices(
+  name: string,
+  count: number,
+  format: (index: number) => string,
+): ProgramUnit[] {
+  return Array.from({ length: count }, (_, index) =>
+    defineScript(`${name}/${index + 1}`, 300, format(index)),
+  );
+}
 
 /** The `txn` run has migrations, so it also gets a read replica, priorities and continuous verification. */
-const defineJepsen = (workload: string, seed: number): Part =>
-  defineScript(
-    `jepsen-${workload}`,
-    'jepsen/jepsen',
-    `--smoke --workload ${workload} --seed ${seed}` +
-      (workload === 'txn' ? ' --readers 1 --priorities --verify' : ''),
-  );
+function defineJepsen(workload: string, seed: number): Unit {
+  const extras = workload === 'txn' ? ' --readers 1 --priorities --verify' : '';
+  const line = `jepsen/jepsen --smoke --workload ${workload} --seed ${seed}${extras}`;
+  return defineScript(`faults/${workload}`, 60, line);
+}
 
-const defineRedisSuite = (mode: string, units: string): Part =>
-  defineScript(`redis-suite-${mode}`, 'scripts/redis-suite', `--mode ${mode} --only ${units}`);
+const defineRedisSuite = (mode: string, flags = ''): Unit =>
+  defineScript(`redis-suite/${mode}`, 60, `scripts/redis-suite --mode ${mode}${flags}`);
 
-/** Runs test files in two worker processes, and records the cost of each file. */
-function defineMocha(name: string, files: readonly string[], ...flags: readonly string[]): Part {
-  const parallel = ['--parallel', '--jobs', '2', '--require', './dist/test/support/file-times.js'];
-  return {
-    name,
-    command: [
+const listQuickFiles = (): readonly string[] =>
+  listTestFiles().filter((file) => findTier(file) === 'quick');
+
+/** These units are the same in CI and in the release suite. */
+function defineChecks(): readonly Unit[] {
+  const commandTests = filterBySource(listQuickFiles(), /\/(expect-replies|random-commands)\.js/);
+  return [
+    // The flag skips the build, which would replace files under the running tests.
+    defineProgram('check', 200, ['npm', 'run', '--silent', '--ignore-scripts', 'check']),
+    // This unit sends the tests of the Redis commands through a real node that does not lead.
+    defineProgram('redis-follower', 60, [
       'node',
       'node_modules/mocha/bin/mocha.js',
-      ...parallel,
-      ...flags,
-      ...files.map(toCompiledPath),
-    ],
-  };
+      '--require',
+      './dist/test/resp/support/through-follower.js',
+      ...commandTests.filter((file) => file.startsWith('resp/')).map(toCompiledPath),
+    ]),
+  ];
 }
 
-/** These flags select the tests that start a real Redis, which `npm test` must not need. */
-const withRedisServer = ['--fgrep', 'redis-server'];
-const withoutRedisServer = [...withRedisServer, '--invert'];
+export function defineQuickSuite(hasAllCases: boolean): readonly Unit[] {
+  return listQuickFiles().map((file) => defineQuickTests(file, hasAllCases));
+}
 
-const quickFiles = listFilesInTier('quick');
-const fullFiles = listFilesInTier('full').filter((file) => !isReleaseOnly(file));
+/** CI begins with this unit, and then runs those of `defineCiSuite`. */
+export const npmTest = defineProgram('npm-test', 600, [
+  'npm',
+  '--silent',
+  'test',
+  '--',
+  '--all-cases',
+]);
 
-/** Runs files as `npm test` does: with a tenth of the random cases, and without a real Redis. */
-export const defineQuickTests = (files: readonly string[]): Part => ({
-  ...defineMocha('tests', files, ...withoutRedisServer),
-  environment: { TEST_CASES: '0.1' },
-});
-
-/** Runs the tests of the Redis commands against a real cluster, through a node that does not lead. */
-const throughFollower: Part = {
-  name: 'redis-follower',
-  command: [
-    'node',
-    'node_modules/mocha/bin/mocha.js',
-    '--require',
-    './dist/test/resp/support/through-follower.js',
-    ...filterBySource(quickFiles, /\/(expect-replies|random-commands)\.js/)
-      .filter((file) => file.startsWith('resp/'))
-      .map(toCompiledPath),
-  ],
-};
-
-const listFilesForCi = (...tiers: readonly FileTier[]): readonly string[] =>
-  tiers.flatMap(listFilesInTier).filter((file) => !isReleaseOnly(file));
-
-/** CI injects faults under these workloads. */
-const mainWorkloads = ['append', 'txn'];
-
-const quickSuite: Suite = [[[defineQuickTests(quickFiles)]]];
-
-const ciSuite: Suite = [
-  [[{ name: 'npm-test', command: ['npm', '--silent', 'test', '--', '--all-cases'] }]],
-  [
-    // The flag skips the build, which would replace files under the running tests.
-    [
-      runInBackground({
-        name: 'check',
-        command: ['npm', 'run', '--silent', '--ignore-scripts', 'check'],
-      }),
-    ],
-    [defineMocha('all-cases', fullFiles, ...withoutRedisServer)],
-  ],
-  [[defineMocha('processes', listFilesForCi('compat', 'integration'))]],
-  [
-    [
-      defineMocha(
-        'redis-server',
-        filterBySource([...quickFiles, ...fullFiles], /redis-server/),
-        ...withRedisServer,
-      ),
-      throughFollower,
-    ],
-    [
-      defineRedisSuite('cluster', 'protocol,incr,keyspace,quit'),
-      defineRedisSuite('database', 'stream,stream-cgroups,scripting'),
-      defineRedisSuite('sharded', 'keyspace,multi,sort,scripting'),
-    ],
-  ],
-  [[defineScript('node-24', 'scripts/node-versions', '--sockets 24')]],
-  [[defineMocha('browser', listFilesForCi('browser'))]],
-  [mainWorkloads.map((workload) => defineJepsen(workload, 1))],
-];
-
-/** Defines what CI leaves out, and repeats the randomised tests with `seed`. */
-function defineReleaseSuite(seed: number): Suite {
-  const useSeed = (part: Part): Part => ({ ...part, environment: { PROPERTY_SEED: String(seed) } });
-  const randomFiles = filterBySource(
-    listFilesForCi('full', 'quick', 'compat', 'integration'),
-    /fast-check|\/(property-seed|seeded-random|random-commands)\.js/,
-  );
-  const first: readonly Part[] = [
-    useSeed(defineMocha('release-files', listTestFiles().filter(isReleaseOnly))),
-    useSeed(defineMocha('fresh-cases', randomFiles)),
-    defineScript('redis-suite', 'scripts/redis-suite'),
-    ...[...smokeFaults.keys()].map((workload) => defineJepsen(workload, seed)),
-    defineScript('node-versions', 'scripts/node-versions', '22 24'),
+/** Defines all that `npm test -- --all-cases` leaves out. */
+export function defineCiSuite(): readonly Unit[] {
+  return [
+    ...defineChecks(),
+    ...listTestFiles()
+      .filter((file) => findTier(file) !== 'quick' && !needsSystem(file))
+      .map((file) => defineTests(file)),
+    ...filterBySource(listQuickFiles(), /redis-server/).map((file) => ({
+      ...defineTests(file),
+      name: `redis-server/${file}`,
+      titles: titlesWithRedis,
+    })),
+    defineRedisSuite('cluster', ' --only protocol,incr,keyspace,quit'),
+    defineRedisSuite('database', ' --only stream,stream-cgroups,scripting'),
+    defineRedisSuite('sharded', ' --only keyspace,multi,sort,scripting'),
+    defineScript('node-versions/24', 60, 'scripts/node-versions --sockets 24'),
+    ...['append', 'txn'].map((workload) => defineJepsen(workload, 1)),
   ];
-  // These parts need the cores to themselves. The soak test needs a constant load, a check that times
-  // out would count as having caught its mutant, and the emulator is slow.
-  const last: readonly Part[] = [
-    defineScript('soak', 'scripts/soak', '--minutes 60'),
-    defineScript('mutants', 'scripts/mutants'),
-    defineScript('arm64', 'scripts/arm64/run'),
+}
+
+function defineSimulations(seed: number): readonly Unit[] {
+  const seedsPerUnit = { core: 1000, node: 50, txn: 20, watch: 20 };
+  return [
+    ...Object.entries(seedsPerUnit).flatMap(([kind, seeds]) =>
+      defineSlices(
+        `seeds/${kind}`,
+        2,
+        (index) =>
+          `scripts/sim --kind ${kind} --seed-from ${seed + index * seeds} --seeds ${seeds}`,
+      ),
+    ),
+    defineScript(
+      'seeds/twice',
+      60,
+      `scripts/sim --kind node --seed-from ${seed} --seeds 8 --twice`,
+    ),
+  ];
+}
+
+const mutantSlices = 20;
+
+/** Defines every test file at its full size and with `seed`, and the long checks. */
+export function defineReleaseSuite(seed: number): readonly Unit[] {
+  const environment = { FULL_SIZES: '1', PROPERTY_SEED: String(seed) };
+  // The soak test needs a constant load, a check that times out would count as having caught its
+  // mutant, and the emulator is slow.
+  const aloneUnits = [
+    defineScript('soak-test', 3600, 'scripts/soak --minutes 60'),
+    ...defineSlices(
+      'mutant-slices',
+      mutantSlices,
+      (index) => `scripts/mutants --slice ${index + 1}/${mutantSlices}`,
+    ),
+    defineScript('arm64', 600, 'scripts/arm64/run'),
   ];
   return [
-    [first],
-    [
-      [defineScript('differential', 'scripts/differential', `--minutes 30 --seed ${seed}`)],
-      [
-        defineScript('fuzz', 'scripts/fuzz', `--minutes 2 --seed ${seed}`),
-        defineSimulation('raft', `--seed-from ${seed} --seeds 2000`),
-        defineSimulation('node', `--kind node --seed-from ${seed} --seeds 100`),
-        defineSimulation('txn', `--kind txn --seed-from ${seed} --seeds 40`),
-        defineSimulation('watch', `--kind watch --seed-from ${seed} --seeds 40`),
-        defineSimulation('determinism', `--kind node --seed-from ${seed} --seeds 8 --twice`),
-      ],
-    ],
-    [last],
+    ...defineChecks(),
+    // The unit `arm64` runs the files of that directory, once it has prepared the emulator.
+    ...listTestFiles()
+      .filter((file) => !file.startsWith('arm64/'))
+      .map((file) => defineTests(file, environment)),
+    ...['cluster', 'database', 'sharded'].map((mode) => defineRedisSuite(mode)),
+    ...[...smokeFaults.keys()].map((workload) => defineJepsen(workload, seed)),
+    ...['22', '24', '26'].map((major) =>
+      defineScript(`node-versions/${major}`, 400, `scripts/node-versions ${major}`),
+    ),
+    // Five minutes are over long before a run has used a thousand seeds.
+    ...defineSlices(
+      'differential',
+      6,
+      (index) => `scripts/differential --minutes 5 --seed ${seed + 1000 * index}`,
+    ),
+    defineScript('fuzz', 120, `scripts/fuzz --minutes 2 --seed ${seed}`),
+    ...defineSimulations(seed),
+    ...aloneUnits.map((unit) => ({ ...unit, needsWholeMachine: true })),
   ];
-}
-
-export const suiteNames = ['quick', 'ci', 'release'] as const;
-export type SuiteName = (typeof suiteNames)[number];
-
-export function defineSuites(releaseSeed: number): Readonly<Record<SuiteName, Suite>> {
-  return { quick: quickSuite, ci: ciSuite, release: defineReleaseSuite(releaseSeed) };
-}
-
-export function listParts(suite: Suite): readonly Part[] {
-  return suite.flat(2);
 }

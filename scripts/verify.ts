@@ -1,115 +1,228 @@
 /**
- * Runs one of the suites of `suites.ts`. It prints one line for each part, the most expensive test
- * files, and finally `N passed, N failed`. The output of each part is in .build/logs/, and the cost
- * of each test file in .build/logs/costs/.
+ * Runs one of the suites of `suites.ts`. It prints a line for each unit, the most expensive units, and
+ * finally `N passed, N failed`. Each result is appended to .build/results.jsonl, and the output of each
+ * unit is in .build/logs/SUITE/. The variable RESULTS_DIRECTORY replaces .build for both.
  */
 import { randomInt } from 'node:crypto';
-import { appendFileSync, mkdirSync, writeFileSync } from 'node:fs';
-import { availableParallelism, cpus } from 'node:os';
+import { availableParallelism } from 'node:os';
 import { join } from 'node:path';
 import { Argument, Command, InvalidArgumentError } from 'commander';
-import { costLinePattern, createCostRecord, formatRanking, readCostRecord } from './file-costs.js';
 import { projectRoot } from './project-root.js';
-import { countResults, runProgram } from './run-program.js';
+import { listChangedPaths, readModules, selectTestFiles } from './runner/changed-tests.js';
+import { formatCounts, formatRanking } from './runner/report.js';
 import {
-  defineSuites,
-  listParts,
-  suiteNames,
-  type Part,
-  type Suite,
-  type SuiteName,
-} from './suites.js';
+  hashSource,
+  haveSameConditions,
+  indexByUnit,
+  ResultLog,
+  type Conditions,
+  type Result,
+} from './runner/results.js';
+import { SuiteRun } from './runner/suite-run.js';
+import { matchesName, type Unit } from './runner/unit.js';
+import * as suites from './suites.js';
+import { findTier, listTestFiles, needsSystem } from './test-files.js';
 
-/** Number of output lines shown for a failed part. */
-const failureOutputLines = 150;
-const logDirectory = join(projectRoot, '.build/logs');
+const suiteNames = ['quick', 'changed', 'ci', 'release'] as const;
+const exitCodes = { passed: 0, failed: 1, usage: 2, incomplete: 3 } as const;
+/** More units than this at once would mostly compete for the disk and the memory. */
+const defaultJobsMax = 8;
 
-const totalTestCounts = { passed: 0, failed: 0, skipped: 0 };
+interface Flags {
+  readonly only?: readonly string[];
+  readonly allCases?: boolean;
+  readonly base?: string;
+  readonly seed?: number;
+  readonly resume?: boolean;
+  readonly minutes?: number;
+  readonly jobs?: number;
+  readonly list?: boolean;
+  readonly setup?: string;
+}
 
-/**
- * Runs one part. If `isLive` is true, its output is printed as it arrives.
- */
-async function runPart({ name, command, environment }: Part, isLive: boolean): Promise<void> {
-  const begunAt = performance.now();
-  const logFile = join(logDirectory, `${name}.log`);
-  mkdirSync(logDirectory, { recursive: true });
-  writeFileSync(logFile, '');
-  const variables = {
-    ...environment,
-    ...(allCases && { TEST_CASES: '1' }),
-    COST_RECORD: costRecord,
-    SUITE_PART: name,
+const parseMatching =
+  (pattern: RegExp, rule: string) =>
+  (text: string): number => {
+    if (!pattern.test(text)) throw new InvalidArgumentError(`It must be ${rule}.`);
+    return Number(text);
   };
-  const { code, output } = await runProgram(command, variables, (text) => {
-    appendFileSync(logFile, text);
-    if (isLive) process.stdout.write(text);
-  });
-  const lines = output.trimEnd().split('\n');
-  const last = lines.at(-1) ?? '';
-  const { passed, failed, skipped } = countResults({ code, output });
-  totalTestCounts.passed += passed;
-  totalTestCounts.failed += failed;
-  totalTestCounts.skipped += skipped;
-  const told = lines.filter((line) => !costLinePattern.test(line));
-  if (failed > 0 && !isLive) console.log(told.slice(-failureOutputLines).join('\n'));
-  const seconds = Math.round((performance.now() - begunAt) / 1000);
-  console.log(`${failed === 0 ? 'ok    ' : 'FAILED'} ${name}, ${seconds} s: ${last}`);
-}
 
-function parseSeed(text: string): number {
-  if (!/^\d{1,9}$/.test(text)) throw new InvalidArgumentError('must have 1 to 9 digits.');
-  return Number(text);
-}
-
-const program = new Command('verify')
-  .description('Runs a test suite.')
+const program: Command = new Command('verify')
+  .description(
+    'Runs a test suite. A name is that of a unit, such as raft/log, or of a directory, such as raft.',
+  )
   .addArgument(new Argument('<suite>').choices(suiteNames))
-  .option('--only <parts>', 'runs only these parts, separated by commas', (text) => text.split(','))
-  .option('--all-cases', 'runs the quick suite with all cases, as CI does')
-  .option('--seed <n>', 'the seed of the release suite (default: a fresh one)', parseSeed)
-  .option('--setup <program>', 'runs beside the first stage, to install what the later ones need')
+  .argument('[names...]', 'the suite "changed" runs these test files too')
+  .option('--only <names>', 'runs only these units, separated by commas', (text) => text.split(','))
+  .option('--list', 'prints the names of the units, and runs none')
+  .option(
+    '--jobs <n>',
+    `runs this many units at once, and one more while a core is idle (default: one for each core, up to ${defaultJobsMax})`,
+    parseMatching(/^[1-9]\d?$/, 'a number from 1 to 99'),
+  )
+  .option(
+    '--minutes <n>',
+    'starts no unit after this time',
+    parseMatching(/^\d+(\.\d+)?$/, 'a number'),
+  )
+  .option('--all-cases', 'quick, changed: runs all cases, as CI does')
+  .option('--base <revision>', 'changed: compares with this branch (default: origin/main, or main)')
+  .option('--setup <program>', 'ci: runs beside npm test, to install what the other units need')
+  .option(
+    '--seed <n>',
+    'release: the seed (default: a fresh one)',
+    parseMatching(/^\d{1,9}$/, 'a number of 1 to 9 digits'),
+  )
+  .option(
+    '--resume',
+    'release: skips the units that have passed with the same source files, seed and Node.js',
+  )
+  .exitOverride(({ exitCode }) => process.exit(exitCode === 0 ? exitCodes.passed : exitCodes.usage))
   .parse();
-const suiteName = program.args[0] as SuiteName;
-const {
-  only,
-  allCases = false,
-  setup,
-  seed = randomInt(1e9),
-} = program.opts<{ only?: readonly string[]; allCases?: boolean; setup?: string; seed?: number }>();
+const [suite, extraNames] = program.processedArgs as [(typeof suiteNames)[number], string[]];
+const flags = program.opts<Flags>();
+const directory = process.env['RESULTS_DIRECTORY'] ?? join(projectRoot, '.build');
+const log = new ResultLog(join(directory, 'results.jsonl'));
 
-const suite = defineSuites(seed)[suiteName];
-const partNames = listParts(suite).map(({ name }) => name);
-for (const name of only ?? [])
-  if (!partNames.includes(name))
-    program.error(`the suite ${suiteName} has no part ${name}, but only ${partNames.join(',')}`);
-const chosenNames = only ?? partNames;
-// When CI calls `npm test`, that run adds its files to the record of CI.
-const costRecord =
-  process.env['COST_RECORD'] ??
-  createCostRecord(join(logDirectory, 'costs', suiteName), new Date());
-
-async function runRow(row: readonly Part[]): Promise<void> {
-  for (const part of row)
-    if (chosenNames.includes(part.name)) await runPart(part, chosenNames.length === 1);
+/** Keeps the names that match a pattern. A pattern that matches nothing is a typing error. */
+function selectNames(names: readonly string[], patterns: readonly string[]): readonly string[] {
+  return patterns.flatMap((text) => {
+    const pattern = text.replace(/^(dist\/)?test\/|\.test\.[jt]s$/g, '');
+    const matches = names.filter((name) => matchesName(pattern, name));
+    if (matches.length === 0) program.error(`the suite ${suite} has no unit ${text}; see --list`);
+    return matches;
+  });
 }
 
-async function runStages(stages: Suite): Promise<void> {
-  for (const rows of stages) await Promise.all(rows.map(runRow));
+function defineChangedSuite(): readonly Unit[] {
+  const paths = listChangedPaths(flags.base);
+  const named = selectNames(listTestFiles(), extraNames);
+  const files = new Set([...selectTestFiles(paths, readModules()), ...named]);
+  // A file that the developer has changed or named runs all its tests.
+  const isWhole = (file: string): boolean =>
+    findTier(file) !== 'quick' || named.includes(file) || paths.includes(`test/${file}.test.ts`);
+  if (flags.list !== true)
+    console.log(`${paths.length} changed files select ${files.size} test files`);
+  return [...files]
+    .filter((file) => !needsSystem(file))
+    .map((file) =>
+      isWhole(file)
+        ? suites.defineTests(file)
+        : suites.defineQuickTests(file, flags.allCases === true),
+    );
 }
 
-if (suiteName === 'release') console.log(`seed ${seed}; repeat this run with --seed ${seed}`);
-await Promise.all([
-  runStages(suite.slice(0, 1)),
-  setup === undefined
-    ? undefined
-    : runPart({ name: 'setup', command: ['nice', 'bash', setup] }, false),
-]);
-await runStages(suite.slice(1));
-for (const line of formatRanking(readCostRecord(costRecord))) console.log(line);
-const minutes = (process.uptime() / 60).toFixed(1);
-console.log(
-  `${minutes} minutes on ${availableParallelism()} cores of ${cpus()[0]?.model ?? 'an unknown CPU'}`,
-);
-if (totalTestCounts.skipped > 0) console.log(`${totalTestCounts.skipped} skipped`);
-console.log(`${totalTestCounts.passed} passed, ${totalTestCounts.failed} failed`);
-process.exitCode = totalTestCounts.failed === 0 ? 0 : 1;
+function defineSuite(seed: number): readonly Unit[] {
+  switch (suite) {
+    case 'quick':
+      return suites.defineQuickSuite(flags.allCases === true);
+    case 'changed':
+      return defineChangedSuite();
+    case 'ci':
+      return [suites.npmTest, ...suites.defineCiSuite()];
+    case 'release':
+      return suites.defineReleaseSuite(seed);
+  }
+}
+
+/** A resumed run has the seed of the last run with the same source files. */
+function chooseConditions(): Conditions {
+  const [source, node] = [hashSource(), process.version];
+  if (suite !== 'changed' && extraNames.length > 0) program.error('select units with --only');
+  if (suite !== 'release') {
+    if (flags.resume === true || flags.seed !== undefined)
+      program.error('only the release suite takes --resume and --seed');
+    return { suite, source, seed: Number(process.env['PROPERTY_SEED'] ?? 1), node };
+  }
+  if (source === undefined) program.error('the release suite needs a git checkout');
+  const last = log
+    .read()
+    .findLast((one) => haveSameConditions(one, { suite, source, seed: one.seed, node }));
+  const seed = flags.seed ?? (flags.resume === true ? last?.seed : undefined) ?? randomInt(1e9);
+  return { suite, source, seed, node };
+}
+
+/** Returns the results that a resumed run keeps, and says which it refuses. */
+function findPassedResults(conditions: Conditions): readonly Result[] {
+  const earlier = log.read().filter((result) => result.suite === suite);
+  const same = earlier.filter((result) => haveSameConditions(result, conditions));
+  const passed = [...indexByUnit(same).values()].filter(({ failed }) => failed === 0);
+  console.log(`resuming after ${passed.length} passed units`);
+  if (same.length < earlier.length)
+    console.log(
+      `ignoring ${earlier.length - same.length} results of other source files, seeds or versions of Node.js`,
+    );
+  return passed;
+}
+
+/** A unit that has both failed and passed under the same conditions has found something. */
+function warnOfFlakyUnits(conditions: Conditions, results: readonly Result[]): void {
+  const failures = indexByUnit(
+    log.read().filter((one) => one.failed > 0 && haveSameConditions(one, conditions)),
+  );
+  for (const { unit, failed } of results)
+    if (failed === 0 && failures.has(unit))
+      console.log(
+        `${unit} has passed, but it failed earlier with the same source files and seed: find the cause`,
+      );
+}
+
+async function runUnits(run: SuiteRun, units: readonly Unit[]): Promise<void> {
+  for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP'] as const)
+    process.once(signal, () => run.stop(`the run has received ${signal}`, 'SIGTERM'));
+  // `npm test` builds the project and has its own queue, so only the setup runs beside it.
+  const first = units.filter((unit) => unit === suites.npmTest);
+  if (flags.setup !== undefined)
+    first.push(suites.defineProgram('setup', 0, ['nice', 'bash', flags.setup]));
+  await Promise.all(first.map((unit) => run.run(unit)));
+  await run.runAll(units.filter((unit) => unit !== suites.npmTest));
+  await run.close();
+}
+
+async function main(): Promise<number> {
+  const startTime = new Date().toISOString();
+  const conditions = chooseConditions();
+  const allUnits = defineSuite(conditions.seed);
+  const allNames = allUnits.map(({ name }) => name);
+  const names = new Set(flags.only === undefined ? allNames : selectNames(allNames, flags.only));
+  if (flags.list === true) {
+    for (const name of names) console.log(name);
+    return exitCodes.passed;
+  }
+  if (suite === 'release')
+    console.log(`source ${conditions.source}, seed ${conditions.seed}, Node.js ${conditions.node}`);
+  const kept =
+    flags.resume === true
+      ? findPassedResults(conditions).filter(({ unit }) => names.has(unit))
+      : [];
+  const listRemaining = (results: readonly Result[]): readonly Unit[] => {
+    const done = indexByUnit(results);
+    return allUnits.filter(({ name }) => names.has(name) && !done.has(name));
+  };
+
+  const { jobs = Math.min(availableParallelism(), defaultJobsMax), minutes = Infinity } = flags;
+  const run = new SuiteRun({ conditions, log, directory, jobs, minutes });
+  await runUnits(run, listRemaining(kept));
+
+  const results = [...kept, ...run.results];
+  // The ranking of CI shows the files of `npm test`, in place of their sum.
+  const nested =
+    suite === 'ci' ? log.read().filter((one) => one.suite === 'quick' && one.time > startTime) : [];
+  const ranked = [...run.results.filter(({ unit }) => unit !== suites.npmTest.name), ...nested];
+  for (const line of formatRanking(ranked, process.uptime())) console.log(line);
+  const remaining = listRemaining(results).length;
+  const hasFailed = results.some(({ failed }) => failed > 0);
+  if (run.stopReason !== undefined) console.log(`stopped, because ${run.stopReason}`);
+  if (remaining > 0)
+    console.log(
+      `${remaining} units remain${suite === 'release' ? ': continue with --resume' : ''}`,
+    );
+  if (suite === 'release') warnOfFlakyUnits(conditions, results);
+  if (suite === 'release' && remaining === 0 && !hasFailed && names.size === allUnits.length)
+    console.log(`all ${names.size} units have passed for source ${conditions.source}`);
+  for (const line of formatCounts(results)) console.log(line);
+  if (hasFailed) return exitCodes.failed;
+  return remaining > 0 ? exitCodes.incomplete : exitCodes.passed;
+}
+
+process.exitCode = await main();

@@ -4,7 +4,7 @@ import { rmSync } from 'node:fs';
 import { Command, Option } from 'commander';
 import { copyBindingSource, copyInstallation } from '../copy-installation.js';
 import { projectRoot } from '../project-root.js';
-import { listFilesInTier, listTestFiles, toCompiledPath } from '../test-files.js';
+import { listTestFiles, toCompiledPath } from '../test-files.js';
 import { emulatedNode, installation } from './paths.js';
 import {
   crossCompiler,
@@ -61,7 +61,7 @@ if (only !== 'nodes') {
 }
 if (only !== 'engine') {
   console.log('== nodes');
-  if (!runNode('x64', [...mocha, ...listFilesInTier('arm64').map(toCompiledPath)]))
-    process.exitCode = 1;
+  const files = listTestFiles().filter((file) => file.startsWith('arm64/'));
+  if (!runNode('x64', [...mocha, ...files.map(toCompiledPath)])) process.exitCode = 1;
 }
 console.log(process.exitCode === 1 ? 'arm64: failed' : 'arm64: passed');

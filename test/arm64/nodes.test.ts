@@ -1,4 +1,8 @@
-/** These tests run on x64, and start emulated nodes from the files that `npm run test:arm64` prepares. */
+/**
+ * These tests run on x64, and start nodes for arm64.
+ *
+ * @needsSystem The nodes run in the emulated system that `npm run test:arm64` prepares.
+ */
 import { expect } from 'chai';
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';

@@ -1,11 +1,5 @@
-/**
- * Mocha root hooks that print the wall and CPU time of each test file, and append them to the record
- * that the variable COST_RECORD names. In parallel mode they run once per file. A file is charged
- * with everything since the end of its worker's previous file, so its imports count too.
- */
-import { appendFileSync, readFileSync } from 'node:fs';
-import type { Context, RootHookObject } from 'mocha';
-import { formatCost, type FileCost } from '../../scripts/file-costs.js';
+/** Measures the CPU time of this process, together with the processes that it has started. */
+import { readFileSync } from 'node:fs';
 
 /** Linux reports CPU times in this unit, whatever the frequency of the kernel's timer. */
 const ticksPerSecond = 100;
@@ -40,31 +34,7 @@ function readTreeCpuSeconds(pid: number): number | undefined {
 }
 
 /** Without Linux's /proc, the result omits the child processes. */
-function readCpuSeconds(): number {
+export function readCpuSeconds(): number {
   const { user, system } = process.cpuUsage();
   return readTreeCpuSeconds(process.pid) ?? (user + system) / 1e6;
 }
-
-/** The CPU time of the tree falls when a process becomes an orphan, so a difference can be negative. */
-const subtractSeconds = (later: number, earlier: number): number =>
-  Number(Math.max(0, later - earlier).toFixed(2));
-
-let previous = { wallSeconds: 0, cpuSeconds: 0 };
-
-export const mochaHooks: RootHookObject = {
-  afterAll(this: Context): void {
-    const root = this.test?.parent;
-    const path = (root?.suites[0] ?? root?.tests[0])?.file ?? '';
-    const now = { wallSeconds: process.uptime(), cpuSeconds: readCpuSeconds() };
-    const cost: FileCost = {
-      part: process.env['SUITE_PART'] ?? '',
-      file: path.replace(/^.*\/dist\/test\/|\.test\.js$/g, ''),
-      wallSeconds: subtractSeconds(now.wallSeconds, previous.wallSeconds),
-      cpuSeconds: subtractSeconds(now.cpuSeconds, previous.cpuSeconds),
-    };
-    previous = now;
-    console.log(formatCost(cost));
-    const record = process.env['COST_RECORD'];
-    if (record !== undefined) appendFileSync(record, `${JSON.stringify(cost)}\n`);
-  },
-};

@@ -1,0 +1,42 @@
+/** A unit is the smallest thing that the runner starts, records and resumes: a test file, or one run of a program. */
+
+export type Environment = Readonly<Record<string, string>>;
+
+interface UnitBase {
+  /** The name is unique within its suite. */
+  readonly name: string;
+  readonly environment: Environment;
+  /** This guess orders the queue until a run has measured the unit. */
+  readonly estimatedSeconds: number;
+  /** If true, no other unit runs at the same time. */
+  readonly needsWholeMachine?: boolean;
+}
+
+export interface TestUnit extends UnitBase {
+  readonly kind: 'tests';
+  /** The path of the compiled test file. */
+  readonly path: string;
+  /** Only the tests whose full titles match this regular expression run. */
+  readonly titles?: string;
+}
+
+export interface ProgramUnit extends UnitBase {
+  readonly kind: 'program';
+  readonly command: readonly [string, ...string[]];
+}
+
+export type Unit = TestUnit | ProgramUnit;
+
+/** How a unit has ended. */
+export interface Outcome {
+  readonly code: number;
+  /** Standard output and standard error, interleaved. */
+  readonly output: string;
+  /** User plus system time, including that of the processes which the unit has started. */
+  readonly cpuSeconds: number;
+}
+
+/** A pattern is the name of a unit, or a directory of such names: `raft/log`, `raft/` or `raft`. */
+export function matchesName(pattern: string, name: string): boolean {
+  return name === pattern || name.startsWith(pattern.endsWith('/') ? pattern : `${pattern}/`);
+}
