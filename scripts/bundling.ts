@@ -72,8 +72,8 @@ export function formatLicenses({ inputs }: Metafile): string {
 }
 
 /** Replaces a file atomically, because a starting process may be reading it. */
-export function replaceFile(path: string, text: string): void {
+export function replaceFile(path: string, content: string | Uint8Array): void {
   const unfinishedPath = `${path}.${process.pid}`;
-  writeFileSync(unfinishedPath, text);
+  writeFileSync(unfinishedPath, content);
   renameSync(unfinishedPath, path);
 }

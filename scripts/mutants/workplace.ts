@@ -37,8 +37,8 @@ export class MutantWorkspace {
   readonly folder: string;
 
   /**
-   * Copies the build output from `dist/`, which is never modified. The node's bundle is left out,
-   * because servers would run it instead of the mutated file.
+   * Copies the build output from `dist/`, which is never modified. The bundles of the node and
+   * the CLI are left out, because they would run instead of the mutated file.
    */
   constructor(number: number) {
     this.folder = join(workspacesDirectory, String(number));
@@ -46,7 +46,7 @@ export class MutantWorkspace {
     mkdirSync(this.folder, { recursive: true });
     cpSync(join(projectRoot, 'dist'), join(this.folder, 'dist'), {
       recursive: true,
-      filter: (path) => !/\.(map|d\.ts|tsbuildinfo|bundle\.js)$/.test(path),
+      filter: (path) => !/\.(map|d\.ts|tsbuildinfo|bundle\.(js|cache))$/.test(path),
     });
   }
 

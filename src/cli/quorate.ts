@@ -1,18 +1,8 @@
 #!/usr/bin/env node
 /** The entry point of the `quorate` binary, which runs servers, administers clusters, and reads and writes keys. */
-import { ExitCode, reportError } from './output.js';
-import { runCommand } from './run-command.js';
-import { installConsoleEscaping } from './terminal.js';
+import { loadBundle, shouldUseBundle } from './load-bundle.js';
 
-process.stdout.on('error', (error: NodeJS.ErrnoException) => {
-  // A closed pipe (`quorate kv scan | head`) is not an error, but other write failures, such as a
-  // full disk, are.
-  if (error.code === 'EPIPE') process.exit(ExitCode.ok);
-  process.exit(reportError(new Error(`standard output: ${error.message}`)));
-});
-
-installConsoleEscaping();
-await runCommand();
-// Exit once the output is flushed. A pending connection to an unreachable node would keep the
-// process alive for two minutes.
-process.stdout.write('', () => process.exit());
+const { runProcess } = shouldUseBundle(process.argv.slice(2))
+  ? loadBundle().exports
+  : await import('./run-process.js');
+await runProcess();
