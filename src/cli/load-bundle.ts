@@ -4,7 +4,8 @@
  *
  * Invariant: V8 gets only the cache that the build has made of this bundle, on this version of
  * Node.js. A cache is executable code, and V8 compares little more than the length of its source,
- * so the cache file begins with a digest. Without a matching cache, V8 compiles the bundle.
+ * so the cache file begins with the version and a digest of the bundle and the cached code. Without
+ * a matching cache, V8 compiles the bundle.
  */
 import { createHash } from 'node:crypto';
 import { existsSync, readFileSync } from 'node:fs';
@@ -14,6 +15,10 @@ import { Script } from 'node:vm';
 
 export const bundlePath = join(import.meta.dirname, 'quorate.bundle.js');
 export const codeCachePath = join(import.meta.dirname, 'quorate.bundle.cache');
+/** Releases of Node.js patch V8 without changing the version that V8 checks, so the release counts. */
+const runtimeLine = Buffer.from(
+  `${process.version} ${process.versions.v8} ${process.platform} ${process.arch}\n`,
+);
 const digestBytes = 32;
 
 /**
@@ -62,7 +67,7 @@ export function loadBundle(): LoadedBundle {
     isCacheUsed: script.cachedDataRejected === false,
     createCodeCache: () => {
       const code = script.createCachedData();
-      return Buffer.concat([computeDigest(source, code), code]);
+      return Buffer.concat([runtimeLine, computeDigest(source, code), code]);
     },
   };
 }
@@ -75,12 +80,13 @@ function readCodeCache(source: Buffer): Buffer | undefined {
   } catch {
     return undefined;
   }
-  const code = file.subarray(digestBytes);
-  return computeDigest(source, code).equals(file.subarray(0, digestBytes)) ? code : undefined;
+  if (!file.subarray(0, runtimeLine.length).equals(runtimeLine)) return undefined;
+  const codeOffset = runtimeLine.length + digestBytes;
+  const code = file.subarray(codeOffset);
+  const digest = file.subarray(runtimeLine.length, codeOffset);
+  return computeDigest(source, code).equals(digest) ? code : undefined;
 }
 
-/** Releases of Node.js patch V8 without changing the version that V8 checks, so the release counts. */
 function computeDigest(source: Buffer, code: Buffer): Buffer {
-  const runtime = `${process.version} ${process.versions.v8} ${process.platform} ${process.arch}`;
-  return createHash('sha256').update(runtime).update(source).update(code).digest();
+  return createHash('sha256').update(source).update(code).digest();
 }
