@@ -10,6 +10,7 @@ import { buildCommit, type CommitBuild } from '../jepsen/build-commit.js';
 import { projectRoot } from './project-root.js';
 import { measureBackups } from './bench/scenarios/backups.js';
 import { measureCatchUp } from './bench/scenarios/catch-up.js';
+import { measureCliStart } from './bench/scenarios/cli-start.js';
 import { measureLifeCycle } from './bench/autopilot/life-cycle.js';
 import { measureDistance } from './bench/scenarios/distance.js';
 import { measureFailover } from './bench/scenarios/failover.js';
@@ -102,6 +103,7 @@ const scenarios: Readonly<Record<string, (options: BenchOptions) => Promise<void
   idle: ({ groups }) => measureIdleGroups({ groups, seconds: idleMeasurementSeconds }),
   failover: measureFailover,
   'catch-up': measureCatchUp,
+  'cli-start': measureCliStart,
   distance: measureDistance,
   viewers: measureViewers,
   layouts: compareLayouts,
