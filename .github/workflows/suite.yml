@@ -40,5 +40,7 @@ jobs:
         if: ${{ !cancelled() }}
         with:
           name: logs
-          path: .build/logs/
+          path: |
+            .build/logs/
+            .build/results.jsonl
           include-hidden-files: true
