@@ -57,7 +57,8 @@ export function shouldUseBundle(args: readonly string[]): boolean {
 export function loadBundle(): LoadedBundle {
   const source = readFileSync(bundlePath);
   const script = new Script(source.toString(), {
-    filename: bundlePath,
+    // V8 keeps this name in the cache, so a full path would be that of the machine which built it.
+    filename: 'quorate/dist/src/cli/quorate.bundle.js',
     cachedData: readCodeCache(source),
   });
   const evaluate = script.runInThisContext() as BundleFunction;

@@ -133,7 +133,8 @@ describe('the bundle of the CLI', () => {
   it('names the function in a stack trace, at a line below the name of its module', () => {
     const stack = runWithBundle(`process.stdout.on = () => { throw new Error('fault'); };
       await bundle.exports.runProcess().catch((error) => process.stdout.write(error.stack));`);
-    const [, line] = /runProcess \(.*quorate\.bundle\.js:(\d+):/.exec(stack) ?? [];
+    const [, line] =
+      /runProcess \(quorate\/dist\/src\/cli\/quorate\.bundle\.js:(\d+):/.exec(stack) ?? [];
     const above = readFileSync(locate(bundleName), 'utf8').split('\n', Number(line));
     expect(above.at(-1), stack).to.contain('process.stdout.on(');
     expect(above.findLast((text) => text.startsWith('// dist/'))).to.equal(
