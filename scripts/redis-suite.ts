@@ -235,7 +235,9 @@ async function main(): Promise<void> {
       console.error(`Redis' tests cannot run here, and CI is set: ${reason}`);
       process.exitCode = 1;
     } else
-      console.log(`skipped, because Redis' tests cannot run here: ${reason}\n0 passed, 0 failed`);
+      console.log(
+        `skipped, because Redis' tests cannot run here: ${reason}\n0 passed, 0 failed, 1 skipped`,
+      );
     return;
   }
   await runUnits(source);

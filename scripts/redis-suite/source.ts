@@ -31,7 +31,10 @@ export async function ensureRedisSource(): Promise<string> {
     if (!existsSync(join(folder, archive)))
       throw new Error(`this Debian's source package redis is not ${redisReleaseName}`);
     await execFileAsync('tar', ['-xzf', archive, `${redisReleaseName}/tests`], { cwd: folder });
-    await rename(join(folder, redisReleaseName), source);
+    await rename(join(folder, redisReleaseName), source).catch((error: unknown) => {
+      // Another run may have downloaded the same files meanwhile.
+      if (!existsSync(source)) throw error;
+    });
     return source;
   } finally {
     await rm(folder, { recursive: true, force: true });
