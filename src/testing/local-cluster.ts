@@ -316,7 +316,7 @@ export class LocalCluster {
       if (waitedMs > timeoutMs) {
         throw new Error(`timed out after ${timeoutMs} ms: ${what}\n${await this.describe()}`);
       }
-      await sleep(Math.min(pollPauseMs.min + waitedMs / 10, pollPauseMs.max));
+      await sleep(Math.min(pollPauseMs.min + waitedMs / 40, pollPauseMs.max));
     }
   }
 

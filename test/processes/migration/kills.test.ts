@@ -40,10 +40,13 @@ async function killDuring(
   const id = await migrate(client, { source, target, first, last, bytesPerSecond });
   const moment = random.integer(0, Math.floor(slots * 0.8));
   try {
-    await migrationTo(fixture, id, `has moved ${moment} slots`, ({ moved }) => moved >= moment);
-    const killed = await choose(cluster, { source, target });
-    // Writes must be in flight at the kill.
-    await load.withoutPauses(() => Promise.all(killed.map((node) => cluster.kill(node))));
+    // Writes must be in flight at the kill, and nothing may delay it until the migration has ended.
+    const killed = await load.withoutPauses(async () => {
+      await migrationTo(fixture, id, `has moved ${moment} slots`, ({ moved }) => moved >= moment);
+      const victims = await choose(cluster, { source, target });
+      await Promise.all(victims.map((node) => cluster.kill(node)));
+      return victims;
+    });
     for (const node of killed) cluster.startNode(node);
     const end = await ended(fixture, id);
     expect(end).to.include({ state: 'done', moved: slots, reason: '' });
