@@ -46,6 +46,8 @@ interface NodeProcess {
   isPaused: boolean;
   /** True once the launcher has signalled the process to exit. */
   isStopping: boolean;
+  /** This is set while the launcher takes the process back. It must then get no signal. */
+  reclaimed?: Promise<void>;
 }
 
 const isAlive = ({ child }: NodeProcess): boolean =>
@@ -134,6 +136,7 @@ export class NodeProcesses {
   async stop(node: number, signal: 'SIGTERM' | 'SIGKILL'): Promise<void> {
     const entry = this.processes.get(node);
     if (entry === undefined) return;
+    if (entry.reclaimed !== undefined) return entry.reclaimed;
     // A second SIGTERM would interrupt the graceful shutdown that the first one began.
     const isRepeated = entry.isStopping && signal === 'SIGTERM';
     entry.isStopping = true;
@@ -158,7 +161,8 @@ export class NodeProcesses {
     const reclaimed = isActive ? this.launcher.reclaim?.(entry.child) : undefined;
     if (entry === undefined || reclaimed === undefined) return this.stop(node, signal);
     entry.isStopping = true;
-    await waitForEnd(entry.child, Promise.race([reclaimed, once(entry.child, 'exit')]));
+    entry.reclaimed = waitForEnd(entry.child, Promise.race([reclaimed, once(entry.child, 'exit')]));
+    await entry.reclaimed;
     this.processes.delete(node);
     this.updateWatchdog();
   }

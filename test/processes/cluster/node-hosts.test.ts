@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { readFileSync } from 'node:fs';
 import { Redis } from 'ioredis';
 import type { LocalCluster } from '../../../src/testing/local-cluster.js';
-import { withCluster, type ClusterOptions } from '../support/fixture.js';
+import { startCluster, withCluster, type ClusterOptions } from '../support/fixture.js';
 import { stopIdleHosts } from '../support/node-hosts.js';
 
 async function withRedis(
@@ -64,6 +64,13 @@ describe('the reused processes of test nodes', function () {
         expect(() => process.kill(pid, 0)).to.throw(/ESRCH/);
         expect(cluster.logTail(1, 1).includes('"stopped"')).to.equal(stop === 'terminate');
       });
+  });
+
+  it('survive a cluster that is stopped twice at once', async () => {
+    const { cluster, ...running } = await startCluster({ nodes: 1 });
+    const host = cluster.pid(1);
+    await Promise.all([running.stop(), cluster.stop()]);
+    expect(await findProcess()).to.equal(host);
   });
 
   it('do not run a node whose options or environment concern the whole process', async () => {

@@ -3,8 +3,9 @@
  * point, so signals and fatal errors end it as they end a server.
  *
  * Invariant: nothing of one node reaches the next. Each node evaluates the modules of the bundle again,
- * so it has its own counters, caches and Lua state, and shares only compiled code and libraries. If a
- * closed node leaves a socket, a request or a timer behind, the host exits.
+ * so it has its own counters, caches and Lua state. It shares only compiled code, the libraries, and the
+ * stateless modules of `src/main.ts`. The host cancels the timers of a closed node's clock, and exits if
+ * that node has left a socket, or anything that would keep a process alive.
  */
 import { closeSync, fstatSync, openSync, readdirSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';

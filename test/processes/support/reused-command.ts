@@ -13,7 +13,7 @@ const reusablePattern =
 /** A worker has this environment, and takes only the variables QUORATE_* from each command. */
 const workerVariables = splitVariables({ ...process.env, NO_COLOR: '1' }).others;
 
-const idleWorkers: ChildProcess[] = [];
+const idleWorkers = new Set<ChildProcess>();
 
 /** At full size, every command gets its own process. S3 credentials belong to a process too. */
 export function fitsWorker({ args, env }: CommandRequest): boolean {
@@ -28,13 +28,15 @@ export function fitsWorker({ args, env }: CommandRequest): boolean {
   );
 }
 
+function startWorker({ env }: CommandRequest): ChildProcess {
+  const program = join(import.meta.dirname, 'command-worker.js');
+  const worker = fork(program, { env, stdio: ['ignore', 'ignore', 'inherit', 'ipc'] });
+  return worker.once('exit', () => idleWorkers.delete(worker));
+}
+
 export function runInWorker(request: CommandRequest): Promise<Ended> {
-  const worker =
-    idleWorkers.pop() ??
-    fork(join(import.meta.dirname, 'command-worker.js'), {
-      env: request.env,
-      stdio: ['ignore', 'ignore', 'inherit', 'ipc'],
-    });
+  const [worker = startWorker(request)] = idleWorkers;
+  idleWorkers.delete(worker);
   return new Promise((resolve, reject) => {
     const fail = (): void =>
       reject(new Error(`the worker exited during quorate ${request.args.join(' ')}`));
@@ -42,7 +44,7 @@ export function runInWorker(request: CommandRequest): Promise<Ended> {
       // An idle worker must not keep the tests' process alive.
       worker.off('exit', fail).unref();
       worker.channel?.unref();
-      idleWorkers.push(worker);
+      idleWorkers.add(worker);
       resolve(ended);
     });
     worker.ref();
