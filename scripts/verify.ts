@@ -11,6 +11,7 @@ import { projectRoot } from './project-root.js';
 import { listChangedPaths, readModules, selectTestFiles } from './runner/changed-tests.js';
 import { formatCounts, formatRanking } from './runner/report.js';
 import {
+  findFurthestSeed,
   hashSource,
   haveSameConditions,
   indexByUnit,
@@ -125,7 +126,6 @@ function defineSuite(seed: number): readonly Unit[] {
   }
 }
 
-/** A resumed run has the seed of the last run with the same source files. */
 function chooseConditions(): Conditions {
   const [source, node] = [hashSource(), process.version];
   if (suite !== 'changed' && extraNames.length > 0) program.error('select units with --only');
@@ -135,18 +135,22 @@ function chooseConditions(): Conditions {
     return { suite, source, seed: Number(process.env['PROPERTY_SEED'] ?? 1), node };
   }
   if (source === undefined) program.error('the release suite needs a git checkout');
-  const last = log
-    .read()
-    .findLast((one) => haveSameConditions(one, { suite, source, seed: one.seed, node }));
-  const seed = flags.seed ?? (flags.resume === true ? last?.seed : undefined) ?? randomInt(1e9);
+  // Inherited variables must not make a result weaker than another with the same conditions.
+  Object.assign(process.env, { CI: 'true', TEST_CASES: '1' });
+  delete process.env['SEED'];
+  const resumedSeed =
+    flags.resume === true ? findFurthestSeed(log.read(), { suite, source, node }) : undefined;
+  const seed = flags.seed ?? resumedSeed ?? randomInt(1e9);
   return { suite, source, seed, node };
 }
 
-/** Returns the results that a resumed run keeps, and says which it refuses. */
+/** Returns the results that a resumed run keeps, and says which it refuses. A unit that has skipped a test runs again. */
 function findPassedResults(conditions: Conditions): readonly Result[] {
   const earlier = log.read().filter((result) => result.suite === suite);
   const same = earlier.filter((result) => haveSameConditions(result, conditions));
-  const passed = [...indexByUnit(same).values()].filter(({ failed }) => failed === 0);
+  const passed = [...indexByUnit(same).values()].filter(
+    ({ failed, skipped }) => failed + skipped === 0,
+  );
   console.log(`resuming after ${passed.length} passed units`);
   if (same.length < earlier.length)
     console.log(
@@ -213,14 +217,11 @@ async function main(): Promise<number> {
   const remaining = listRemaining(results).length;
   const hasFailed = results.some(({ failed }) => failed > 0);
   if (run.stopReason !== undefined) console.log(`stopped, because ${run.stopReason}`);
-  if (remaining > 0)
-    console.log(
-      `${remaining} units remain${suite === 'release' ? ': continue with --resume' : ''}`,
-    );
+  if (suite === 'release' && remaining > 0) console.log('continue with --resume');
   if (suite === 'release') warnOfFlakyUnits(conditions, results);
   if (suite === 'release' && remaining === 0 && !hasFailed && names.size === allUnits.length)
     console.log(`all ${names.size} units have passed for source ${conditions.source}`);
-  for (const line of formatCounts(results)) console.log(line);
+  for (const line of formatCounts(results, remaining)) console.log(line);
   if (hasFailed) return exitCodes.failed;
   return remaining > 0 ? exitCodes.incomplete : exitCodes.passed;
 }

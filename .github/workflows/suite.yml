@@ -37,7 +37,7 @@ jobs:
         env:
           SUITE: ${{ inputs.suite }}
       - uses: actions/upload-artifact@v4.6.2
-        if: ${{ !cancelled() }}
+        if: ${{ always() }}
         with:
           name: logs
           path: |

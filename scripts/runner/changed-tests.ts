@@ -12,11 +12,18 @@ import { projectRoot } from '../project-root.js';
 import { findTier, listTestFiles } from '../test-files.js';
 import { matchesName } from './unit.js';
 
-/** This table names the slow tests and the tests with servers for each part of the source. The first match decides. */
+/** This table names the tests that imports cannot select, for each part of the source. The first match decides. */
 export const testsBySource: Readonly<Record<string, readonly string[]>> = {
   raft: ['sim/core-sim', 'processes/cluster/failover'],
   storage: ['processes/node/disk-errors', 'processes/cluster/catch-up'],
   proto: ['release/surface'],
+  jepsen: ['jepsen/checkers'],
+  'scripts/bundle-cli.ts': ['cli/bundle'],
+  'scripts/bundle-client.ts': ['processes/compat/client-package'],
+  'scripts/bundle-node.ts': ['processes/cluster/node-hosts'],
+  'scripts/runner': ['scripts/verify'],
+  'scripts/verify.ts': ['scripts/verify'],
+  '.ci': ['scripts/verify'],
   'docs/deploy': ['processes/deploy'],
   'src/api': ['processes/node/grpc-port', 'processes/node/bad-input'],
   'src/auth': ['processes/security'],
@@ -42,11 +49,14 @@ export const testsBySource: Readonly<Record<string, readonly string[]>> = {
   'src/shard/migration': ['processes/migration'],
   'src/shard/transactions': ['sim/txn', 'processes/transactions'],
   'src/shard': ['sim/node/node-sim'],
+  'src/testing': ['testing/linearizability', 'processes/cluster/client-faults'],
   'src/transport': ['processes/cluster/failover'],
   'src/watch': ['sim/watch', 'processes/watch'],
 };
 
-/** Every quick file depends on these. */
+/** A change to these can move the text of a mutant. */
+const mutatedFilePattern = /^(src|raft|storage|scripts\/mutants)\//;
+/** Every quick file depends on these, and on the modules that .mocharc.json names. */
 const globalFilePattern = /^(package(-lock)?\.json|tsconfig\.json|\.mocharc\.json|proto\/.*)$/;
 
 function runGit(...args: readonly string[]): string {
@@ -123,10 +133,15 @@ export function selectTestFiles(
     (path) =>
       Object.entries(testsBySource).find(([source]) => matchesName(source, path))?.[1] ?? [],
   );
-  const isGlobal = paths.some((path) => globalFilePattern.test(path));
+  if (paths.some((path) => mutatedFilePattern.test(path))) patterns.push('mutants');
+  const mochaConfig = readFileSync(join(projectRoot, '.mocharc.json'), 'utf8');
+  const isGlobal = paths.some(
+    (path) =>
+      globalFilePattern.test(path) || mochaConfig.includes(`dist/${path.replace(/ts$/, 'js')}`),
+  );
   return listTestFiles().filter((file) => {
     const source = `test/${file}.test.ts`;
-    if (findTier(file) === 'quick') return isGlobal || affected.has(source);
+    if (findTier(file) === 'quick' && (isGlobal || affected.has(source))) return true;
     return affectedByTestCode.has(source) || patterns.some((pattern) => matchesName(pattern, file));
   });
 }

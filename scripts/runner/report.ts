@@ -29,13 +29,13 @@ export function formatRanking(results: readonly Result[], wallSeconds: number): 
   ];
 }
 
-/** Returns the last lines of a run, which end with `N passed, N failed`. */
-export function formatCounts(results: readonly Result[]): readonly string[] {
+/** Returns the last lines of a run, which end with `N passed, N failed` only if no unit remains. */
+export function formatCounts(results: readonly Result[], remaining: number): readonly string[] {
   const count = (kind: 'passed' | 'failed' | 'skipped'): number =>
     sumBy(results, (one) => one[kind]);
   return [
     ...results.filter(({ failed }) => failed > 0).map(formatResult),
     ...(count('skipped') > 0 ? [`${count('skipped')} skipped`] : []),
-    `${count('passed')} passed, ${count('failed')} failed`,
+    `${count('passed')} passed, ${count('failed')} failed${remaining > 0 ? `, ${remaining} units not run` : ''}`,
   ];
 }

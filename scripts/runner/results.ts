@@ -55,6 +55,22 @@ export function haveSameConditions(a: Conditions, b: Conditions): boolean {
   return a.suite === b.suite && a.source === b.source && a.seed === b.seed && a.node === b.node;
 }
 
+/** Returns the seed with which the most units have run, so that a short run cannot displace a long one. */
+export function findFurthestSeed(
+  results: readonly Result[],
+  others: Omit<Conditions, 'seed'>,
+): number | undefined {
+  const unitsBySeed = new Map<number, Set<string>>();
+  for (const result of results)
+    if (haveSameConditions(result, { ...others, seed: result.seed }))
+      unitsBySeed.set(
+        result.seed,
+        (unitsBySeed.get(result.seed) ?? new Set<string>()).add(result.unit),
+      );
+  // The sort is stable, so the latest seed wins a tie.
+  return [...unitsBySeed].sort(([, a], [, b]) => a.size - b.size).at(-1)?.[0];
+}
+
 /** Returns the latest of the results of each unit. */
 export function indexByUnit(results: readonly Result[]): ReadonlyMap<string, Result> {
   return new Map(results.map((result) => [result.unit, result]));

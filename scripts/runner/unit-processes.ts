@@ -99,6 +99,7 @@ export class UnitProcesses {
 
   run(unit: Unit): Promise<Outcome> {
     mkdirSync(dirname(this.locateLog(unit)), { recursive: true });
+    if (unit.needsWholeMachine === true) this.dismissIdleWorkers();
     return unit.kind === 'program' ? this.runProgram(unit) : this.runTests(unit);
   }
 
@@ -108,12 +109,16 @@ export class UnitProcesses {
     for (const child of this.children) signalGroup(child, signal);
   }
 
-  /** Lets the idle workers exit by themselves, because that is when Node.js writes their coverage. */
   async close(): Promise<void> {
-    for (const worker of this.idleWorkers)
-      if (worker.process.connected) worker.process.disconnect();
+    this.dismissIdleWorkers();
     await Promise.all([...this.children].map((child) => this.limitTime(child, child.exited)));
     this.watchdog.cancel();
+  }
+
+  /** The workers exit by themselves, because that is when Node.js writes their coverage. */
+  private dismissIdleWorkers(): void {
+    for (const worker of this.idleWorkers)
+      if (worker.process.connected) worker.process.disconnect();
   }
 
   private async runProgram(unit: ProgramUnit): Promise<Outcome> {
@@ -145,7 +150,9 @@ export class UnitProcesses {
 
   private takeWorker(unit: TestUnit): Worker {
     const environmentKey = JSON.stringify([unit.environment, unit.titles]);
-    const idle = [...this.idleWorkers].find((worker) => worker.environmentKey === environmentKey);
+    const idle = [...this.idleWorkers].find(
+      (worker) => worker.environmentKey === environmentKey && worker.process.connected,
+    );
     if (idle !== undefined) {
       this.idleWorkers.delete(idle);
       idle.lastUnit = unit;

@@ -17,7 +17,11 @@ describe('the tests of a change', () => {
 
   it('are the quick files that import it, directly or not, and the servers of its directory', () => {
     const files = select('src/backup/points/point-file.ts');
-    expect(files).to.include.members(['backup/points/merge', 'processes/points/damage']);
+    expect(files).to.include.members([
+      'backup/points/merge',
+      'processes/points/damage',
+      'mutants/mutants',
+    ]);
     for (const file of ['raft/scenarios', 'processes/cluster/failover', 'sim/node/restore-points'])
       expect(files).to.not.include(file);
   });
@@ -36,6 +40,7 @@ describe('the tests of a change', () => {
 
   it('are all quick files if the dependencies change, and none if nothing does', () => {
     expect(select('package-lock.json')).to.include.members(['raft/scenarios', 'slots/slot']);
+    expect(select('test/support/reporter.ts')).to.include('slots/slot');
     expect(select()).to.deep.equal([]);
   });
 

@@ -312,6 +312,24 @@ describe('the release suite', function () {
     await expectRun('--resume --seed 2', ['slots/one']);
   });
 
+  it('resumes the run that has come furthest, and not a later one of a single unit', async () => {
+    for (const file of ['slots/one', 'slots/two']) addTestFile(file);
+    await verify('release --only slots --seed 5', 0);
+    await verify('release --only slots/one', 0);
+    expect(await verify('release --only slots --resume', 0)).to.match(
+      /seed 5,.*\nresuming after 2 /,
+    );
+  });
+
+  it('has all cases and fails a skipped test, whatever variables it inherits', async () => {
+    addTestFile('slots/all', `if (process.env.TEST_CASES !== '1') throw new Error('too few');`);
+    addTestFile('slots/skips');
+    writeFile('dist/test/slots/skips.test.js', `it.skip('needs a program', () => {});`);
+    expect(await verify('release --only slots', 1, { TEST_CASES: '0.1' })).to.match(
+      /skips\n1 passed, 1 failed\n$/,
+    );
+  });
+
   it('repeats a failed unit, and warns if it then passes', async () => {
     addTestFile('slots/flaky', `fs.readFileSync('.build/go');`);
     await verify('release --only slots', 1);
@@ -337,7 +355,7 @@ describe('the release suite', function () {
       .split('\n')
       .filter((name) => name !== 'slots/one');
     expect(await verify('release --resume --minutes 0', 3)).to.include(
-      `${others.length} units remain: continue with --resume`,
+      `continue with --resume\n1 passed, 0 failed, ${others.length} units not run\n`,
     );
     const [result] = readResults();
     const log = new ResultLog(join(project, '.build/results.jsonl'));
