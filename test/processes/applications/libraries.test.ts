@@ -2,8 +2,12 @@
  * Runs programs that use popular Redis libraries through a load balancer, and compares their output
  * with that on Redis. Most of them fail when a connection breaks, so the node that is killed here dies
  * before they start. `failover.test.ts` kills one while a program runs.
+ *
+ * The full size runs every program in every situation. The small size runs each in database 0, which
+ * is the hardest for Quorate, because a library's scripts and transactions span shards there.
  */
 import { expect } from 'chai';
+import { chooseSize } from '../../support/cases.js';
 import { leaderOf, startCluster, type RunningCluster } from '../support/fixture.js';
 import { withLoadBalancer } from '../support/load-balancer.js';
 import {
@@ -33,8 +37,21 @@ const programs: Readonly<Record<string, string>> = {
   'valkey-glide': 'valkey-glide.cjs',
   phpredis: 'sessions.php',
   'redis-cli': 'redis-cli.sh',
-  ...failoverPrograms,
+  // At the small size, these run only in `failover.test.ts`.
+  ...chooseSize({ small: {}, full: failoverPrograms }),
 };
+
+/**
+ * At the small size, only these programs also run in the other situations. Between them, they use
+ * scripts, transactions, blocking commands and scans.
+ */
+const repeatedCommands: readonly string[] = chooseSize({
+  small: ['bee-queue.cjs', 'redis_py.py'],
+  full: Object.values(programs),
+});
+const repeatedPrograms = Object.fromEntries(
+  Object.entries(programs).filter(([, command]) => repeatedCommands.includes(command)),
+);
 
 describe('Redis libraries behind a load balancer', function () {
   this.timeout(3 * programTimeoutMs);
@@ -49,8 +66,8 @@ describe('Redis libraries behind a load balancer', function () {
 
   after(() => stopCluster?.());
 
-  function compareAllPrograms(database: number): void {
-    for (const [name, command] of Object.entries(programs))
+  function comparePrograms(chosen: typeof programs, database: number): void {
+    for (const [name, command] of Object.entries(chosen))
       it(`${name} gives the same results as on Redis, in database ${database}`, async () => {
         const { cluster } = quorate;
         const [expected, actual] = await Promise.all([
@@ -65,12 +82,12 @@ describe('Redis libraries behind a load balancer', function () {
 
   describe('with three nodes', () => {
     // Database 0 is spread over all shards, and database 1 is one slot.
-    compareAllPrograms(0);
-    compareAllPrograms(1);
+    comparePrograms(programs, 0);
+    comparePrograms(repeatedPrograms, 1);
   });
 
   describe('after a leader has been killed', () => {
     before(async () => killNode(quorate.cluster, await leaderOf(quorate.cluster)));
-    compareAllPrograms(0);
+    comparePrograms(repeatedPrograms, 0);
   });
 });

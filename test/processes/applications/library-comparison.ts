@@ -39,8 +39,18 @@ export async function runInEmptyDatabase(command: string, url: string): Promise<
   return new RunningProgram(prepareLibraryProgram(command, url)).finish(programTimeoutMs);
 }
 
-/** Returns the output of a program on a new redis-server. */
-export async function runOnRedis(command: string, database: number): Promise<readonly string[]> {
+/** The programs' output on Redis, by database and command. */
+const outputsOnRedis = new Map<string, Promise<readonly string[]>>();
+
+/** Returns the output of a program on Redis. It is always the same, so each program runs only once. */
+export function runOnRedis(command: string, database: number): Promise<readonly string[]> {
+  const key = `${database} ${command}`;
+  const output = outputsOnRedis.get(key) ?? runOnNewRedis(command, database);
+  outputsOnRedis.set(key, output);
+  return output;
+}
+
+async function runOnNewRedis(command: string, database: number): Promise<readonly string[]> {
   const [port] = await freePorts(1);
   const redis = await RealRedis.start(['--port', String(port), '--bind', host]);
   try {

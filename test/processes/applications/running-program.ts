@@ -8,12 +8,19 @@ import type { Invocation } from '../../../scripts/application-programs.js';
 const logBytesMax = 8000;
 const pollIntervalMs = 20;
 
+/** Python only looks for these modules, because importing them takes a second. */
+const pythonModules = "'celery', 'channels_redis', 'django_redis', 'limits', 'rq'";
+
 /** Commands that succeed if Debian's packages for the programs are installed. */
 const probes: readonly (readonly [string, ...string[]])[] = [
   ['redis-server', '--version'],
   ['ruby', '-e', 'gem "sidekiq"'],
   ['php', '--ri', 'redis'],
-  ['/usr/bin/python3', '-c', 'import celery, channels_redis, django_redis, limits, rq'],
+  [
+    '/usr/bin/python3',
+    '-c',
+    `from importlib.util import find_spec; assert all(map(find_spec, [${pythonModules}]))`,
+  ],
 ];
 
 export const areProgramsInstalled = (): boolean =>
