@@ -1,6 +1,7 @@
 /**
  * Lets job queues remove backlogs that exceed one log entry, through a load balancer. The programs
- * check their own counts. `FULL_SIZES=1` gives each backlog 50,000 jobs.
+ * check their own counts. The full size gives each backlog 50,000 jobs, and runs every program in
+ * every database.
  */
 import { expect } from 'chai';
 import { prepareProgram } from '../../../scripts/application-programs.js';
@@ -8,18 +9,30 @@ import { leaderOf, startCluster, type RunningCluster } from '../support/fixture.
 import { withLoadBalancer } from '../support/load-balancer.js';
 import { killNode } from './node-kill.js';
 import { areProgramsInstalled, RunningProgram } from './running-program.js';
-import { chooseSize } from '../../support/cases.js';
+import { chooseSize, isFullSize } from '../../support/cases.js';
 
-/** The programs add 500 jobs at a time. */
-const jobCount = chooseSize({ small: 10_500, full: 50_000 });
-const programTimeoutMs = 20 * jobCount;
-const programs = {
-  'BullMQ with drain': 'bullmq.cjs drain',
-  'BullMQ with clean': 'bullmq.cjs clean',
-  Sidekiq: 'sidekiq.rb',
-  Celery: 'celery_backlog.py',
-  RQ: 'rq_backlog.py',
-};
+/** The programs add 500 jobs at a time. Both sizes exceed the keys and records of `lightJob`. */
+const jobCount = chooseSize({ small: 4500, full: 50_000 });
+const programTimeoutMs = chooseSize({ small: 210_000, full: 1_000_000 });
+
+interface Backlog {
+  readonly name: string;
+  readonly command: string;
+  /** At the small size, the program runs only in this database. */
+  readonly smallDatabase: number;
+}
+
+/**
+ * BullMQ and RQ delete a key for each job in one script. So at the small size, such a script runs
+ * both across shards, in database 0, and within one slot.
+ */
+const backlogs: readonly Backlog[] = [
+  { name: 'BullMQ with drain', command: 'bullmq.cjs drain', smallDatabase: 0 },
+  { name: 'BullMQ with clean', command: 'bullmq.cjs clean', smallDatabase: 1 },
+  { name: 'Sidekiq', command: 'sidekiq.rb', smallDatabase: 2 },
+  { name: 'Celery', command: 'celery_backlog.py', smallDatabase: 0 },
+  { name: 'RQ', command: 'rq_backlog.py', smallDatabase: 2 },
+];
 
 describe(`a backlog of ${jobCount} jobs`, function () {
   this.timeout(2 * programTimeoutMs);
@@ -33,8 +46,9 @@ describe(`a backlog of ${jobCount} jobs`, function () {
   });
   after(() => stopCluster?.());
 
-  function removeAllBacklogs(database: number): void {
-    for (const [name, command] of Object.entries(programs))
+  function removeBacklogs(database: number): void {
+    const chosen = backlogs.filter(({ smallDatabase }) => isFullSize || smallDatabase === database);
+    for (const { name, command } of chosen)
       it(`is removed by ${name} in database ${database}`, () =>
         withLoadBalancer(quorate.cluster, quorate.cluster.ids, async ({ address }) => {
           const [file, ...args] = command.split(' ');
@@ -47,13 +61,13 @@ describe(`a backlog of ${jobCount} jobs`, function () {
   }
 
   describe('with three nodes', () => {
-    removeAllBacklogs(0);
-    removeAllBacklogs(1);
+    removeBacklogs(0);
+    removeBacklogs(1);
   });
 
   // A program whose connection broke would repeat a removal, and then find a different count.
   describe('after a leader has been killed', () => {
     before(async () => killNode(quorate.cluster, await leaderOf(quorate.cluster)));
-    removeAllBacklogs(2);
+    removeBacklogs(2);
   });
 });
