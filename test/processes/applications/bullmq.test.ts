@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { balanceLedger } from './job-ledger.js';
 import { describeJobQueues } from './queue-faults.js';
 
-describeJobQueues('a job queue with 50 workers', [
+describeJobQueues([
   {
     name: 'BullMQ',
     file: 'bullmq.cjs',

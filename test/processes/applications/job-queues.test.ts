@@ -1,6 +1,6 @@
 import { describeJobQueues } from './queue-faults.js';
 
-describeJobQueues('a job queue with 50 workers', [
+describeJobQueues([
   { name: 'Bull', file: 'bull.cjs', key: 'bull:numbers:wait', onDisconnect: 'reconnects' },
   { name: 'Sidekiq', file: 'sidekiq.rb', key: 'queue:default', onDisconnect: 'reconnects' },
   { name: 'Celery', file: 'celery_jobs.py', key: 'celery', onDisconnect: 'reconnects' },

@@ -1,6 +1,7 @@
 /**
  * Runs job queues through a load balancer, while leaders are killed and their slots migrate. The programs
- * change only their connection settings. `FULL_SIZES=1` runs 10,000 jobs through each, in databases 0 and 1.
+ * change only their connection settings. The full size runs 10,000 jobs through each at full speed, in
+ * databases 0 and 1. The small size paces the jobs, and adds a burst just before each fault.
  */
 import { mkdtempSync } from 'node:fs';
 import { join } from 'node:path';
@@ -13,11 +14,11 @@ import { withLoadBalancer } from '../support/load-balancer.js';
 import { ended, migrate, ownerOf } from '../support/migrating.js';
 import type { JobLedger } from './job-ledger.js';
 import { killNode } from './node-kill.js';
-import { QueueRun } from './queue-run.js';
+import { QueueRun, workerCount } from './queue-run.js';
 import { areProgramsInstalled } from './running-program.js';
 import { chooseSize, isFullSize } from '../../support/cases.js';
 
-const jobCount = chooseSize({ small: 300, full: 10_000 });
+const jobCount = chooseSize({ small: 40, full: 10_000 });
 const shardCount = 2;
 /** A block of this many slots holds the queue's list and, in database 0, some of its jobs. */
 const blockSize = 256;
@@ -57,6 +58,7 @@ type Fault = (fixture: Fixture, slot: number, run: QueueRun) => Promise<void>;
 async function killLeader(
   { cluster, client }: Fixture,
   slot: number,
+  run: QueueRun,
   nodes: readonly number[],
 ): Promise<void> {
   const groupId = await ownerOf(client, slot);
@@ -70,6 +72,7 @@ async function killLeader(
     await client.transferLeader({ groupId, toReplica: replica?.replicaId ?? 0 }).catch(String);
     return false;
   });
+  await run.startBurst();
   await cluster.kill(leader);
   await cluster.waitFor(
     'a new leader',
@@ -80,13 +83,15 @@ async function killLeader(
   await cluster.waitUntilReady(clusterTimeoutMs);
 }
 
-const killUnconnectedLeader: Fault = (fixture, slot) =>
-  killLeader(fixture, slot, [unconnectedNode]);
-const killAnyLeader: Fault = (fixture, slot) => killLeader(fixture, slot, allNodes);
+const killUnconnectedLeader: Fault = (fixture, slot, run) =>
+  killLeader(fixture, slot, run, [unconnectedNode]);
+const killAnyLeader: Fault = (fixture, slot, run) => killLeader(fixture, slot, run, allNodes);
 
 /** Kills the leader of the queue for good. Only the jobs that are enqueued afterwards must run. */
 const killLeaderAndExcuseJobs: Fault = async ({ cluster, client }, slot, run) => {
-  await killNode(cluster, await leaderOf(cluster, await ownerOf(client, slot)));
+  const leader = await leaderOf(cluster, await ownerOf(client, slot));
+  await run.startBurst();
+  await killNode(cluster, leader);
   await run.excuseEarlierJobs();
 };
 
@@ -107,6 +112,7 @@ const moveSlots =
         target: (shardId % shardCount) + 1,
       }))
       .filter(({ first, last }) => first <= last);
+    await run.startBurst();
     const started = await Promise.all(
       moves.map(async (move) => ({ ...move, id: await migrate(client, move) })),
     );
@@ -116,6 +122,17 @@ const moveSlots =
       expect(await ownerOf(client, last), JSON.stringify(migration)).to.equal(target);
     }
   };
+
+const killDuringMigration = moveSlots(blockSize, killUnconnectedLeader);
+const round = [killUnconnectedLeader, moveSlots(blockSize), killDuringMigration];
+/**
+ * These faults break no connection of the queue. The single one of the small size has both a failover
+ * and a migration, and must end with the slots at their new shard.
+ */
+const hiddenFaults: readonly Fault[] = chooseSize({
+  small: [killDuringMigration],
+  full: [...round, moveSlots(slotCount), ...round],
+});
 
 /** Causes the faults in turn. The queue is busy throughout, and must progress after each. */
 function runWithFaults(
@@ -149,8 +166,8 @@ function runWithFaults(
 }
 
 /** Defines the tests of job queues, which share one cluster. Database 0 is spread over all shards, and any other is one slot. */
-export function describeJobQueues(title: string, queues: readonly Queue[]): void {
-  describe(title, function () {
+export function describeJobQueues(queues: readonly Queue[]): void {
+  describe(`a job queue with ${workerCount} workers`, function () {
     this.timeout(isFullSize ? 1_800_000 : 400_000);
     const withSharedCluster = shareCluster({ shards: shardCount, redis: true });
 
@@ -175,11 +192,6 @@ export function describeJobQueues(title: string, queues: readonly Queue[]): void
           expect(await sumMetric(fixture.cluster, metric), metric).to.be.above(0);
         }));
 
-    const round = [
-      killUnconnectedLeader,
-      moveSlots(blockSize),
-      moveSlots(blockSize, killUnconnectedLeader),
-    ];
     for (const queue of queues)
       for (const database of isFullSize ? [0, 1] : (queue.databases ?? [0]))
         it(`${queue.name} runs each job once in database ${database}, while leaders are killed and slots migrate`, () =>
@@ -187,7 +199,7 @@ export function describeJobQueues(title: string, queues: readonly Queue[]): void
             expectEachJobOnce(fixture, queue, {
               database,
               nodes: allNodes.filter((node) => node !== unconnectedNode),
-              faults: isFullSize ? [...round, moveSlots(slotCount), ...round] : round,
+              faults: hiddenFaults,
             }),
           ));
 

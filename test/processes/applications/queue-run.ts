@@ -7,12 +7,18 @@
 import { readFileSync, writeFileSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { prepareProgram } from '../../../scripts/application-programs.js';
+import { chooseSize } from '../../support/cases.js';
 import { balanceLedger, type JobLedger } from './job-ledger.js';
 import { RunningProgram } from './running-program.js';
 
-const workerCount = 50;
+/** The workers compete for jobs, and the load balancer gives several of them to each node. */
+export const workerCount: number = chooseSize({ small: 9, full: 50 });
+/** The pace of the producer, unless the test waits for jobs or asks for a burst. */
+const jobsPerSecond = chooseSize({ small: 5, full: Infinity });
+/** A burst occupies every worker twice. */
+const burstLength = 2 * workerCount;
 /** The producer stays at most this many jobs ahead of the workers. */
-const backlogMax = 300;
+const backlogMax = chooseSize({ small: 3 * workerCount, full: 300 });
 /** The producer waits for at most this many replies, so that no command times out on a slow machine. */
 const unacknowledgedMax = 50;
 const pollIntervalMs = 20;
@@ -25,6 +31,8 @@ export class QueueRun {
   private readonly doneFile: string;
   private readonly feeder: NodeJS.Timeout;
   private requested = 0;
+  /** The number of jobs that the pace allows so far. */
+  private allowed = 0;
   /** The jobs with lower numbers may be lost. */
   private firstRequiredJob = 0;
 
@@ -38,18 +46,22 @@ export class QueueRun {
     };
     this.workers = start('work');
     this.producer = start('produce');
-    this.feeder = setInterval(() => {
-      const limit = Math.min(
-        this.readPerformed().length + backlogMax,
-        this.producer.lines.length + unacknowledgedMax,
-      );
-      while (this.requested < limit) this.producer.writeLine(String(this.requested++));
-    }, pollIntervalMs);
+    this.feeder = setInterval(() => this.feedProducer(), pollIntervalMs);
+  }
+
+  /** Adds many jobs at once, and resolves as the workers begin, so that a fault hits running commands. */
+  async startBurst(): Promise<void> {
+    const before = this.readPerformed().length;
+    this.allowed = Math.max(this.allowed, this.requested) + burstLength;
+    this.feedProducer();
+    if (!(await this.waitWhileBusy(() => this.readPerformed().length > before)))
+      throw new Error(`the queue has stalled\n${this.describe()}`);
   }
 
   /** Waits until the workers have performed `total` jobs, and enough from now on to occupy each. */
   async performJobs(total: number): Promise<void> {
     const target = Math.max(total, this.readPerformed().length + workerCount);
+    this.allowed = Math.max(this.allowed, target);
     if (!(await this.waitWhileBusy(() => this.readPerformed().length >= target)))
       throw new Error(`the queue has stalled\n${this.describe()}`);
   }
@@ -60,6 +72,7 @@ export class QueueRun {
    */
   async excuseEarlierJobs(): Promise<void> {
     this.firstRequiredJob = this.requested;
+    this.allowed = Math.max(this.allowed, this.requested + burstLength);
     const countLaterJobs = (): number =>
       this.readPerformed().filter((job) => this.isRequired(job)).length;
     if (!(await this.waitWhileBusy(() => countLaterJobs() >= workerCount)))
@@ -87,6 +100,17 @@ export class QueueRun {
 
   describe(): string {
     return `log of the producer:\n${this.producer.log}\nlog of the workers:\n${this.workers.log}`;
+  }
+
+  private feedProducer(): void {
+    // The pace saves up no jobs while the producer is held back.
+    if (this.allowed < this.requested + 1) this.allowed += (jobsPerSecond * pollIntervalMs) / 1000;
+    const limit = Math.min(
+      Math.floor(this.allowed),
+      this.readPerformed().length + backlogMax,
+      this.producer.lines.length + unacknowledgedMax,
+    );
+    while (this.requested < limit) this.producer.writeLine(String(this.requested++));
   }
 
   private isRequired(job: string): boolean {
