@@ -7,6 +7,7 @@ import { RedisConnection } from '../../../src/cli/redis/connection.js';
 import { RedisImport } from '../../../src/cli/redis/import.js';
 import { RedisStore } from '../../../src/cli/redis/store.js';
 import { RealRedis, isInstalled } from '../../resp/support/real-redis.js';
+import { chooseSize } from '../../support/cases.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { repeatCall } from './import/support.js';
 import { withCluster } from '../support/fixture.js';
@@ -47,6 +48,11 @@ async function withRedis(
   }
 }
 
+/** The import is interrupted after its first thousand keys. */
+const keyCount = chooseSize({ small: 4000, full: 10_000 });
+/** A collection of this length is written in several batches, each of 2,000 elements. */
+const longLength = chooseSize({ small: 4400, full: 30_000 });
+
 const inTenYears = Date.now() + 10 * 365 * 86_400_000;
 /**
  * Lists commands that fill the source, and reads that must give the same reply from Quorate after
@@ -76,10 +82,10 @@ describe('quorate redis import', function () {
         const target = new RedisClient(Number(redisPlainAddress.split(':').at(-1)));
         const quorate = new QuorateCommand();
         const line = `redis import ${url} --to ${redisAddress} --replace`;
-        await ask(repeatCall(10_000, `'set','n'..i,i`), ...values.map(([command]) => command));
+        await ask(repeatCall(keyCount, `'set','n'..i,i`), ...values.map(([command]) => command));
 
         let isCut = false;
-        const slowly = [...line.split(' '), '--concurrency', '8'];
+        const slowly = [...line.split(' '), '--concurrency', chooseSize({ small: '3', full: '8' })];
         const cut = await quorate.inTerminal(slowly, (out, terminal) => {
           if (isCut || !out.includes('copying: 1,')) return;
           isCut = true;
@@ -87,16 +93,17 @@ describe('quorate redis import', function () {
         });
         expect(cut).to.include('the same command continues it');
         const copied = Number(await target.ask('DBSIZE'));
-        expect(copied).to.be.within(1000, 10_000);
+        expect(copied).to.be.within(1000, keyCount);
 
         await quorate.expect(
           `${line} --concurrency 256`,
           0,
-          /^[\d,]+ keys copied\n10,007 keys equal\n$/,
+          new RegExp(`^[\\d,]+ keys copied\n${keyCount / 1000},007 keys equal\n$`),
         );
         for (const [, question, answer] of values)
           expect(await target.ask(question), question).to.deep.equal(answer);
-        expect(await target.ask('MGET n1 n5000 n10000')).to.deep.equal(['1', '5000', '10000']);
+        const numbers = [1, keyCount / 2, keyCount].map(String);
+        expect(await target.ask(`MGET n${numbers.join(' n')}`)).to.deep.equal(numbers);
         target.close();
       }),
     ));
@@ -120,9 +127,9 @@ describe('quorate redis import', function () {
         expect(await target.ask(`TTL ${copy}`)).to.be.within(1, 600);
 
         await ask(
-          repeatCall(30_000, `'hset','hash','f'..i,i`),
-          repeatCall(30_000, `'sadd','set','m'..i`),
-          repeatCall(30_000, `'zadd','zset',i/8,'m'..i`),
+          repeatCall(longLength, `'hset','hash','f'..i,i`),
+          repeatCall(longLength, `'sadd','set','m'..i`),
+          repeatCall(longLength, `'zadd','zset',i/8,'m'..i`),
           'RPUSH few a',
           'HSET hash f7 other',
         );
@@ -133,24 +140,24 @@ describe('quorate redis import', function () {
           'LRANGE list 19999 20000',
           'PEXPIRETIME list',
           'HLEN hash',
-          'HMGET hash f1 f7 f30000',
+          `HMGET hash f1 f7 f${longLength}`,
           'TTL hash',
           'SCARD set',
-          'SMISMEMBER set m1 m30000 m0',
+          `SMISMEMBER set m1 m${longLength} m0`,
           'ZCARD zset',
-          'ZMSCORE zset m1 m30000',
+          `ZMSCORE zset m1 m${longLength}`,
         ]);
         expect(found).to.deep.equal([
           30_000,
           ['20000', '20001'],
           inTenYears,
-          30_000,
-          ['1', 'other', '30000'],
+          longLength,
+          ['1', 'other', String(longLength)],
           -1,
-          30_000,
+          longLength,
           [1, 1, 0],
-          30_000,
-          ['0.125', '3750'],
+          longLength,
+          ['0.125', String(longLength / 8)],
         ]);
         target.close();
       }),

@@ -6,10 +6,12 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { projectRoot } from '../../../../scripts/project-root.js';
 import { freePorts } from '../../../../src/testing/ports.js';
-import { hasFieldExpiry, laterMs, sampleServers, type SampleServer } from '../../../rdb/samples.js';
+import { hasFieldExpiry, laterMs, type SampleServer } from '../../../rdb/samples.js';
+import { chooseSize } from '../../../support/cases.js';
 import { drawCommands } from '../../../resp/support/random-commands.js';
 import { argv, quorate as program } from '../../support/quorate-command.js';
 import {
+  chooseServers,
   describeServer,
   type Source,
   enableTls,
@@ -37,6 +39,11 @@ const fieldCommands = [
 ];
 const numbers = Array.from({ length: 20 }, (_, n) => String(n + 1));
 const words = { $k: [...'abcde'], $K: [...'LHSZXa'], $n: numbers, $m: numbers.map((n) => `m${n}`) };
+
+/** The pause between a client's writes. It is far below the second of silence that ends an import. */
+const writeIntervalMs = chooseSize({ small: 40, full: 10 });
+/** A collection with more than 128 elements is updated, and not copied again, when it changes. */
+const largeLength = chooseSize({ small: 200, full: 500 });
 
 const notifying = ['--notify-keyspace-events', 'EA'];
 
@@ -101,13 +108,13 @@ describe('quorate redis import --follow', function () {
     server: SampleServer,
     action: () => Promise<T>,
   ): Promise<T> {
-    await run(...listLargeValues(500), 'XGROUP CREATE X g 0', 'SETBIT B 1000000 1');
+    await run(...listLargeValues(largeLength), 'XGROUP CREATE X g 0', 'SETBIT B 1000000 1');
     const all = [...commands, ...(hasFieldExpiry(server) ? fieldCommands : [])];
     let seed = testSeed;
     const writer = setInterval(() => {
       const drawn = drawCommands({ seed: seed++, count: 4, commands: all, words });
       void client.askAll(['INCR writes', ...drawn.map((command) => command.join(' '))]);
-    }, 10);
+    }, writeIntervalMs);
     try {
       return await action();
     } finally {
@@ -116,7 +123,8 @@ describe('quorate redis import --follow', function () {
     }
   }
 
-  for (const server of sampleServers)
+  // Redis 7 has no expiring hash fields, and Valkey 9 has. A later test follows Redis 8.
+  for (const server of chooseServers('redis-7', 'valkey-9'))
     it(`ends equal to ${describeServer(server)}, but not while a client writes (D464)`, async function () {
       const source = await startServer(this, server);
       const running = await whileWriting(source, server, async () => {
@@ -145,7 +153,7 @@ describe('quorate redis import --follow', function () {
       ...notifying,
       ...['PSYNC', 'CONFIG'].flatMap((command) => ['--rename-command', command, '']),
     ]);
-    await source.run(repeatCall(1500, `'set','key'..i,i`));
+    await source.run(repeatCall(chooseSize({ small: 1100, full: 1500 }), `'set','key'..i,i`));
     await getTarget().redis.ask('MSET left-over 1 key1 outdated');
     const running = await whileWriting(source, 'redis-7', async () => {
       const started = await startImport(
@@ -271,7 +279,7 @@ describe('quorate redis import --follow', function () {
     const { cluster } = getTarget();
     const { low, push } = await startRedisCluster(this);
     const running = await startImport(low.url);
-    const writer = setInterval(() => void push(1), 10);
+    const writer = setInterval(() => void push(1), writeIntervalMs);
     try {
       await running.waitFor(/, [1-9]\d* updates/);
       await cluster.kill(2);

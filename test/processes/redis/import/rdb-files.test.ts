@@ -10,16 +10,37 @@ import {
   listSampleCommands,
   locateSample,
   readSample,
-  sampleServers,
 } from '../../../rdb/samples.js';
+import { chooseSize } from '../../../support/cases.js';
 import { argv } from '../../support/quorate-command.js';
-import { describeServer, listLargeValues, repeatCall, useServers, useTarget } from './support.js';
+import {
+  chooseServers,
+  describeServer,
+  listLargeValues,
+  repeatCall,
+  useServers,
+  useTarget,
+} from './support.js';
+
+/**
+ * An export reads a collection of 10,000 elements or more in pages, and a hash differently from the
+ * other types. At the small size, only the hash and the list are that long.
+ */
+const longValues: readonly string[] = chooseSize({
+  small: [
+    ...listLargeValues(300),
+    repeatCall(10_100, `'hset','H','m'..i,i`),
+    repeatCall(9800, `'rpush','L',i`),
+  ],
+  full: listLargeValues(11_000),
+});
 
 describe('RDB files', function () {
   this.timeout(180_000);
   const [getTarget, startServer] = [useTarget({ nodes: 3, shards: 4 }), useServers()];
 
-  for (const server of sampleServers) {
+  // At the small size, the encodings of Redis 6 arrive only as payloads, in the next test.
+  for (const server of chooseServers('redis-7', 'redis-8', 'valkey-9'))
     it(`are imported from and exported to ${describeServer(server)}`, async function () {
       const { quorate, to } = getTarget();
       const { run, url, file } = await startServer(this, server, [
@@ -28,7 +49,10 @@ describe('RDB files', function () {
       ]);
       await run(...listSampleCommands(server), 'SAVE');
       if (process.env['REWRITE'] === '1') copyFileSync(file, locateSample(server));
-      await run(...listLargeValues(server === 'redis-8' ? 11_000 : 300), 'PFADD sketch a b c');
+      await run(
+        ...(server === 'redis-8' ? longValues : listLargeValues(300)),
+        'PFADD sketch a b c',
+      );
       if (hasFieldExpiry(server))
         await run(`HPEXPIREAT H ${laterMs} FIELDS 1 m7`, 'SETRANGE big 5000000 x');
       // The streams of an export need Redis 7.
@@ -49,6 +73,8 @@ describe('RDB files', function () {
       await quorate.expect(argv`redis import ${url} ${to} --verify-only`, 0, /^\d+ keys equal\n$/);
     });
 
+  // Payloads have the encodings of files. These two servers have the oldest and the newest ones.
+  for (const server of chooseServers('redis-6', 'redis-8'))
     it(`arrive as payloads through MIGRATE of ${describeServer(server)}`, async function () {
       const { quorate, to, plainPort, redis } = getTarget();
       const { run, url } = await startServer(this, server);
@@ -62,7 +88,6 @@ describe('RDB files', function () {
         /^\d+ keys equal\n/,
       );
     });
-  }
 
   it('change nothing if they are damaged, and may be gzipped (D460)', async function () {
     const { quorate, to, redis, directory } = getTarget();
@@ -211,13 +236,21 @@ describe('RDB files', function () {
   it('are imported completely although a node is killed', async function () {
     const { quorate, to, redis, cluster } = getTarget();
     const { run, file } = await startServer(this);
-    const count = 20_000;
+    // Each hash tag gets its own transaction, so both sizes take about 125 round trips in turn.
+    const { count, tags, concurrency } = chooseSize({
+      small: { count: 2000, tags: 500, concurrency: 4 },
+      full: { count: 20_000, tags: 2000, concurrency: 16 },
+    });
     await run(
-      repeatCall(count / 2, `'set','{'..(i%2000)..'}s'..i,i`),
-      repeatCall(count / 2, `'sadd','{'..(i%2000)..'}m'..i,i`),
+      repeatCall(count / 2, `'set','{'..(i%${tags})..'}s'..i,i`),
+      repeatCall(count / 2, `'sadd','{'..(i%${tags})..'}m'..i,i`),
       'SAVE',
     );
-    const running = quorate.expect(argv`redis import ${file} ${to} --concurrency 16`, 0, /^20,000/);
+    const running = quorate.expect(
+      argv`redis import ${file} ${to} --concurrency ${concurrency}`,
+      0,
+      new RegExp(`^${count / 1000},000 keys`),
+    );
     const hasKeys = async (): Promise<boolean> => Number(await redis.ask('DBSIZE')) > 0;
     await Promise.all([
       running,

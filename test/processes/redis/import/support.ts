@@ -3,8 +3,9 @@ import { expect } from 'chai';
 import { dirname, join, relative } from 'node:path';
 import { createCertificates } from '../../../../src/cli/local/secure.js';
 import { freePorts, parsePort } from '../../../../src/testing/ports.js';
-import type { SampleServer } from '../../../rdb/samples.js';
+import { sampleServers, type SampleServer } from '../../../rdb/samples.js';
 import { findServer, isInstalled, RealRedis } from '../../../resp/support/real-redis.js';
+import { chooseSize } from '../../../support/cases.js';
 import { RedisClient, type RedisValue } from '../../../support/redis-client.js';
 import { startCluster, type ClusterOptions, type RunningCluster } from '../../support/fixture.js';
 import { QuorateCommand } from '../../support/quorate-command.js';
@@ -22,6 +23,10 @@ export interface Source {
 /** Names a server in a test's title. Those of conda-forge may be missing even in CI. */
 export const describeServer = (server: SampleServer): string =>
   server === 'redis-7' ? server : `${server}, a redis-server of conda-forge`;
+
+/** Returns the servers with which a test is repeated: those given at the small size, and otherwise all. */
+export const chooseServers = (...small: readonly SampleServer[]): readonly SampleServer[] =>
+  chooseSize<readonly SampleServer[]>({ small, full: sampleServers });
 
 /** Returns a function that starts a server until the end of the test, or skips the test if it is not installed. */
 export function useServers(): (
