@@ -4,9 +4,16 @@ import { Redis } from 'ioredis';
 import { prepareProgram, type Invocation } from '../../../scripts/application-programs.js';
 import { freePorts, host } from '../../../src/testing/ports.js';
 import { RealRedis } from '../../resp/support/real-redis.js';
+import { chooseSize } from '../../support/cases.js';
 import { RunningProgram } from './running-program.js';
 
 export const programTimeoutMs = 120_000;
+
+/**
+ * BullMQ adds this many jobs at once, and then drains them. Both sizes exceed a packed list.
+ * `backlogs.test.ts` drains more jobs than fit into one log entry.
+ */
+const bulkJobCount = chooseSize({ small: 150, full: 1500 });
 
 /**
  * The programs that reconnect by themselves, and let the test kill a node halfway. Each relies on state
@@ -24,7 +31,8 @@ export const failoverPrograms: Readonly<Record<string, string>> = {
 /** Returns how to run a program, which is given as its file and its arguments. */
 export function prepareLibraryProgram(command: string, url: string): Invocation {
   const [file, ...args] = command.split(' ');
-  return prepareProgram(`libraries/${file}`, url, ...args);
+  const program = prepareProgram(`libraries/${file}`, url, ...args);
+  return { ...program, env: { ...program.env, BULK_JOBS: String(bulkJobCount) } };
 }
 
 export async function flushDatabase(url: string): Promise<void> {

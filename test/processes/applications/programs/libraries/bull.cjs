@@ -58,11 +58,19 @@ async function resultsAndRetries() {
   await queue.close();
 }
 
+/**
+ * Bull locks a job one round trip after it has taken it. Frequent checks could find the job stalled
+ * again in between, so they end before the second worker starts.
+ */
 async function stalledJobs() {
-  const crashed = openQueue('stalled', { settings: { lockDuration: 100 } });
+  const crashed = openQueue('stalled', { settings: { lockDuration: 100, stalledInterval: 100 } });
   await crashed.add({});
   show('fetched', (await crashed.getNextJob()).id);
-  const queue = openQueue('stalled', { settings: { stalledInterval: 100 } });
+  await until(async () => {
+    await crashed.moveUnlockedJobsToWait();
+    return (await crashed.getWaitingCount()) === 1;
+  });
+  const queue = openQueue('stalled');
   void queue.process(async () => 'recovered');
   show('stalled', (await once(queue, 'completed'))[1]);
 }

@@ -4,6 +4,7 @@ const { fail, run, settle, show, until, url } = require('./transcript.cjs');
 
 const connection = { url };
 const hourMs = 3_600_000;
+const bulkLength = Number(process.env.BULK_JOBS);
 const openQueue = (name) => new Queue(name, { connection }).on('error', fail);
 const startWorker = (name, perform, options) =>
   new Worker(name, perform, { connection, ...options }).on('error', fail);
@@ -42,10 +43,10 @@ async function orderAndCleanUp() {
   show('order', order);
   await worker.close();
   show('cleaned', (await queue.clean(0, 3, 'completed')).length);
-  await addJobs(queue, 1500);
+  await addJobs(queue, bulkLength);
   show(
     'page',
-    (await queue.getWaiting(700, 702)).map(({ data }) => data),
+    (await queue.getWaiting(bulkLength / 2, bulkLength / 2 + 2)).map(({ data }) => data),
   );
   await queue.drain();
   show('drained', await queue.getJobCounts());
