@@ -1,7 +1,7 @@
 /**
  * Runs the twelve programs of docs/develop/generated-stubs.md together, against nodes with default timeouts.
- * A fault lasts until every program has made progress. With `FULL_SIZES=1` it lasts 90 s, and each
- * counter makes 10,000 increments.
+ * A fault lasts until every program has made progress. With `FULL_SIZES=1` it lasts 90 s, every
+ * kind of fault hits every node, and each counter makes 10,000 increments.
  */
 import { execFileSync, spawnSync } from 'node:child_process';
 import { mkdtempSync, readdirSync, readFileSync, rmSync } from 'node:fs';
@@ -27,7 +27,7 @@ import {
 } from './grpc-guide/build.js';
 import { NamedNetwork } from './grpc-guide/named-network.js';
 import { Counters, Election, Watchers, type Stage } from './grpc-guide/workload.js';
-import { isFullSize } from '../../support/cases.js';
+import { chooseSize, isFullSize } from '../../support/cases.js';
 import { warmHosts } from '../support/node-hosts.js';
 
 const [faultMs, increments] = isFullSize ? [90_000, 10_000] : [0, 200];
@@ -134,8 +134,10 @@ describe('the programs for generated gRPC stubs', function () {
       },
     };
     // Consecutive faults hit different nodes, because clients may not have returned to a healed one yet.
+    // At the small size, each kind of fault hits one node, and so each node suffers one fault.
+    const turns = chooseSize({ small: [0], full: [0, 1, 2] });
     for (const [shift, [state, { inject, heal }]] of Object.entries(faults).entries())
-      for (const node of [0, 1, 2].map((n) => ((n + shift) % 3) + 1))
+      for (const node of turns.map((n) => ((n + shift) % 3) + 1))
         it(`keep working while node ${node} is ${state}`, async () => {
           counters.request(burstLength);
           await counters.expectProgress();

@@ -15,8 +15,10 @@ import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { promisify } from 'node:util';
 import { projectRoot } from '../../../scripts/project-root.js';
-import { findFreeBasePort } from '../../../src/cli/local/demo-steps.js';
+import { freePortBlock } from '../../../src/testing/ports.js';
+import { chooseSize, itAtFullSize } from '../../support/cases.js';
 import { testCoordinationExamples } from './coordination-examples.js';
+import { packPackage } from './packed-package.js';
 import { readProgramExample, readShellExample } from './readme-examples.js';
 
 const execute = promisify(execFile);
@@ -41,10 +43,20 @@ function emptyProject(folder: string): string {
   return folder;
 }
 
+/** Finds a port for `quorate dev`. Each of its three nodes has five ports, which are 10 above the last node's. */
+const findDevPort = (): Promise<number> =>
+  freePortBlock([0, 10, 20].flatMap((node) => [-21, 0, 1, 2, 3].map((offset) => node + offset)));
+
+/**
+ * The native compiler makes the same checks at a fraction of the cost. toolchains.test.ts compiles
+ * against the package with an older compiler at every size.
+ */
+const compiler = chooseSize({ small: 'typescript-native', full: 'typescript' });
+
 /** The target es2022 makes the compiler translate `await using`, which Node 20 cannot parse. */
 async function compile(project: string, ...files: string[]): Promise<void> {
   const types = join(projectRoot, 'node_modules/@types');
-  const tsc = join(projectRoot, 'node_modules/.bin/tsc');
+  const tsc = join(projectRoot, 'node_modules', compiler, 'bin/tsc');
   const strict = ['--strict', '--module', 'nodenext', '--target', 'es2022'];
   await run(project, tsc, ...strict, '--typeRoots', types, '--types', 'node', ...files);
 }
@@ -95,9 +107,7 @@ describe('an installed package', function () {
   let packed = '';
 
   before(async () => {
-    // Skip the pack scripts, because they would rebuild files that other tests are reading.
-    const pack = ['pack', '--silent', '--ignore-scripts', '--pack-destination', directory];
-    packed = join(directory, (await run(projectRoot, 'npm', ...pack)).trim());
+    packed = await packPackage();
     emptyProject(app);
     // The package must work without install scripts, because npm may skip those that are not
     // approved.
@@ -120,12 +130,11 @@ describe('an installed package', function () {
 
   it('runs the examples of README.md and a QuorateClient program, with correct types', async () => {
     writeFileSync(join(app, 'program.mts'), program);
-    await compile(app, 'program.mts');
     const example = readProgramExample();
     writeFileSync(join(app, 'readme.mts'), example.code);
-    await compile(app, 'readme.mts');
+    await compile(app, 'program.mts', 'readme.mts');
 
-    const port = await findFreeBasePort(3);
+    const port = await findDevPort();
     const dev = spawn('npx', ['quorate', 'dev', '--port', String(port)], {
       cwd: app,
       detached: true,
@@ -158,7 +167,7 @@ describe('an installed package', function () {
   });
 
   it('answers the requests of docs/develop/testing.md in quorate dev --faults', async () => {
-    const port = await findFreeBasePort(3);
+    const port = await findDevPort();
     const args = ['quorate', 'dev', '--faults', '--data', 'faults', '--port', String(port)];
     const dev = execute('npx', args, { cwd: app });
     const requests = readTestingExample('jsonl');
@@ -184,7 +193,8 @@ describe('an installed package', function () {
     testCoordinationExamples(app, compile);
   });
 
-  it('can be installed from a git repository', async () => {
+  // npm installs all development tools and builds the project for this, and ends with the same files.
+  itAtFullSize('can be installed from a git repository', async () => {
     const repository = join(directory, 'repository');
     const listed = await run(projectRoot, 'git', 'ls-files', '-co', '--exclude-standard');
     for (const file of listed.trim().split('\n')) {

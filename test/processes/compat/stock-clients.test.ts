@@ -12,7 +12,8 @@ import { createCa, createNodeCertificate } from '../../../src/auth/issue.js';
 import { bootstrapPermissions } from '../../../src/cli/security/auth-steps.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../../src/client/index.js';
-import { builds, type Command } from './stock-clients/build.js';
+import { chooseSize } from '../../support/cases.js';
+import { builds, type Command, type Language } from './stock-clients/build.js';
 import { warmHosts } from '../support/node-hosts.js';
 
 const run = promisify(execFile);
@@ -22,6 +23,15 @@ const setups = [
   { title: '--http2 lean with TLS and a token', http2: 'lean', isSecure: true },
 ] as const;
 
+/**
+ * Compiling the C++ client costs more than the rest of this file. Its library is built on gRPC's C
+ * core, as is Python's, which `other-language.test.ts` runs at every size.
+ */
+const languages = chooseSize<readonly Language[]>({
+  small: ['Java', 'Node'],
+  full: ['Java', 'C++', 'Node'],
+});
+
 describe('a standard gRPC client', function () {
   this.timeout(120_000);
   const commands = new Map<string, Command | undefined>();
@@ -30,9 +40,7 @@ describe('a standard gRPC client', function () {
   before(async () => {
     folder = mkdtempSync(join(tmpdir(), 'quorate-test-'));
     await Promise.all(
-      Object.entries(builds).map(async ([language, build]) =>
-        commands.set(language, await build(folder)),
-      ),
+      languages.map(async (language) => commands.set(language, await builds[language](folder))),
     );
   });
   after(() => {
@@ -69,7 +77,7 @@ describe('a standard gRPC client', function () {
       after(() => cluster?.stop());
 
       // Debian builds Netty without ALPN, which grpc-java needs for TLS.
-      for (const language of Object.keys(builds).filter((name) => !isSecure || name !== 'Java'))
+      for (const language of languages.filter((name) => !isSecure || name !== 'Java'))
         it(`${language}: transfers large values, receives error details, streams and cancels`, async function () {
           const command = commands.get(language);
           if (command === undefined) return this.skip();

@@ -20,6 +20,7 @@ import { dirname, join } from 'node:path';
 import { promisify } from 'node:util';
 import { projectRoot } from '../../../scripts/project-root.js';
 import { startCluster, type TestCluster } from '../../../src/testing/index.js';
+import { packPackage } from './packed-package.js';
 
 const execute = promisify(execFile);
 /** The result of toolchains/use-client.cjs. */
@@ -64,16 +65,14 @@ describe('the installed packages', function () {
     directory = mkdtempSync(join(tmpdir(), 'quorate toolchains '));
     app = join(directory, 'app');
     cpSync(join(projectRoot, 'test/processes/compat/toolchains'), app, { recursive: true });
-    // Skip the pack scripts, because they would rebuild files that other tests are reading.
-    const pack = ['pack', '--silent', '--ignore-scripts', '--pack-destination', directory];
     const [full, client] = await Promise.all([
-      execute('npm', pack, { cwd: projectRoot }),
+      packPackage(),
       runNode(join(projectRoot, 'dist/scripts/pack-client.js'), directory),
     ]);
     const flags = ['--ignore-scripts', '--prefer-offline', '--no-audit', '--no-fund'];
     await execute('npm', ['install', ...flags, client.trim()], { cwd: app });
     // The server's dependencies take long to install, which installed.test.ts covers. Here they are linked.
-    await execute('tar', ['-xzf', full.stdout.trim()], { cwd: directory });
+    await execute('tar', ['-xzf', full], { cwd: directory });
     renameSync(join(directory, 'package'), join(app, 'node_modules/quorate'));
     const manifest = readFileSync(join(projectRoot, 'package.json'), 'utf8');
     const { dependencies } = JSON.parse(manifest) as { readonly dependencies: object };

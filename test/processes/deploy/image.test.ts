@@ -15,11 +15,12 @@ import {
   symlinkSync,
 } from 'node:fs';
 import { tmpdir } from 'node:os';
-import { dirname, join } from 'node:path';
+import { basename, dirname, join } from 'node:path';
 import { createInterface } from 'node:readline';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { projectRoot } from '../../../scripts/project-root.js';
 import { freePorts } from '../../../src/testing/ports.js';
+import { packPackage } from '../compat/packed-package.js';
 import { deployDirectory, execute, isInstalled } from './deploy-files.js';
 import { expectNoSecret } from './secrets.js';
 
@@ -29,6 +30,9 @@ interface ImageConfig {
   readonly Cmd: readonly string[];
   readonly Healthcheck: { readonly Test: readonly string[] };
 }
+
+/** Each probe starts a container, which takes CPU time from the starting server. */
+const probeIntervalMs = 1000;
 
 const readOutput = async (program: string, ...args: string[]): Promise<string> =>
   (await execute(program, args, { cwd: projectRoot })).stdout.trim();
@@ -89,8 +93,8 @@ describe('the image of the Dockerfile', function () {
 
     const context = join(directory, 'context');
     cpSync(deployDirectory, context, { recursive: true });
-    // The pack scripts would rebuild files that other tests are reading.
-    await readOutput('npm', 'pack', '--silent', '--ignore-scripts', '--pack-destination', context);
+    const tarball = await packPackage();
+    cpSync(tarball, join(context, basename(tarball)));
     const cache = `--volume=${await readOutput('npm', 'config', 'get', 'cache')}:/npm-cache`;
     const flags = ['--pull-never', '--build-arg=BASE=localhost/base', '--tag=localhost/quorate'];
     await buildah('build', ...flags, cache, context);
@@ -141,7 +145,7 @@ describe('the image of the Dockerfile', function () {
       const deadline = performance.now() + 90_000;
       while (!(await probe())) {
         if (server.exitCode !== null || performance.now() > deadline) throw new Error(log);
-        await sleep(200);
+        await sleep(probeIntervalMs);
       }
       await buildah(...run, 'quorate', 'put', 'greeting', 'hello');
       expect(await buildah(...run, 'quorate', 'get', 'greeting')).to.equal('hello');

@@ -6,6 +6,7 @@ import { promisify } from 'node:util';
 import { protoDirectory } from '../../../../proto/files.js';
 import { projectRoot } from '../../../../scripts/project-root.js';
 
+export type Language = 'Java' | 'C++' | 'Node';
 export type Command = readonly [program: string, ...args: string[]];
 /**
  * Builds a client in `directory` and returns its command line, or undefined if the language is not
@@ -59,7 +60,7 @@ export async function compileJava(
   return ['/usr/bin/java', ...quickStart, ...path];
 }
 
-export const builds: Readonly<Record<string, Build>> = {
+export const builds: Readonly<Record<Language, Build>> = {
   Java: async (folder) => {
     if (!hasJava()) return undefined;
     return [...(await compileJava(folder, flatProtos, [join(sources, 'Client.java')])), 'Client'];
