@@ -6,6 +6,7 @@ import { BackupRepository } from '../../../src/backup/repository.js';
 import { DirectoryStore } from '../../../src/backup/stores/store.js';
 import { connect, QuorateClient } from '../../../src/client/index.js';
 import { isUnfinished } from '../../../src/overview/slot-moves.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { startLoadForEach, type BackgroundLoad } from '../support/background-load.js';
 import { bytes, text } from '../support/fixture.js';
 import { QuorateCommand } from '../support/quorate-command.js';
@@ -35,13 +36,19 @@ describe('as processes', function () {
   this.timeout(300_000);
   let platform: Orchestrator;
 
-  /** Gives the enclosing suite its own platform. Only Linux has all of 127.0.0.0/8 on loopback. */
-  function usePlatform(...programs: string[]): void {
+  /**
+   * Gives the enclosing suite its own platform. Only Linux has all of 127.0.0.0/8 on loopback.
+   * `stopClients` is called after the suite's last test, while the nodes still run.
+   */
+  function usePlatform(
+    programs: readonly string[],
+    stopClients = (): Promise<void> => Promise.resolve(),
+  ): void {
     before(async function () {
       platform = await Orchestrator.create();
       if (process.platform !== 'linux' || !programs.every(isInstalled)) this.skip();
     });
-    after(() => platform.close());
+    after(() => stopClients().finally(() => platform.close()));
   }
 
   const quorate = (node: Workload, line: string): Promise<string> =>
@@ -67,7 +74,7 @@ describe('as processes', function () {
   }
 
   describe('compose.yaml', () => {
-    usePlatform('docker-compose');
+    usePlatform(['docker-compose']);
     let q0: Workload;
     let backup: Workload;
 
@@ -119,7 +126,7 @@ describe('as processes', function () {
   });
 
   describe('quorate.service, together with the command of docs/operate/deployment.md', () => {
-    usePlatform();
+    usePlatform([]);
     const [q0, q1, q2] = [readUnitWorkload('q0'), readManualWorkload('q1'), readUnitWorkload('q2')];
 
     it('forms a cluster with TLS, which the user admin administers', async () => {
@@ -144,7 +151,7 @@ describe('as processes', function () {
   });
 
   describe('the Helm chart with one pod and no TLS', () => {
-    usePlatform('helm');
+    usePlatform(['helm']);
 
     it('becomes ready, and serves the dashboard under the name of its Service only', async () => {
       const pods = await readChartWorkloads('replicaCount=1', 'bootstrap.replicas=1');
@@ -157,7 +164,7 @@ describe('as processes', function () {
   });
 
   describe('the Helm chart with TLS, after the loss of its cluster', () => {
-    usePlatform('helm');
+    usePlatform(['helm']);
 
     it('restores a backup from the paused backup pod', async () => {
       const values = 'tls.secretName=tls,replicaCount=1,bootstrap.replicas=1,bootstrap.shards=1';
@@ -186,17 +193,16 @@ describe('as processes', function () {
 
   // These tests are the steps of one story, during which no request may fail.
   describe('the Helm chart with TLS, under load', () => {
-    usePlatform('helm');
     let pods: [Workload, Workload, Workload, Workload, Workload];
     let client: QuorateClient | undefined;
     let load: BackgroundLoad | undefined;
 
-    afterEach('the load continues without a failure', async () => {
-      await load?.waitForSteps(1, 90_000);
+    usePlatform(['helm'], async () => {
+      await load?.stop().finally(() => client?.close());
     });
 
-    after(async () => {
-      await load?.stop().finally(() => client?.close());
+    afterEach('the load continues without a failure', async () => {
+      await load?.waitForSteps(1, 90_000);
     });
 
     async function waitForTopology(
@@ -256,7 +262,8 @@ describe('as processes', function () {
       await waitUntilHealthy(pods[0]);
     });
 
-    it('grows to five pods, which get replicas', async () => {
+    // Growing splits a shard, which is expensive. At the small size, the test above has a new node join.
+    itAtFullSize('grows to five pods, which get replicas', async () => {
       await platform.startAll(pods.slice(3));
       for (const setting of ['diskPercentMax 100', 'spreadMax 4', 'spreadAfterMs 1000'])
         await quorate(pods[1], `cluster settings ${setting}`);
@@ -275,10 +282,13 @@ describe('as processes', function () {
       }
     });
 
-    it('shrinks to three pods, and then survives the loss of another, which forbids an upgrade', async () => {
+    itAtFullSize('shrinks to three pods', async () => {
       await quorate(pods[0], `node decommission ${pods[3].host} ${pods[4].host}`);
       await Promise.all(pods.slice(3).map((pod) => platform.stop(pod)));
       expect(await quorate(pods[0], 'cluster check')).to.match(/^ok: 2 shards, 6 replicas/m);
+    });
+
+    it('survives the loss of one of three pods, which forbids an upgrade', async () => {
       const check = { ...pods[0], ...(await readUpgradeCheck('tls.secretName=tls')) };
       const allowsUpgrade = (): Promise<boolean> => platform.runJob(check);
       await platform.waitFor('the check before an upgrade passes', allowsUpgrade);

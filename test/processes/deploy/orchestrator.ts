@@ -10,6 +10,7 @@ import https from 'node:https';
 import { tmpdir } from 'node:os';
 import { basename, join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { createCa, createNodeCertificate, createUserCertificate } from '../../../src/auth/issue.js';
 import { NodeProcesses } from '../../../src/testing/node-processes.js';
 import { freePortBlock } from '../../../src/testing/ports.js';
 import { quorate } from '../support/quorate-command.js';
@@ -19,7 +20,8 @@ import { resolveThrough } from './private-network.js';
 import { expectNoSecret, secretVariables } from './secrets.js';
 
 const waitMsMax = 90_000;
-const pollIntervalMs = 200;
+/** A wait pauses for twice as long as its check took, because a check that runs a command is expensive. */
+const pollPauseMs = { min: 100, max: 1500 } as const;
 
 /** Makes every file system read-only except for the directories $0 and $1, and runs the other arguments. */
 const readOnlyRootScript = `mount --bind "$0" "$0"; mount --bind "$1" "$1"; shift
@@ -60,8 +62,10 @@ export class Orchestrator {
   }
 
   async createCertificates(): Promise<void> {
-    for (const args of [['ca'], ['node', 'node'], ['user', 'admin']])
-      await execute(process.execPath, [quorate, 'cert', ...args], { cwd: this.directory });
+    const ca = join(this.directory, 'ca');
+    await createCa({ directory: ca });
+    await createNodeCertificate({ ca, directory: this.certificates.node });
+    await createUserCertificate({ ca, directory: this.certificates.admin, name: 'admin' });
   }
 
   findAddress({ host }: Workload): string {
@@ -161,7 +165,7 @@ export class Orchestrator {
   /** Rejects with the nodes' logs if a node exits by itself, or at the deadline. */
   async waitFor(what: string, isDone: () => Promise<boolean>): Promise<void> {
     const deadline = performance.now() + waitMsMax;
-    while (!(await isDone())) {
+    for (let checkedAtMs = performance.now(); !(await isDone()); checkedAtMs = performance.now()) {
       const exits = this.processes.unexpectedExits;
       if (exits.length > 0 || performance.now() > deadline) {
         const logs = [...this.addresses.keys()].map(
@@ -171,7 +175,8 @@ export class Orchestrator {
           `not reached: ${what}; exits: ${JSON.stringify(exits)}\n${logs.join('\n')}`,
         );
       }
-      await sleep(pollIntervalMs);
+      const checkMs = performance.now() - checkedAtMs;
+      await sleep(Math.min(pollPauseMs.min + 2 * checkMs, pollPauseMs.max));
     }
   }
 

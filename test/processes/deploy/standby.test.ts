@@ -1,5 +1,6 @@
 /** Runs the standby of each platform in docs/deploy/ as processes, and promotes it. */
 import { expect } from 'chai';
+import { chooseSize } from '../../support/cases.js';
 import {
   composeStandby,
   isInstalled,
@@ -19,6 +20,25 @@ interface Status {
 }
 
 const chartValues = 'tls.secretName=tls,replicaCount=1,bootstrap.replicas=1,bootstrap.shards=1';
+
+interface Standby {
+  readonly nodes: readonly Workload[];
+  readonly agent: Workload;
+}
+
+/**
+ * The files describe three nodes and eight shards. The small size runs the same commands with the
+ * first node and two shards, which are still more than the primary's one.
+ */
+const resize = chooseSize<(standby: Standby) => Standby>({
+  small: ({ nodes, agent }) => ({
+    nodes: nodes
+      .slice(0, 1)
+      .map((node) => ({ ...node, env: { ...node.env, QUORATE_SEEDS: node.host } })),
+    agent: { ...agent, argv: [...agent.argv, '--shards=2', '--replicas=1'] },
+  }),
+  full: (standby) => standby,
+});
 
 describe('a standby from the files of docs/deploy, after the loss of its primary', function () {
   this.timeout(300_000);
@@ -76,7 +96,8 @@ describe('a standby from the files of docs/deploy, after the loss of its primary
   afterEach(killAll);
   after(() => platform.close());
 
-  async function followAndPromote(nodes: readonly Workload[], agent: Workload): Promise<void> {
+  async function followAndPromote(standby: Standby): Promise<void> {
+    const { nodes, agent } = resize(standby);
     const [node] = nodes as [Workload];
     platform.moveVolume(holder, agent);
     holder = agent;
@@ -97,7 +118,10 @@ describe('a standby from the files of docs/deploy, after the loss of its primary
 
   it('runs from the Helm chart, with TLS and a read-only location', async () => {
     const values = [chartValues, 'clusterId=dr,standby.from=/backup,standby.claimName=backups'];
-    await followAndPromote(await readChartWorkloads(...values), await readChartBackup(...values));
+    await followAndPromote({
+      nodes: await readChartWorkloads(...values),
+      agent: await readChartBackup(...values),
+    });
   });
 
   it('runs from compose.standby.yaml', async function () {
@@ -105,7 +129,7 @@ describe('a standby from the files of docs/deploy, after the loss of its primary
     const services = await readComposeWorkloads(composeStandby);
     expect(services.map(({ host }) => host)).to.eql(['q0', 'q1', 'q2', 'standby']);
     const [agent] = services.slice(3) as [Workload];
-    await followAndPromote(services.slice(0, 3), agent);
+    await followAndPromote({ nodes: services.slice(0, 3), agent });
   });
 
   it('runs from quorate-standby.service', async () => {
@@ -113,6 +137,6 @@ describe('a standby from the files of docs/deploy, after the loss of its primary
       const { QUORATE_BOOTSTRAP: _, ...env } = node.env;
       return { ...node, env };
     });
-    await followAndPromote(nodes, readBackupUnitWorkload('standby'));
+    await followAndPromote({ nodes, agent: readBackupUnitWorkload('standby') });
   });
 });
