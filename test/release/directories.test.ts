@@ -1,10 +1,12 @@
 import { expect } from 'chai';
-import { readFileSync, rmSync } from 'node:fs';
+import { mkdirSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { connect } from '../../src/client/index.js';
 import { LocalCluster } from '../../src/testing/local-cluster.js';
 import { errorOf } from '../client/support/fake-cluster.js';
+import { warmHosts } from '../processes/support/node-hosts.js';
 import { argv, QuorateCommand } from '../processes/support/quorate-command.js';
+import { chooseSize } from '../support/cases.js';
 import {
   clockFrom,
   openRecordedDirectory,
@@ -36,8 +38,17 @@ import {
   type ClusterState,
   type Recorded,
 } from './recorded-state.js';
+import { previousVersion, releaseCommits } from './released-versions.js';
 import { describeRecordedSites } from './sites-suite.js';
-import { warmHosts } from '../processes/support/node-hosts.js';
+
+/**
+ * These releases are also opened with a clock that is a month ahead. The first release has the oldest
+ * stored forms, and the previous release has all of those that were added since.
+ */
+const releasesOpenedLater: readonly string[] = chooseSize({
+  small: [releaseCommits['0.1.0'], releaseCommits[previousVersion]],
+  full: releases,
+});
 
 /** Compares the cluster state with the recorded one, ignoring settings added after the release. */
 function expectState(now: ClusterState, recorded: ClusterState): void {
@@ -58,9 +69,9 @@ function fieldsOf(value: unknown, path = ''): readonly string[] {
 }
 
 /** Runs `quorate kv dump`, and compares its file with the recorded keys and values. */
-async function expectDump({ recorded, cluster, directory }: Opened): Promise<void> {
+async function expectDump({ recorded, quorate, directory }: Opened): Promise<void> {
   const file = join(directory, 'dump.jsonl');
-  await new QuorateCommand(cluster.endpoints).expect(argv`kv dump ${file}`, 0, /records/);
+  await quorate.expect(argv`kv dump ${file}`, 0, /records/);
   const lines = readFileSync(file, 'utf8').trimEnd().split('\n');
   const items = lines.map((line) => JSON.parse(line) as Readonly<Record<string, string>>);
   const field = (item: Readonly<Record<string, string>>, name: string): string => {
@@ -151,16 +162,26 @@ async function expectRestore({ recorded, directory }: Opened): Promise<void> {
   }
 }
 
-/** Resumes the migration that the release has left paused, and waits for its end. */
-async function finishMigration({ admin, endpoints }: LocalCluster): Promise<void> {
-  const command = new QuorateCommand(endpoints);
-  const open = (await admin.topology()).migrations.find(({ endedMs }) => endedMs === 0);
-  await command.expect(`migration resume ${open?.migrationId}`, 0, /ok/);
-  await command.expect(`migration watch ${open?.migrationId}`, 0, /done/);
+async function expectPointsRefused({ quorate, directory }: Opened): Promise<void> {
+  const location = join(directory, 'points');
+  mkdirSync(location);
+  await quorate.expect(
+    argv`backup run ${location} --point-every 10s`,
+    2,
+    /need cluster level 7, .*: run quorate cluster upgrade, or omit --point-every/,
+  );
+  expect(readdirSync(location)).to.eql([]);
 }
 
-async function expectUsers({ recorded, cluster, client }: Opened): Promise<void> {
-  const listed = await new QuorateCommand(cluster.endpoints).json('auth list');
+/** Resumes the migration that the release has left paused, and waits for its end. */
+async function finishMigration({ cluster, quorate }: Opened): Promise<void> {
+  const open = (await cluster.admin.topology()).migrations.find(({ endedMs }) => endedMs === 0);
+  await quorate.expect(`migration resume ${open?.migrationId}`, 0, /ok/);
+  await quorate.expect(`migration watch ${open?.migrationId}`, 0, /done/);
+}
+
+async function expectUsers({ recorded, cluster, client, quorate }: Opened): Promise<void> {
+  const listed = await quorate.json('auth list');
   expect(listed).to.deep.equal(recorded.users?.listed);
   await withRedis(cluster, async (redis) => {
     await client.changeCluster({ kind: 'enableRights', enabled: true });
@@ -220,6 +241,10 @@ describe('a data directory written by a release and opened by the current code',
         it('has a backup that restores completely', () => expectRestore(opened));
       }
 
+      if (release === releaseCommits['0.4.0'])
+        it('refuses restore points below their cluster level with exit code 2 and the remedy, before anything is written', () =>
+          expectPointsRefused(opened));
+
       it('lists its keys as before, and in key order after `cluster upgrade`', () =>
         expectListings(opened));
 
@@ -248,15 +273,16 @@ describe('a data directory written by a release and opened by the current code',
         });
 
       it('finishes its paused slot migration after `cluster upgrade`', async () => {
-        const { cluster, client } = opened;
+        const { cluster, client, quorate } = opened;
         await cluster.upgrade();
         // An earlier test has left a lock, which can expire at any time.
         const readLasting = async (): Promise<readonly object[]> =>
           (await stateOf(client)).entries.filter(({ key }) => !isLeasedKey(key));
         const entries = await readLasting();
-        await finishMigration(cluster);
+        await finishMigration(opened);
         expect(await readLasting()).to.have.deep.members([...entries]);
-        await new QuorateCommand(cluster.endpoints).expect('cluster check', 0, /ok/);
+        await quorate.expect('cluster check', 0, /ok/);
+        await quorate.expect('cluster check --deep', 0, /ok: .* 0 damaged/);
       });
 
       if (redisEntries !== undefined) it('keeps its users', () => expectUsers(opened));
@@ -291,11 +317,13 @@ describe('a data directory written by a release and opened by the current code',
         },
       ));
 
+    if (!releasesOpenedLater.includes(release)) continue;
     it(`expires keys, finishes its unfinished slot migration and removes pins (keys with their own slot) when opened a month later: ${release}`, () =>
       withRecordedDirectory(
         release,
         { wallMs: ({ recordedMs }) => recordedMs + 30 * 24 * 3_600_000 },
-        async ({ recorded, cluster, client }) => {
+        async (opened) => {
+          const { recorded, cluster, client, quorate } = opened;
           const kept = recorded.state.entries.filter(({ expiresAtMs }) => {
             return expiresAtMs === 0 || expiresAtMs > recorded.recordedMs + 30 * 24 * 3_600_000;
           });
@@ -306,17 +334,16 @@ describe('a data directory written by a release and opened by the current code',
           if (recorded.level6 !== undefined) await withRedis(cluster, expectExpiredFields);
           const count = { key: bytesOf('first-count'), delta: 1 };
           expect((await client.increment(count)).value).to.equal(36);
-          const command = new QuorateCommand(cluster.endpoints);
-          await command.expect('cluster check --deep', 0, /ok: .* 0 damaged/);
-          await finishMigration(cluster);
-          await command.expect('slot unpin first-count --wait', 0, /ok/);
-          await command.expect('slot unpin --prefix {first-} --wait', 0, /ok/);
+          await quorate.expect('cluster check --deep', 0, /ok: .* 0 damaged/);
+          await finishMigration(opened);
+          await quorate.expect('slot unpin first-count --wait', 0, /ok/);
+          await quorate.expect('slot unpin --prefix {first-} --wait', 0, /ok/);
           if (recorded.redis !== undefined)
-            await command.expect('slot unpin first-large-zset --wait', 0, /ok/);
+            await quorate.expect('slot unpin first-large-zset --wait', 0, /ok/);
           const after = await stateOf(client);
           expect(after.pins).to.deep.equal([]);
           expect(keysOf(after.entries)).to.have.members(keysOf(kept));
-          await command.expect('cluster check', 0, /ok/);
+          await quorate.expect('cluster check', 0, /ok/);
         },
       ));
   }

@@ -9,13 +9,16 @@ import { join } from 'node:path';
 import { projectRoot } from '../../scripts/project-root.js';
 import { LocalCluster, type LocalClusterOptions } from '../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../src/client/index.js';
+import { warmHosts } from '../processes/support/node-hosts.js';
+import { QuorateCommand } from '../processes/support/quorate-command.js';
 import type { Recorded } from './recorded-state.js';
 
 export const recordsFolder = 'test/data/releases';
 
 /**
  * The recorded node's client port; its peer and HTTP ports follow. The ports are fixed because the
- * data contains them, and are below the range that tests allocate.
+ * data contains them, and are below the range that tests allocate. Test files run in parallel, so every
+ * test that opens a recording belongs in directories.test.ts.
  */
 export const basePort = 8417;
 
@@ -27,6 +30,7 @@ export interface Opened {
   readonly recorded: Recorded;
   readonly cluster: LocalCluster;
   readonly client: QuorateClient;
+  readonly quorate: QuorateCommand;
   readonly endpoint: string;
   /** Holds the unpacked archive: `node-1`, and `backup` from 0.2.0 on. */
   readonly directory: string;
@@ -66,6 +70,7 @@ export async function openRecordedDirectory(
   };
   try {
     const cluster = await LocalCluster.start({
+      launcher: warmHosts,
       nodes: 1,
       directory,
       basePort,
@@ -82,7 +87,9 @@ export async function openRecordedDirectory(
       await cluster.stop();
       removeData();
     };
-    return { recorded, cluster, client, endpoint: cluster.endpoints[0] ?? '', directory, close };
+    const quorate = new QuorateCommand(cluster.endpoints);
+    const endpoint = cluster.endpoints[0] ?? '';
+    return { recorded, cluster, client, quorate, endpoint, directory, close };
   } catch (error) {
     removeData();
     throw error;

@@ -11,6 +11,7 @@ import { LocalCluster, type LocalClusterOptions } from '../../src/testing/local-
 import { rpc } from '../../src/wire/rpc.js';
 import { errorOf } from '../client/support/fake-cluster.js';
 import { text } from '../processes/support/fixture.js';
+import { warmHosts } from '../processes/support/node-hosts.js';
 import { argv, QuorateCommand } from '../processes/support/quorate-command.js';
 import { RunningCommand } from '../processes/support/running-command.js';
 import { shareClock, unpackArchive } from './recorded-directory.js';
@@ -105,6 +106,7 @@ function describeSites(release: string): void {
     const buildOptions = (site: Parameters<typeof buildSiteOptions>[1]): LocalClusterOptions => ({
       ...buildSiteOptions(directory, site),
       environment,
+      launcher: warmHosts,
     });
     const createCli = (cluster?: LocalCluster): QuorateCommand =>
       new QuorateCommand(cluster?.endpoints, environment);
