@@ -78,7 +78,7 @@ try {
   }
   if (onlyCase === 0) {
     console.log('ways out');
-    const failures = await servers.checkWaysOut(sample.list());
+    const failures = await servers.checkWaysOut({ size: 'full', cases: sample.list() });
     if (failures.length === 0) passed++;
     else failed++;
     for (const failure of failures) console.log(`\n${failure}`);

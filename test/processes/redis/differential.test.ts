@@ -1,11 +1,13 @@
 import { expect } from 'chai';
 import { slotOf } from '../../../src/slots/slot.js';
 import { generateCases, type Case, type Step } from '../../resp/differential/cases.js';
-import { CaseSample } from '../../resp/differential/final-state.js';
+import { selectEssentialCases } from '../../resp/differential/essential-cases.js';
+import { CaseSample, type StateSize } from '../../resp/differential/final-state.js';
 import { findFailures } from '../../resp/differential/reproduction.js';
 import { startServers, type Servers } from '../../resp/differential/servers.js';
 import { mainKey } from '../../resp/differential/words.js';
 import { findServer } from '../../resp/support/real-redis.js';
+import { chooseSize } from '../../support/cases.js';
 import { testSeed } from '../../support/property-seed.js';
 
 const pipelineCount = 90;
@@ -56,10 +58,12 @@ const tinyCoordinateCase: Case = {
 };
 
 describe('three nodes on RocksDB that take turns, compared with the redis-server of conda-forge', () => {
+  const cases = [...generateCases(testSeed)];
+  const chosen = chooseSize({ small: selectEssentialCases(cases), full: new Set(cases) });
   let started: Servers | undefined;
   after(() => started?.stop());
 
-  it('gives the same replies and contents for every command, on every path and at every threshold', async function () {
+  it('gives the same replies and contents for every command, every path and every threshold', async function () {
     this.timeout(1_200_000);
     const redisProgram = findServer('redis-8') ?? this.skip();
     const servers = (started ??= await startServers({ redisProgram, nodes: 3 }));
@@ -69,11 +73,10 @@ describe('three nodes on RocksDB that take turns, compared with the redis-server
     for (const testCase of [buildUnrestorableCase(), tinyCoordinateCase])
       expect(await servers.comparison.run(testCase)).to.deep.equal([]);
     await servers.startChecks();
-    let number = 0;
-    for (const testCase of generateCases(testSeed)) {
-      number++;
+    for (const [index, testCase] of cases.entries()) {
+      if (!chosen.has(testCase)) continue;
       const failures = await findFailures(servers.comparison, testCase);
-      const repeat = `npm run differential -- --nodes 3 --seed ${testSeed} --case ${number}`;
+      const repeat = `npm run differential -- --nodes 3 --seed ${testSeed} --case ${index + 1}`;
       if (failures.length > 0) throw new Error([repeat, ...failures].join('\n'));
     }
     for (const kind of ['keys', 'queries'] as const)
@@ -86,8 +89,9 @@ describe('three nodes on RocksDB that take turns, compared with the redis-server
     const redisProgram = findServer('redis-8') ?? this.skip();
     const servers = (started ??= await startServers({ redisProgram, nodes: 3 }));
     const sample = new CaseSample();
-    for (const testCase of generateCases(testSeed)) sample.add(testCase);
-    const failures = await servers.checkWaysOut(sample.list());
+    for (const testCase of chosen) sample.add(testCase);
+    const size = chooseSize<StateSize>({ small: 'small', full: 'full' });
+    const failures = await servers.checkWaysOut({ size, cases: sample.list() });
     if (failures.length > 0) throw new Error([`seed ${testSeed}`, ...failures].join('\n'));
   });
 });

@@ -1,14 +1,16 @@
 import { expect } from 'chai';
 import { commands } from '../../../src/resp/commands/command-table.js';
 import { generateCases, paths } from './cases.js';
+import { selectEssentialCases } from './essential-cases.js';
 import { findExclusion, pathCommands } from './templates.js';
 
 describe('the cases of the differential test', () => {
+  const required = [...commands.values()]
+    .filter((command) => findExclusion(command) === undefined)
+    .map(({ name }) => name.toUpperCase())
+    .filter((name) => !pathCommands.includes(name));
+
   it('send every command of the command table along every path, unless it is excluded for a reason', () => {
-    const required = [...commands.values()]
-      .filter((command) => findExclusion(command) === undefined)
-      .map(({ name }) => name.toUpperCase())
-      .filter((name) => !pathCommands.includes(name));
     const steps = [...generateCases(1)].flatMap((each) => each.steps);
     for (const path of paths) {
       const taken = steps.filter((step) => step.path === path);
@@ -18,6 +20,13 @@ describe('the cases of the differential test', () => {
       const missing = required.filter((name) => !sent.has(name));
       expect(missing, `commands without a template in templates.ts (${path})`).to.deep.equal([]);
     }
+  });
+
+  it('still send every command, and take every path, if only the essential ones run', () => {
+    const steps = [...selectEssentialCases([...generateCases(1)])].flatMap((each) => each.steps);
+    const sent = steps.flatMap(({ operations }) => operations.flat().map(([name]) => name));
+    expect(sent).to.include.members(required);
+    expect(steps.map(({ path }) => path)).to.include.members([...paths]);
   });
 
   it('depend only on the seed', () => {

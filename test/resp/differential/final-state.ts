@@ -32,16 +32,33 @@ const streamCasesMax = 10;
 const collectionKinds = ['list', 'set', 'zset', 'hash', 'expiring', 'stream'] as const;
 type CollectionKind = (typeof collectionKinds)[number];
 
-/** The sizes of the fixed collections, as their length and the bytes of each element. */
-const sizes: readonly (readonly [length: number, elementBytes: number])[] = [
+/** A small state exceeds every limit too, but omits most of the large values that the full one has. */
+export type StateSize = 'small' | 'full';
+
+export interface FinalState {
+  readonly size: StateSize;
+  /** The state includes what these cases leave behind. */
+  readonly cases: readonly Case[];
+}
+
+/** A length and the bytes of each element. If kinds follow, a small state has the size only for them. */
+type CollectionSize = readonly [
+  length: number,
+  elementBytes: number,
+  kinds?: readonly CollectionKind[],
+];
+
+/** The sizes of the fixed collections. */
+const sizes: readonly CollectionSize[] = [
   [thresholds.packedLengthMax, 4],
   [thresholds.packedLengthMax + 1, 4],
   [4, thresholds.packedBytesMax / 4 - 100],
   [4, thresholds.packedBytesMax / 4 + 1],
   [4, singleLineBytes / 4 + 1],
-  [partLength, 5],
-  [partLength + 1, 5],
-  [5, partBytes / 4],
+  [partLength, 5, []],
+  // The list `list:long` and the stream `backlog` are longer than a part too.
+  [partLength + 1, 5, ['set', 'zset', 'expiring']],
+  [5, partBytes / 4, ['hash', 'stream']],
 ];
 
 /** Returns the commands that add the elements with these indexes to a collection. */
@@ -126,25 +143,29 @@ function buildOddValues(prefix: string): string[] {
   ].map((line) => line.replace('%', prefix));
 }
 
-const nameCollection = (kind: string, [length, bytes]: readonly number[]): string =>
+const nameCollection = (kind: string, [length, bytes]: CollectionSize): string =>
   `${kind}:${length}x${bytes}`;
 
-function buildFirstHalf(): string[] {
+function buildFirstHalf(stateSize: StateSize): string[] {
+  const isFull = stateSize === 'full';
   const stringLengths = [thresholds.rewrittenStringBytesMax, thresholds.recordStringBytesMax];
   return [
     ...['15', '0'].flatMap((database) => [`SELECT ${database}`, ...buildOddValues('old:')]),
     ...collectionKinds.flatMap((kind) =>
-      sizes.flatMap((size, at) => [
-        ...addElements(kind, nameCollection(kind, size), range(size[0]), size[1]),
-        ...(at % 3 === 1 ? [] : [`PEXPIREAT ${nameCollection(kind, size)} ${farFutureMs + at}`]),
-      ]),
+      sizes.flatMap((size, at) => {
+        const [length, elementBytes, kinds = collectionKinds] = size;
+        if (!isFull && !kinds.includes(kind)) return [];
+        const key = nameCollection(kind, size);
+        const expiry = at % 3 === 1 ? [] : [`PEXPIREAT ${key} ${farFutureMs + at}`];
+        return [...addElements(kind, key, range(length), elementBytes), ...expiry];
+      }),
     ),
     ...collectionKinds.flatMap((kind) =>
       addElements(kind, `${kind}:grown`, range(thresholds.packedLengthMax), 4),
     ),
     ...addElements('list', 'list:long', range(atomicLength + 1), 6),
     ...stringLengths.flatMap((length) => [
-      `SET string:${length} s<${length}>`,
+      ...(isFull ? [`SET string:${length} s<${length}>`] : []),
       `SET string:${length + 1} s<${length + 1}> PXAT ${farFutureMs}`,
     ]),
     ...buildBusyStream('backlog', partLength + 20),
@@ -222,9 +243,9 @@ export class CaseSample {
 export async function writeHalf(
   connection: Connection,
   half: 'first' | 'second',
-  cases: readonly Case[],
+  { size, cases }: FinalState,
 ): Promise<void> {
-  const lines = half === 'first' ? buildFirstHalf() : buildSecondHalf();
+  const lines = half === 'first' ? buildFirstHalf(size) : buildSecondHalf();
   const commands = lines.map((line): Argv => line.split(' '));
   await sendChecked(connection, [...commands, ['SELECT', '0']]);
   for (const [at, testCase] of cases.entries())
@@ -253,7 +274,7 @@ async function keepCase(connection: Connection, testCase: Case, prefix: string):
 }
 
 /** Asserts that the state has several of everything, so that no change to it can weaken the test unnoticed. */
-export function expectVariety(contents: Contents): void {
+export function expectVariety(contents: Contents, size: StateSize): void {
   const [names, values] = [[...contents.keys()], [...contents.values()]];
   const groups = values.flatMap((value) => value.groups ?? []);
   const consumers = groups.flatMap((group) => group.consumers);
@@ -296,8 +317,9 @@ export function expectVariety(contents: Contents): void {
         ? [thresholds.rewrittenStringBytesMax, thresholds.recordStringBytesMax]
         : [thresholds.packedLengthMax, partLength];
     for (const limit of limits) {
-      expect(lengths, `the lengths of type ${type}`).to.include(limit);
-      expect(lengths, `the lengths of type ${type}`).to.include(limit + 1);
+      const what = `the lengths of type ${type}`;
+      if (size === 'full') expect(lengths, what).to.include.members([limit, limit + 1]);
+      else expect(Math.max(...lengths), what).to.be.above(limit);
     }
     counts[`expiring keys of type ${type}`] = count(
       (value) => value.type === type && value.expiresAtMs !== '-1',

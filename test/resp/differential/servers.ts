@@ -3,10 +3,10 @@ import { sumMetric } from '../../../scripts/bench/node-metrics.js';
 import { parsePort } from '../../../src/testing/ports.js';
 import { startCluster } from '../../processes/support/fixture.js';
 import { RealRedis } from '../support/real-redis.js';
-import type { Case } from './cases.js';
 import { Comparison } from './comparison.js';
 import { ConnectionRing } from './connection-ring.js';
 import { Connection } from './connection.js';
+import type { FinalState } from './final-state.js';
 import { checkWaysOut } from './ways-out.js';
 
 export interface ServerOptions {
@@ -27,8 +27,8 @@ export interface Servers {
   startChecks(): Promise<unknown>;
   /** Waits until every group has been checked, turns the checks off, and returns the sum of the differences that the nodes report. */
   countDifferences(): Promise<number>;
-  /** Takes a state with the leftovers of these cases through every way out, and describes the copies that differ. No case can follow. */
-  checkWaysOut(cases: readonly Case[]): Promise<readonly string[]>;
+  /** Takes a state through every way out, and describes the copies that differ. No case can follow. */
+  checkWaysOut(state: FinalState): Promise<readonly string[]>;
   stop(): Promise<void>;
 }
 
@@ -66,10 +66,10 @@ export async function startServers({ redisProgram, ...options }: ServerOptions):
       countDifferences,
       countTransactions,
       countLocalReads,
-      checkWaysOut: (cases) => {
+      checkWaysOut: (state) => {
         // Idle connections would reach their time limit meanwhile.
         for (const ring of [ours, theirs]) ring.close();
-        return checkWaysOut(fixture, redisProgram, cases);
+        return checkWaysOut(fixture, redisProgram, state);
       },
       stop,
     };

@@ -38,13 +38,19 @@ export interface Shape {
   readonly large?: { readonly index: number; readonly bytes: number };
   /** The number of further elements that were added and removed again. */
   readonly removed?: number;
+  /** One shape above each threshold has this mark, so that a short run can cross them all. */
+  readonly isRepresentative?: boolean;
 }
 
 const collections: readonly Kind[] = ['hash', 'list', 'set', 'zset', 'stream'];
 const scoreBoundBytesMax = encodeScoreBound({ score: 0, member: Buffer.alloc(4096) }).length;
 const variants: readonly Kind[] = ['expiring', 'lex', 'geo'];
-/** The start, the middle and the end of a collection. */
-const positions = [0, 0.5, 1];
+/** The start, the middle and the end of a collection, each with the kind that represents it. */
+const positions: readonly (readonly [position: number, main: Kind])[] = [
+  [0, 'list'],
+  [0.5, 'stream'],
+  [1, 'zset'],
+];
 
 /** These shapes are cheap, so they take the commands that are left when all others are used up. */
 export function drawSmallShape(kind: Kind, random: Random): Shape {
@@ -53,6 +59,15 @@ export function drawSmallShape(kind: Kind, random: Random): Shape {
 
 /** Builds a shape of one kind just above a threshold, or just below it. */
 type BuildShape = (kind: Kind, isAbove: boolean) => Shape;
+
+/** Builds a shape above a threshold. The shape of the kind `main` represents that threshold. */
+function buildAbove(kind: Kind, build: BuildShape, main: Kind): Shape {
+  return { ...build(kind, true), ...(kind === main && { isRepresentative: true }) };
+}
+
+function onBothSides(kinds: readonly Kind[], build: BuildShape, main: Kind): Shape[] {
+  return kinds.flatMap((kind) => [build(kind, false), buildAbove(kind, build, main)]);
+}
 
 export function drawShapes(random: Random): readonly Shape[] {
   /** Some thresholds include their own value and some do not, so the lower side has both. */
@@ -81,49 +96,50 @@ export function drawShapes(random: Random): readonly Shape[] {
     (threshold: number, position?: number): BuildShape =>
     (kind, isAbove) => {
       const length = pick([6, 7, 12, 20], random);
-      const index = Math.round((position ?? pick(positions, random)) * (length - 1));
+      const index = Math.round((position ?? pick(positions, random)[0]) * (length - 1));
       const bytes = threshold + pick(isAbove ? [1, 1000] : [-1, -20, -60, -300], random);
       return { kind, length, large: { index, bytes } };
     };
 
-  const onBothSides = (kinds: readonly Kind[], build: BuildShape): Shape[] =>
-    kinds.flatMap((kind) => [build(kind, false), build(kind, true)]);
   /** Large values are costly, so the seed picks only one kind for the lower side. */
-  const mostlyAbove = (kinds: readonly Kind[], build: BuildShape): Shape[] => [
+  const mostlyAbove = (kinds: readonly Kind[], build: BuildShape, main: Kind): Shape[] => [
     build(pick(kinds, random), false),
-    ...kinds.map((kind) => build(kind, true)),
+    ...kinds.map((kind) => buildAbove(kind, build, main)),
   ];
 
   return [
-    ...onBothSides([...collections, ...variants], byLength(values.packedLengthMax)),
-    ...onBothSides([...collections, 'expiring'], byTotalBytes(values.packedBytesMax, 8)),
-    ...mostlyAbove([...collections, 'geo'], byLength(pageLength)),
-    ...mostlyAbove(['zset', 'lex'], byLength(cachedSetSizeMin)),
-    ...onBothSides(['stream'], byLength(values.streamShortCountMax)),
-    ...mostlyAbove([...collections, 'expiring', 'hyperloglog'], byLength(lightJob.records)),
+    ...onBothSides([...collections, ...variants], byLength(values.packedLengthMax), 'hash'),
+    ...onBothSides([...collections, 'expiring'], byTotalBytes(values.packedBytesMax, 8), 'set'),
+    ...mostlyAbove([...collections, 'geo'], byLength(pageLength), 'list'),
+    ...mostlyAbove(['zset', 'lex'], byLength(cachedSetSizeMin), 'zset'),
+    ...onBothSides(['stream'], byLength(values.streamShortCountMax), 'stream'),
+    ...mostlyAbove([...collections, 'expiring', 'hyperloglog'], byLength(lightJob.records), 'set'),
     // The removals from this list fall on both sides of the threshold.
-    { kind: 'list', length: 1.2 * values.listRemovalsMax },
-    ...mostlyAbove(['hash', 'expiring', 'set', 'zset'], byRemovals(values.sparseRemovalsMin - 1)),
-    ...onBothSides(['stream'], byRemovals(values.streamSweptRecordsMax)),
-    ...onBothSides(['zset', 'lex'], byIdBytes(scoreBoundBytesMax)),
-    ...onBothSides(['expiring'], byIdBytes(summaryIdBytesMax)),
-    ...mostlyAbove(['zset', 'lex'], byIdBytes(landmarkIdBytesMax, cachedSetSizeMin + 20)),
-    ...[fullPageBytesMin, snapshotPageBytes].flatMap((bytes) =>
-      mostlyAbove(collections, byTotalBytes(bytes)),
+    { kind: 'list', length: 1.2 * values.listRemovalsMax, isRepresentative: true },
+    ...mostlyAbove(
+      ['hash', 'expiring', 'set', 'zset'],
+      byRemovals(values.sparseRemovalsMin - 1),
+      'set',
     ),
-    ...mostlyAbove(collections, byLargeElement(fullPageBytesMin)),
-    ...positions.flatMap((position) =>
-      mostlyAbove(collections, byLargeElement(snapshotPageBytes, position)),
+    ...onBothSides(['stream'], byRemovals(values.streamSweptRecordsMax), 'stream'),
+    ...onBothSides(['zset', 'lex'], byIdBytes(scoreBoundBytesMax), 'zset'),
+    ...onBothSides(['expiring'], byIdBytes(summaryIdBytesMax), 'expiring'),
+    ...mostlyAbove(['zset', 'lex'], byIdBytes(landmarkIdBytesMax, cachedSetSizeMin + 20), 'lex'),
+    ...mostlyAbove(collections, byTotalBytes(fullPageBytesMin), 'zset'),
+    ...mostlyAbove(collections, byTotalBytes(snapshotPageBytes), 'hash'),
+    ...mostlyAbove(collections, byLargeElement(fullPageBytesMin), 'list'),
+    ...positions.flatMap(([position, main]) =>
+      mostlyAbove(collections, byLargeElement(snapshotPageBytes, position), main),
     ),
-    ...mostlyAbove(['expiring', 'lex'], byLargeElement(snapshotPageBytes)),
+    ...mostlyAbove(['expiring', 'lex'], byLargeElement(snapshotPageBytes), 'expiring'),
     ...[
       chunkBytes,
       values.rewrittenStringBytesMax,
       lightJob.bytes,
       values.recordStringBytesMax,
-    ].flatMap((bytes) => onBothSides(['string'], byLength(bytes))),
+    ].flatMap((bytes) => onBothSides(['string'], byLength(bytes), 'string')),
     ...[lightJob.keys, defaultRoundLimits.lightKeysMax].flatMap((keys) =>
-      onBothSides(['manyKeys'], byLength(keys)),
+      onBothSides(['manyKeys'], byLength(keys), 'manyKeys'),
     ),
   ];
 }

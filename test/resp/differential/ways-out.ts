@@ -12,7 +12,6 @@ import type { Fixture } from '../../processes/support/fixture.js';
 import { argv, QuorateCommand } from '../../processes/support/quorate-command.js';
 import { RecoverySites, type Site } from '../../processes/support/recovery-sites.js';
 import { RealRedis } from '../support/real-redis.js';
-import type { Case } from './cases.js';
 import { Connection } from './connection.js';
 import {
   databases,
@@ -22,7 +21,7 @@ import {
   sendChecked,
   type Contents,
 } from './contents.js';
-import { expectVariety, writeHalf } from './final-state.js';
+import { expectVariety, writeHalf, type FinalState } from './final-state.js';
 
 /** A way out reports at most this many keys that differ. */
 const reportedKeysMax = 5;
@@ -35,11 +34,11 @@ const patience = ['--timeout', '45s'];
 export async function checkWaysOut(
   source: Fixture,
   redisProgram: string,
-  cases: readonly Case[],
+  state: FinalState,
 ): Promise<readonly string[]> {
   const waysOut = new WaysOut(source, redisProgram);
   try {
-    return await waysOut.check(cases);
+    return await waysOut.check(state);
   } finally {
     await waysOut.stop();
   }
@@ -70,9 +69,9 @@ class WaysOut {
     this.redisProgram = redisProgram;
   }
 
-  async check(cases: readonly Case[]): Promise<readonly string[]> {
+  async check(state: FinalState): Promise<readonly string[]> {
     const { sites, source } = this;
-    const { standby, point } = await this.writeStateWhileFollowed(cases);
+    const { standby, point } = await this.writeStateWhileFollowed(state);
     const backups = join(sites.directory, 'full backups');
     await run(source, argv`backup create ${backups}`);
 
@@ -113,16 +112,16 @@ class WaysOut {
 
   /** Writes the state while points are stored. Returns a point and a promoted standby that have all of it. */
   private async writeStateWhileFollowed(
-    cases: readonly Case[],
+    state: FinalState,
   ): Promise<{ readonly standby: Site; readonly point: number }> {
     const { sites, source } = this;
-    await withConnection(source, (connection) => writeHalf(connection, 'first', cases));
+    await withConnection(source, (connection) => writeHalf(connection, 'first', state));
     const backupRun = await sites.takePoints(source);
     const standby = await this.startEmptyNode('standby');
     const agent = follow(sites, standby, 1);
     await waitUntilApplied(standby, agent, 1);
 
-    await withConnection(source, (connection) => writeHalf(connection, 'second', cases));
+    await withConnection(source, (connection) => writeHalf(connection, 'second', state));
     const point = await sites.waitForFreshPoint(backupRun);
     await waitUntilApplied(standby, agent, point);
     await agent.stop();
@@ -135,7 +134,7 @@ class WaysOut {
     await send(source, 'DEL later');
 
     this.expected = await withConnection(source, readContents);
-    expectVariety(this.expected);
+    expectVariety(this.expected, state.size);
     return { standby, point };
   }
 
