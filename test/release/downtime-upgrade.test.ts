@@ -6,12 +6,21 @@ import { withCluster } from '../processes/support/fixture.js';
 import { expectWhole, fill } from '../processes/support/migrating.js';
 import { loadRelease, previousVersion, releaseCommits, type Version } from './released-versions.js';
 import { QuorateCommand } from '../processes/support/quorate-command.js';
+import { chooseSize } from '../support/cases.js';
+
+/**
+ * The small size has the oldest and the newest release that need this kind of upgrade. The data of those
+ * between them is opened by `directories.test.ts`.
+ */
+const versions = chooseSize<readonly Version[]>({
+  small: ['0.1.0', '0.4.0'],
+  full: (Object.keys(releaseCommits) as Version[]).filter((each) => each !== previousVersion),
+});
 
 describe('an upgrade in which all nodes stop', function () {
   this.timeout(240_000);
 
-  for (const version of Object.keys(releaseCommits) as Version[]) {
-    if (version === previousVersion) continue;
+  for (const version of versions) {
     it(`keeps all keys of three nodes of ${version}, and reaches the highest level`, async function () {
       const { server } = await loadRelease(this, version);
       await withCluster({ shards: 2, program: server }, async (fixture) => {
