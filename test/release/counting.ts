@@ -6,10 +6,11 @@ import { expect } from 'chai';
 import type { QuorateClient } from '../../src/client/index.js';
 import { startLoadForEach, type BackgroundLoad } from '../processes/support/background-load.js';
 import { bytes, text } from '../processes/support/fixture.js';
+import { chooseSize } from '../support/cases.js';
 
 const countersPerClient = 4;
 /** The rate of all counters together leaves CPU time for the nodes that are restarting. */
-const perSecond = 40;
+const perSecond = chooseSize({ small: 10, full: 40 });
 
 /** Starts the workload with the given clients, keyed by name. */
 export function startCounting(clients: Readonly<Record<string, QuorateClient>>): BackgroundLoad {

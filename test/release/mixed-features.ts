@@ -7,6 +7,7 @@ import { expect } from 'chai';
 import { QuorateClient } from '../../src/client/index.js';
 import type { LocalCluster } from '../../src/testing/local-cluster.js';
 import { bytes, text } from '../processes/support/fixture.js';
+import { chooseSize } from '../support/cases.js';
 import { RedisClient } from '../support/redis-client.js';
 
 /** These hash tags are in four shards. No other workload uses their slots, which a large commit holds for long. */
@@ -14,10 +15,12 @@ const tags = ['e', 'f', 'g', 'h'];
 const year2100Ms = Date.UTC(2100, 0, 1);
 /** Together, the sets of the four shards change more members than fit one log entry. */
 const largeSetMembers = 3000;
+/** Every second round is enough for an old and a new node to coordinate the large writes of a mixed cluster. */
+const roundsPerLargeWrite = chooseSize({ small: 2, full: 1 });
 
 export class MixedFeatures {
   private readonly cluster: LocalCluster;
-  /** The number of times that the keys have been changed, once for each node in each round. */
+  /** The number of times that the keys have been changed, once for each node that a round has used. */
   private visits = 0;
   private rounds = 0;
 
@@ -26,7 +29,11 @@ export class MixedFeatures {
   }
 
   async runRound(): Promise<void> {
-    for (const node of this.cluster.ids) {
+    const { ids } = this.cluster;
+    const round = this.rounds++;
+    const mainNode = (round % ids.length) + 1;
+    // The upgrade test runs three rounds in a row with one new node, so those use every node at both sizes.
+    for (const node of chooseSize({ small: [mainNode], full: ids })) {
       const visit = ++this.visits;
       await Promise.all(
         tags.map((tag) =>
@@ -40,10 +47,11 @@ export class MixedFeatures {
       await this.expectListings(node);
     }
     await this.expectPubSub();
-    const node = (this.rounds++ % this.cluster.ids.length) + 1;
-    await this.withConnections([node], async ([redis]) => {
-      await expectLargeCommit(redis, this.rounds);
-      await expectLargeValue(redis, this.rounds);
+    if (round % roundsPerLargeWrite !== 0) return;
+    const count = round / roundsPerLargeWrite + 1;
+    await this.withConnections([mainNode], async ([redis]) => {
+      await expectLargeCommit(redis, count);
+      await expectLargeValue(redis, count);
     });
   }
 

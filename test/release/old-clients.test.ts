@@ -45,12 +45,17 @@ describe("the client libraries of all releases, with today's servers", function 
         Object.fromEntries(coordinatingVersions.map((version) => [version, clients[version]])),
       );
       const expectProgress = (): Promise<unknown> =>
-        Promise.all([counting.waitForSteps(3, 120_000), transactions.waitForProgress()]);
+        Promise.all([
+          counting.withoutPauses(() => counting.waitForSteps(3, 120_000)),
+          transactions.waitForProgress(),
+        ]);
       const restartNodes = async (): Promise<void> => {
         for (const node of cluster.ids) {
           await expectProgress();
           await transactions.avoid(node, async () => {
-            await (node === 2 ? cluster.kill(node) : cluster.terminate(node));
+            const stop = (): Promise<void> =>
+              node === 2 ? cluster.kill(node) : cluster.terminate(node);
+            await transactions.withoutPauses(() => counting.withoutPauses(stop));
             cluster.startNode(node);
             await cluster.waitUntilReady(60_000);
           });

@@ -7,6 +7,7 @@ import { slotOf, type QuorateClient } from '../../src/client/index.js';
 import type { LocalCluster } from '../../src/testing/local-cluster.js';
 import { BackgroundLoad } from '../processes/support/background-load.js';
 import { bytes } from '../processes/support/fixture.js';
+import { chooseSize } from '../support/cases.js';
 import { RedisClient } from '../support/redis-client.js';
 
 /** Increments the keys in one transaction, and returns their new values. */
@@ -21,7 +22,7 @@ interface Writer {
 
 const shardCount = 4;
 /** The rate of each writer leaves CPU time for the nodes that are restarting. */
-const perSecond = 5;
+const perSecond = chooseSize({ small: 1, full: 5 });
 
 /** Returns a hash tag in each quarter of the slots, and thus in each shard of a new cluster. */
 function findTagPerShard(prefix: string): readonly string[] {
@@ -60,7 +61,18 @@ export class TransactionCounters {
 
   /** Waits until every writer has committed each form of its transaction again. Throws after a failure. */
   async waitForProgress(): Promise<void> {
-    await Promise.all([...this.loads.values()].map((load) => load.waitForSteps(8, 120_000)));
+    const waitForForms = (load: BackgroundLoad): Promise<void> =>
+      load.withoutPauses(() => load.waitForSteps(8, 120_000));
+    await Promise.all([...this.loads.values()].map(waitForForms));
+  }
+
+  /** Runs `work` while every writer has a transaction in flight nearly all the time. */
+  withoutPauses(work: () => Promise<void>): Promise<void> {
+    const runAll = [...this.loads.values()].reduce(
+      (inner, load) => () => load.withoutPauses(inner),
+      work,
+    );
+    return runAll();
   }
 
   async stop(): Promise<void> {
@@ -68,10 +80,9 @@ export class TransactionCounters {
   }
 
   private async stopWriter(writer: Writer): Promise<void> {
-    await this.loads
-      .get(writer)
-      ?.stop()
-      .finally(() => this.connections.get(writer)?.close());
+    const load = this.loads.get(writer);
+    this.loads.delete(writer);
+    await load?.stop().finally(() => this.connections.get(writer)?.close());
   }
 
   private connect(writer: Writer): void {

@@ -35,6 +35,7 @@ describe(`a rolling upgrade from ${previousVersion}`, function () {
     let counting: BackgroundLoad;
     let transactions: TransactionCounters;
     let features: MixedFeatures;
+    let quorate: QuorateCommand;
     /** A resume token for changes that the release has put into its watch history. */
     let historyToken: string;
     const upgradedNodes = new Set<number>();
@@ -57,6 +58,7 @@ describe(`a rolling upgrade from ${previousVersion}`, function () {
       counting = startCounting(clients);
       transactions = new TransactionCounters(cluster, clients);
       features = new MixedFeatures(cluster);
+      quorate = new QuorateCommand(cluster.endpoints);
       historyToken = await writeHistory(cluster);
       await expectService();
     });
@@ -88,7 +90,7 @@ describe(`a rolling upgrade from ${previousVersion}`, function () {
     ): Promise<void> {
       if (upgradedNodes.has(node) === (program === today)) return;
       await transactions.avoid(node, async () => {
-        await cluster[stop](node);
+        await transactions.withoutPauses(() => counting.withoutPauses(() => cluster[stop](node)));
         cluster.program = program;
         cluster.startNode(node, { dashboard: 'full' });
         await cluster.waitUntilReady(60_000);
@@ -105,7 +107,7 @@ describe(`a rolling upgrade from ${previousVersion}`, function () {
     /** Runs a step while an old client holds a lock and a watch, and then compares the replicas. */
     async function runStep(step: () => Promise<void>): Promise<void> {
       await whileCoordinating(released.library, cluster, 'upgrade', step);
-      await new QuorateCommand(cluster.endpoints).expect('cluster check --timeout 45s', 0, /ok/);
+      await quorate.expect('cluster check --timeout 45s', 0, /ok/);
     }
 
     it('serves the dashboard and the lock RPCs from the first upgraded node', () =>
@@ -140,7 +142,6 @@ describe(`a rolling upgrade from ${previousVersion}`, function () {
 
     it('raises the cluster level once every node is upgraded, migrates slots at that level, and fails no request', () =>
       runStep(async () => {
-        const quorate = new QuorateCommand(cluster.endpoints);
         await switchNode(1, today);
         await quorate.expect('cluster upgrade --dry-run', 3, /node 2/);
         await switchAll(today);
