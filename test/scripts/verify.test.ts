@@ -324,7 +324,10 @@ describe('the release suite', function () {
   it('has all cases and fails a skipped test, whatever variables it inherits', async () => {
     addTestFile('slots/all', `if (process.env.TEST_CASES !== '1') throw new Error('too few');`);
     addTestFile('slots/skips');
-    writeFile('dist/test/slots/skips.test.js', `it.skip('needs a program', () => {});`);
+    writeFile(
+      'dist/test/slots/skips.test.js',
+      `it('needs a program', function () { this.skip(); });`,
+    );
     expect(await verify('release --only slots', 1, { TEST_CASES: '0.1' })).to.match(
       /skips\n1 passed, 1 failed\n$/,
     );

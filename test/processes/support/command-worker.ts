@@ -1,7 +1,12 @@
 /** A child process of `reused-command.ts`, which runs one `quorate` command for each message. */
 import { runCommand } from '../../../src/cli/run-command.js';
 import { installConsoleEscaping } from '../../../src/cli/terminal.js';
-import type { Ended } from './quorate-command.js';
+
+export interface Ended {
+  readonly code: number | null;
+  readonly out: string;
+  readonly err: string;
+}
 
 export interface CommandRequest {
   readonly args: readonly string[];

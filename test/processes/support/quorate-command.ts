@@ -7,17 +7,14 @@ import { spawn, type ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
 import { join } from 'node:path';
 import type { Writable } from 'node:stream';
+import type { Ended } from './command-worker.js';
 import { fitsWorker, runInWorker } from './reused-command.js';
 
 const extension = import.meta.filename.endsWith('.ts') ? 'ts' : 'js';
 /** The path of the CLI's entry point. */
 export const quorate = join(import.meta.dirname, `../../../src/cli/quorate.${extension}`);
 
-export interface Ended {
-  readonly code: number | null;
-  readonly out: string;
-  readonly err: string;
-}
+export type { Ended };
 
 /**
  * A string is split at spaces. A command that contains a path needs an argument array, which `argv`

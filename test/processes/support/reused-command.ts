@@ -3,9 +3,8 @@ import { fork, type ChildProcess } from 'node:child_process';
 import { join } from 'node:path';
 import { isDeepStrictEqual } from 'node:util';
 import { isFullSize } from '../../support/cases.js';
-import type { CommandRequest } from './command-worker.js';
+import type { CommandRequest, Ended } from './command-worker.js';
 import { splitVariables } from './node-hosts.js';
-import type { Ended } from './quorate-command.js';
 
 /** These commands read no standard input, handle no signals, start no processes and keep no state. */
 const reusablePattern =
