@@ -62,7 +62,8 @@ interface RunningImport {
 
 describe('quorate redis import --follow', function () {
   this.timeout(180_000);
-  const [getTarget, startServer] = [useTarget({ nodes: 3, shards: 4 }), useServers()];
+  let getTarget = useTarget({ nodes: chooseSize({ small: 1, full: 3 }), shards: 4 });
+  const startServer = useServers();
   let stopImport = (): unknown => undefined;
   afterEach(() => void stopImport());
 
@@ -275,22 +276,6 @@ describe('quorate redis import --follow', function () {
     await again.expectEnd(1, /has moved slots or failed over/);
   });
 
-  it('follows all primaries of a Redis Cluster, while a node of Quorate is killed', async function () {
-    const { cluster } = getTarget();
-    const { low, push } = await startRedisCluster(this);
-    const running = await startImport(low.url);
-    const writer = setInterval(() => void push(1), writeIntervalMs);
-    try {
-      await running.waitFor(/, [1-9]\d* updates/);
-      await cluster.kill(2);
-    } finally {
-      clearInterval(writer);
-    }
-    await push(1);
-    await finishAndVerify(running, low.url);
-    cluster.startNode(2);
-  });
-
   it(`keeps pending entries when it lags behind a trim of ${describeServer('redis-8')}`, async function () {
     const { run, url } = await startServer(this, 'redis-8');
     await run(...listLargeValues(200), 'XGROUP CREATE X g 0');
@@ -338,5 +323,29 @@ describe('quorate redis import --follow', function () {
       1,
       /--follow needs PSYNC.*--psync-command.*--notifications/,
     );
+  });
+
+  // Mocha runs this suite after the tests above.
+  describe('on three nodes', () => {
+    const getReplicatedTarget = useTarget({ nodes: 3, shards: 4 });
+    before(() => {
+      getTarget = getReplicatedTarget;
+    });
+
+    it('follows all primaries of a Redis Cluster, while a node of Quorate is killed', async function () {
+      const { cluster } = getTarget();
+      const { low, push } = await startRedisCluster(this);
+      const running = await startImport(low.url);
+      const writer = setInterval(() => void push(1), writeIntervalMs);
+      try {
+        await running.waitFor(/, [1-9]\d* updates/);
+        await cluster.kill(2);
+      } finally {
+        clearInterval(writer);
+      }
+      await push(1);
+      await finishAndVerify(running, low.url);
+      cluster.startNode(2);
+    });
   });
 });

@@ -37,7 +37,10 @@ const longValues: readonly string[] = chooseSize({
 
 describe('RDB files', function () {
   this.timeout(180_000);
-  const [getTarget, startServer] = [useTarget({ nodes: 3, shards: 4 }), useServers()];
+  const [getTarget, startServer] = [
+    useTarget({ nodes: chooseSize({ small: 1, full: 3 }), shards: 4 }),
+    useServers(),
+  ];
 
   // At the small size, the encodings of Redis 6 arrive only as payloads, in the next test.
   for (const server of chooseServers('redis-7', 'redis-8', 'valkey-9'))
@@ -163,16 +166,6 @@ describe('RDB files', function () {
     }
   });
 
-  it('are imported through the next endpoint if the first is down', async () => {
-    const { quorate, cluster } = getTarget();
-    const ports = [...(await freePorts(1)), parsePort(cluster.node(2).redisAddress ?? '')];
-    // The command derives each Redis port from a client port.
-    const [down, up] = ports.map((port) => `127.0.0.1:${port + 21}`);
-    const line = argv`redis import ${locateSample('redis-7')} --match hash:* -e`;
-    await quorate.expect([...line, `${down},${up}`], 0, /^2 keys copied/);
-    await quorate.expect([...line, `${down}`], 1, /ECONNREFUSED.*name a node with --endpoints/);
-  });
-
   it('overwrite and delete only when told to, and only the selected keys', async () => {
     const { quorate, to, redis } = getTarget();
     const line = argv`redis import ${locateSample('redis-7')} ${to}`;
@@ -233,29 +226,43 @@ describe('RDB files', function () {
     ]);
   });
 
-  it('are imported completely although a node is killed', async function () {
-    const { quorate, to, redis, cluster } = getTarget();
-    const { run, file } = await startServer(this);
-    // Each hash tag gets its own transaction, so both sizes take about 125 round trips in turn.
-    const { count, tags, concurrency } = chooseSize({
-      small: { count: 2000, tags: 500, concurrency: 4 },
-      full: { count: 20_000, tags: 2000, concurrency: 16 },
+  describe('on three nodes', () => {
+    const getReplicatedTarget = useTarget({ nodes: 3, shards: 4 });
+
+    it('are imported through the next endpoint if the first is down', async () => {
+      const { quorate, cluster } = getReplicatedTarget();
+      const ports = [...(await freePorts(1)), parsePort(cluster.node(2).redisAddress ?? '')];
+      // The command derives each Redis port from a client port.
+      const [down, up] = ports.map((port) => `127.0.0.1:${port + 21}`);
+      const line = argv`redis import ${locateSample('redis-7')} --match hash:* -e`;
+      await quorate.expect([...line, `${down},${up}`], 0, /^2 keys copied/);
+      await quorate.expect([...line, `${down}`], 1, /ECONNREFUSED.*name a node with --endpoints/);
     });
-    await run(
-      repeatCall(count / 2, `'set','{'..(i%${tags})..'}s'..i,i`),
-      repeatCall(count / 2, `'sadd','{'..(i%${tags})..'}m'..i,i`),
-      'SAVE',
-    );
-    const running = quorate.expect(
-      argv`redis import ${file} ${to} --concurrency ${concurrency}`,
-      0,
-      new RegExp(`^${count / 1000},000 keys`),
-    );
-    const hasKeys = async (): Promise<boolean> => Number(await redis.ask('DBSIZE')) > 0;
-    await Promise.all([
-      running,
-      cluster.waitFor('the first keys', 60_000, hasKeys).then(() => cluster.kill(2)),
-    ]);
-    expect(await redis.ask('DBSIZE')).to.equal(count);
+
+    it('are imported completely although a node is killed', async function () {
+      const { quorate, to, redis, cluster } = getReplicatedTarget();
+      const { run, file } = await startServer(this);
+      // Each hash tag gets its own transaction, so both sizes take about 125 round trips in turn.
+      const { count, tags, concurrency } = chooseSize({
+        small: { count: 2000, tags: 500, concurrency: 4 },
+        full: { count: 20_000, tags: 2000, concurrency: 16 },
+      });
+      await run(
+        repeatCall(count / 2, `'set','{'..(i%${tags})..'}s'..i,i`),
+        repeatCall(count / 2, `'sadd','{'..(i%${tags})..'}m'..i,i`),
+        'SAVE',
+      );
+      const running = quorate.expect(
+        argv`redis import ${file} ${to} --concurrency ${concurrency}`,
+        0,
+        new RegExp(`^${count / 1000},000 keys`),
+      );
+      const hasKeys = async (): Promise<boolean> => Number(await redis.ask('DBSIZE')) > 0;
+      await Promise.all([
+        running,
+        cluster.waitFor('the first keys', 60_000, hasKeys).then(() => cluster.kill(2)),
+      ]);
+      expect(await redis.ask('DBSIZE')).to.equal(count);
+    });
   });
 });
