@@ -12,6 +12,7 @@ import { pathToFileURL } from 'node:url';
 import protobuf from 'protobufjs';
 import { LocalCluster } from '../../src/testing/local-cluster.js';
 import { patientTimers } from '../processes/support/fixture.js';
+import { chooseSize } from '../support/cases.js';
 import { withRedis } from './recorded-redis.js';
 import type { Ran } from './run-commands.js';
 import { serverOptions, shownCommands } from './surface-samples.js';
@@ -88,7 +89,15 @@ async function run(
   cwd?: string,
 ): Promise<readonly Ran[]> {
   const runner = join(import.meta.dirname, 'run-commands.js');
-  const env = { ...process.env, QUORATE_ENDPOINTS: endpoints, NO_COLOR: '1', COLUMNS: '80' };
+  // Each command would load the bundle again, whereas the separate modules are loaded only once.
+  const loading = chooseSize({ small: { QUORATE_UNBUNDLED: '1' }, full: {} });
+  const env = {
+    ...process.env,
+    ...loading,
+    QUORATE_ENDPOINTS: endpoints,
+    NO_COLOR: '1',
+    COLUMNS: '80',
+  };
   const child = spawn(process.execPath, [runner, program], {
     env,
     cwd,
