@@ -2,6 +2,7 @@ import { expect } from 'chai';
 import { execFile } from 'node:child_process';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
+import { chooseSize } from '../../support/cases.js';
 
 const run = promisify(execFile);
 
@@ -12,12 +13,15 @@ const command = join(
 );
 
 /** The number of seeds is fixed, so that every machine runs the same simulations. */
-const seeds = 36;
+const seeds = chooseSize({ small: 20, full: 36 });
+const repeatedSeeds = chooseSize({ small: 2, full: 4 });
+/** Each worker process spends seconds on optimising the same code. */
+const workers = chooseSize({ small: 1, full: 2 });
 
 describe('the simulation of whole nodes', () => {
   it(`keeps every guarantee through faults in shards, metadata and migrations, and recovers: ${seeds} seeds`, async function () {
     this.timeout(600_000);
-    const flags = ['--kind', 'node', '--seeds', String(seeds), '--workers', '2'];
+    const flags = ['--kind', 'node', '--seeds', String(seeds), '--workers', String(workers)];
     const { stdout } = await run(process.execPath, [...process.execArgv, command, ...flags]);
     expect(stdout).to.match(new RegExp(`: ${seeds} passed, 0 failed`));
     const counted = (what: string): number =>
@@ -40,13 +44,22 @@ describe('the simulation of whole nodes', () => {
     for (const what of [...happened, ...later]) expect(counted(what), what).to.be.greaterThan(0);
   });
 
-  it('is deterministic: 4 seeds produce the same trace in another process', async function () {
+  it(`is deterministic: ${repeatedSeeds} seeds produce the same trace in another process`, async function () {
     this.timeout(600_000);
     // Seed 40 once depended on the real clock, through the time budget of a transaction with COPY.
-    const flags = ['--kind', 'node', '--seed-from', '40', '--seeds', '4', '--twice', '--hashes'];
+    const flags = [
+      '--kind',
+      'node',
+      '--seed-from',
+      '40',
+      '--seeds',
+      String(repeatedSeeds),
+      '--twice',
+      '--hashes',
+    ];
     const { stdout } = await run(process.execPath, [...process.execArgv, command, ...flags]);
-    expect(stdout).to.match(/: 4 passed, 0 failed/);
+    expect(stdout).to.match(new RegExp(`: ${repeatedSeeds} passed, 0 failed`));
     const hashes = stdout.split('\n').flatMap((line) => /^seed \d+ (\w+)$/.exec(line)?.[1] ?? []);
-    expect(new Set(hashes).size).to.equal(4);
+    expect(new Set(hashes).size).to.equal(repeatedSeeds);
   });
 });

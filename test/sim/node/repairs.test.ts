@@ -6,9 +6,9 @@ import { planOfBackups } from './backups.js';
 import { runPlan, type NodeRunOptions } from './node-sim.js';
 import { Repairs } from './repairs.js';
 import { checkIntactReplicas, damageOneReplica } from './verification.js';
-import { cases } from '../../support/cases.js';
+import { cases, chooseSize } from '../../support/cases.js';
 
-const seeds = cases(2);
+const seeds = cases(chooseSize({ small: 1, full: 2 }));
 
 describe('quarantines and rebuilds during faults and migrations', () => {
   for (const kind of [nodeKind, watchKind, txnKind])
