@@ -13,7 +13,7 @@ import { DirectoryStore, type BackupStore } from '../../src/backup/stores/store.
 import { verifyBackup } from '../../src/backup/verify.js';
 import { writeBackup } from '../../src/backup/write-backup.js';
 import { SimRandom } from '../sim/random.js';
-import { cases } from '../support/cases.js';
+import { cases, chooseSize } from '../support/cases.js';
 import { BucketServer } from './support/bucket-server.js';
 import { createFakeCut, createStringRecord } from './support/fake-cut.js';
 import { InjectedStoreFailure, MemoryStore } from './support/memory-store.js';
@@ -98,7 +98,7 @@ describe('D544: the backup stores', function () {
           }
         },
       ),
-      { numRuns: cases(50) },
+      { numRuns: cases(chooseSize({ small: 20, full: 50 })) },
     ));
 
   it('hold only restorable backups, and lose no latest one, if failed calls may take effect', async () => {

@@ -9,6 +9,7 @@ import {
 import { diffTopologyRecords, decodeTopology } from '../../src/meta/topology/storage-format.js';
 import { emptyTopology, type Topology } from '../../src/meta/topology/topology.js';
 import { cases, hasAllCases } from '../support/cases.js';
+import { testSeed } from '../support/property-seed.js';
 import { after, firstNode, initOf } from './clusters.js';
 import { command, first, migrating, pinning } from './random-commands.js';
 import { deeplyFrozen, TopologyCheck } from './topology-check.js';
@@ -56,7 +57,8 @@ function playMany(histories: fc.Arbitrary<MetaCommand[]>): Map<string, number> |
   const played = fc.property(first, histories, (init, commands) => {
     play([init, ...commands], happened);
   });
-  fc.assert(played, { numRuns: cases(50) });
+  // With the default seed, the fixed histories begin with the same ones.
+  if (!hasAllCases || testSeed !== 1) fc.assert(played, { numRuns: cases(50) });
   if (!hasAllCases) return undefined;
   happened.clear();
   fc.assert(played, { numRuns: 100, seed: 1 });

@@ -9,7 +9,7 @@ import { KeyRejected } from '../../src/rdb/format.js';
 import { encodeListpack } from '../../src/rdb/packed-lists.js';
 import { openPayload } from '../../src/rdb/payload.js';
 import { encodeInteger, encodeString, encodeTime } from '../../src/rdb/scalar-writer.js';
-import { cases } from '../support/cases.js';
+import { cases, chooseSize } from '../support/cases.js';
 import {
   appendChecksum,
   decodeFile,
@@ -167,7 +167,10 @@ describe('the reader of RDB files', () => {
 
   it('survives random damage within 48 MiB of heap and 256 MiB of memory', async () => {
     const program = join(import.meta.dirname, 'fuzzer.js');
-    const [seed, count] = [process.env['PROPERTY_SEED'] ?? '1', cases(10_000)];
+    const [seed, count] = [
+      process.env['PROPERTY_SEED'] ?? '1',
+      cases(chooseSize({ small: 3000, full: 10_000 })),
+    ];
     const args = ['--max-old-space-size=48', program, seed, String(count)];
     const { stdout } = await promisify(execFile)(process.execPath, args);
     const { rejected, peakMiB } = JSON.parse(stdout) as { rejected: number; peakMiB: number };

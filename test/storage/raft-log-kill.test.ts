@@ -9,9 +9,9 @@ import { expect } from 'chai';
 import { RaftLog } from '../../storage/index.js';
 import { createGroup, group, texts } from './raft-log/fixture.js';
 import { writtenEntry } from './raft-log/written-entry.js';
-import { cases, hasAllCases } from '../support/cases.js';
+import { cases, chooseSize, hasAllCases } from '../support/cases.js';
 
-const rounds = cases(20);
+const rounds = cases(chooseSize({ small: 8, full: 20 }), 2);
 const heldSegmentsMax = 3;
 // The same extension as this file: TypeScript in development, JavaScript in dist.
 const program = join(

@@ -6,7 +6,7 @@ import { pointPath } from '../../../src/backup/points/point-file.js';
 import { runScheduleLoops } from '../../../src/backup/schedule-loops.js';
 import { UsageError } from '../../../src/runtime/command-errors.js';
 import { SimRandom } from '../../sim/random.js';
-import { cases, itWithAllCases } from '../../support/cases.js';
+import { cases, chooseSize, itWithAllCases } from '../../support/cases.js';
 import { backupIntervalMs, RecordingSite, type Runner } from './recording-site.js';
 
 describe('a backup schedule with restore points', function () {
@@ -184,12 +184,13 @@ describe('a backup schedule with restore points', function () {
     expect(survivedWrites).to.be.above(30);
   });
 
-  it(`keeps every point right and the location bounded over ${cases(400)} rounds of two processes with faults`, async () => {
+  const rounds = cases(chooseSize({ small: 200, full: 400 }), 40);
+  it(`keeps every point right and the location bounded over ${rounds} rounds of two processes with faults`, async () => {
     const random = new SimRandom(7);
     const { access: cluster, store } = site;
     const runners = [site.createRunner(), site.createRunner()];
     const drawKey = (): string => `{${random.integer(1, 4)}}${random.integer(1, 3)}`;
-    for (let round = 0; round < cases(400); round++) {
+    for (let round = 0; round < rounds; round++) {
       store.failureShare = 0.002;
       for (let n = 0; n < 3; n++) cluster.write(drawKey(), random.pick([`${round}`, undefined]));
       if (random.chance(0.1)) cluster.migrate(drawKey());
@@ -207,7 +208,7 @@ describe('a backup schedule with restore points', function () {
     }
     await takeNextBackup(site.createRunner());
     expect(site.lastReport).to.include({ failure: '' });
-    expect(site.lastReport?.pointNumber).to.be.above(cases(380));
+    expect(site.lastReport?.pointNumber).to.be.above(0.95 * rounds);
     expect(cluster.views.size + site.clock.timersSet).to.equal(0);
   });
 

@@ -5,7 +5,7 @@ import { GiB, ModelCluster } from '../../../scripts/bench/autopilot/model-cluste
 import { listLargeSlotProblems } from '../../../src/cluster/autopilot/size-rules.js';
 import { slotCount } from '../../../src/slots/slot.js';
 import { TopologyCheck } from '../../meta/topology-check.js';
-import { cases, itWithAllCases } from '../../support/cases.js';
+import { cases, chooseSize, itWithAllCases } from '../../support/cases.js';
 import { listWarnings } from './models.js';
 
 const hosts = fc.record({
@@ -77,7 +77,7 @@ describe('the autopilot as a whole', function () {
           expect(cluster.countGroupsAtRisk()).to.equal(0);
       },
     );
-    fc.assert(property, { numRuns: cases(50, 1) });
+    fc.assert(property, { numRuns: cases(chooseSize({ small: 15, full: 50 }), 1) });
   });
 
   itWithAllCases('grows, shrinks and outlives a zone without a command', () => {

@@ -1,6 +1,7 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { cases, hasAllCases } from '../../support/cases.js';
+import { cases, chooseSize, hasAllCases } from '../../support/cases.js';
+import { testSeed } from '../../support/property-seed.js';
 import {
   DecisionWorld,
   delayMax,
@@ -178,11 +179,13 @@ describe("the metadata leader's decisions in a simulated cluster", function () {
       play(world, all, lost);
       world.expectWhole();
     });
-    fc.assert(played, { numRuns: examples.length + cases(40, 1), examples });
+    // With the default seed, the deterministic run below has the same histories.
+    const randomRuns = hasAllCases && testSeed === 1 ? 0 : cases(40, 1);
+    fc.assert(played, { numRuns: examples.length + randomRuns, examples });
     if (!hasAllCases) return;
     // Resets the counts, which must come from a deterministic run.
     happened.clear();
-    fc.assert(played, { numRuns: 40, seed: 1 });
+    fc.assert(played, { numRuns: chooseSize({ small: 25, full: 40 }), seed: 1 });
     // Checks that each case occurred, because otherwise its rule was not tested.
     for (const what of [
       'setNodeState',

@@ -4,7 +4,7 @@ import { KvError } from '../../../src/runtime/errors.js';
 import { commands } from '../../../src/resp/commands/command-table.js';
 import { Call } from '../../../src/shard/base/call.js';
 import { ServedShard } from '../../shard/support/served-shard.js';
-import { cases } from '../../support/cases.js';
+import { cases, chooseSize } from '../../support/cases.js';
 import { buildTestJob } from '../support/test-job.js';
 
 const keys = ['{1}k', '{1}l', '{1}m'];
@@ -96,7 +96,8 @@ describe('a Redis data command with random arguments', () => {
       ({ kind, name }) => kind === 'slot' && !/^(eval|script|fcall)/.test(name),
     );
     const outcomes = { done: 0, refused: 0 };
-    for (let round = 0; round < cases(15_000, 450); round++) {
+    const rounds = cases(chooseSize({ small: 6000, full: 15_000 }), 450);
+    for (let round = 0; round < rounds; round++) {
       const { name = '', arity = 1 } = slotCommands[random.nextInt(slotCommands.length)] ?? {};
       const length = Math.abs(arity) - 1 + (arity < 0 ? random.nextInt(6) : 0);
       const word = (from: readonly string[]): Buffer =>
@@ -122,7 +123,7 @@ describe('a Redis data command with random arguments', () => {
       }
       if (round % 500 === 0) served.clock.jump(10_000);
     }
-    expect(outcomes.done).to.be.above(cases(5000, 150));
+    expect(outcomes.done).to.be.above(rounds / 3);
     expect(served.fatal).to.deep.equal([]);
   });
 });

@@ -10,7 +10,7 @@ import { KeyspaceNotifier } from '../../../src/resp/pubsub/keyspace-notifier.js'
 import { parseNotificationFlags } from '../../../src/resp/pubsub/notification-flags.js';
 import { isKeyChange } from '../../../src/shard/history/shard-event.js';
 import { text } from '../../shard/support/command-texts.js';
-import { cases, hasAllCases } from '../../support/cases.js';
+import { cases, chooseSize, hasAllCases } from '../../support/cases.js';
 import type { RedisValue } from '../../support/redis-client.js';
 import type { TestContext } from '../support/command-context.js';
 import { forwardTo, loseReply } from '../support/forwarding-redis.js';
@@ -253,7 +253,10 @@ describe('the paths of Redis commands', function () {
         }
     });
     const examples: [Scenario][] = [[overwriteOfExpiredKey], [readOfExpiredList]];
-    await fc.assert(property, { numRuns: examples.length + cases(50, 1), examples });
+    await fc.assert(property, {
+      numRuns: examples.length + cases(chooseSize({ small: 20, full: 50 }), 1),
+      examples,
+    });
     if (hasAllCases)
       expect([...taken]).to.have.members(
         'job oneByOne split pointRead logWrite snapshotRead onePhase forwardedOnePhase'.split(' '),

@@ -17,7 +17,7 @@ import { errorOf } from '../../client/support/fake-cluster.js';
 import { bytes, put, remove, write } from '../../shard/support/command-texts.js';
 import { carryOf, pinAt, sayOfPin, unpinAt } from '../../shard/support/pinning.js';
 import { SimRandom } from '../../sim/random.js';
-import { cases, itWithAllCases } from '../../support/cases.js';
+import { cases, chooseSize, itWithAllCases } from '../../support/cases.js';
 import { Reader, TwoNodes } from './two-nodes.js';
 
 const slotOfTag = (tag: string): Slot => slotOf(bytes(tag));
@@ -171,7 +171,8 @@ async function retryOpenings(): Promise<void> {
 describe('a range over two nodes', () => {
   it('D155: equals a sorted model while slots move and pins change, with and without bitmaps', async function () {
     this.timeout(120_000);
-    for (let seed = 1; seed <= cases(20, 1); seed++) {
+    const seeds = cases(chooseSize({ small: 6, full: 20 }), 1);
+    for (let seed = 1; seed <= seeds; seed++) {
       nodes = new TwoNodes();
       const cluster = new RandomCluster(seed);
       for (let step = 0; step < 100; step++)

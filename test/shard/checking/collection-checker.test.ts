@@ -4,7 +4,7 @@ import { idleMsMax } from '../../../src/shard/checking/check-runs.js';
 import { slotCount, slotOf } from '../../../src/slots/slot.js';
 import { countSlots } from '../../../src/slots/slot-spans.js';
 import { drawCommands } from '../../resp/support/random-commands.js';
-import { cases, itWithAllCases } from '../../support/cases.js';
+import { cases, chooseSize, itWithAllCases } from '../../support/cases.js';
 import { bytes, text } from '../support/command-texts.js';
 import { lock, persist } from '../support/planted-locks.js';
 import { encodeMigrationStep } from '../../../src/shard/apply/codecs/command-codec.js';
@@ -104,9 +104,11 @@ describe('the check of collections', function () {
     });
 
   it('finds nothing after random commands, none of which fails as damaged', async () => {
-    const drawn = drawCommands({ seed: 1, count: cases(1500), ...randomCommands }).map((each) =>
-      each.join(' '),
-    );
+    const drawn = drawCommands({
+      seed: 1,
+      count: cases(chooseSize({ small: 500, full: 1500 })),
+      ...randomCommands,
+    }).map((each) => each.join(' '));
     while (drawn.length > 0) {
       const replies = await shard.redis.askAll(drawn.splice(0, 20));
       expect(replies.filter((reply) => /^-.*(damaged|internal)/.test(String(reply)))).to.deep.equal(

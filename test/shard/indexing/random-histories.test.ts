@@ -5,7 +5,7 @@ import { expect } from 'chai';
 import fc from 'fast-check';
 import { MiB } from '../../../src/runtime/bytes.js';
 import { MemoryEngine, RocksEngine } from '../../../storage/index.js';
-import { cases, hasAllCases, itWithAllCases } from '../../support/cases.js';
+import { cases, chooseSize, hasAllCases, itWithAllCases } from '../../support/cases.js';
 import { IndexWorld } from './index-world.js';
 
 const anySeed = fc.noBias(fc.noShrink(fc.nat()));
@@ -22,7 +22,7 @@ describe('the key index through migrations, pins, snapshots, flushes and crashes
         await world.run(steps);
         for (const situation of world.reached) reached.add(situation);
       }),
-      { numRuns: cases(30, 1) },
+      { numRuns: cases(chooseSize({ small: 10, full: 30 }), 1) },
     );
     const moves = [
       'a migrated slot',
@@ -57,7 +57,7 @@ describe('the key index through migrations, pins, snapshots, flushes and crashes
           rmSync(directory, { recursive: true, force: true });
         }
       }),
-      { numRuns: cases(5) },
+      { numRuns: cases(chooseSize({ small: 2, full: 5 })) },
     ),
   );
 });

@@ -1,12 +1,12 @@
 import { expect } from 'chai';
-import { cases } from '../../support/cases.js';
+import { cases, chooseSize } from '../../support/cases.js';
 import { MigrationRun } from '../support/migration-run.js';
 
-const runs = cases(40);
+/** Event coverage is checked only with at least this many runs. */
+const runsThatCount = chooseSize({ small: 20, full: 40 });
+const runs = cases(runsThatCount);
 const firstSeed = Number(process.env['SEED'] ?? 1);
 const length = 400;
-/** Event coverage is checked only with at least this many runs. */
-const runsThatCount = 40;
 
 /** Events that must occur at least once, to verify that the case of each rule was exercised. */
 const wanted = [

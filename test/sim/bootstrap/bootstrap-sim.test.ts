@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { messageOf } from '../../../src/runtime/errors.js';
-import { cases, hasAllCases } from '../../support/cases.js';
+import { cases, chooseSize, hasAllCases } from '../../support/cases.js';
 import { BootstrapSim, type Outcome } from './bootstrap-sim.js';
 
 describe('the simulation of the bootstrap protocol', function () {
@@ -8,7 +8,7 @@ describe('the simulation of the bootstrap protocol', function () {
 
   it('D91, D92, D93, D94: no faults create a second cluster or voter, and the seeds form a cluster or say why not', () => {
     const outcomes = new Set<Outcome>();
-    const seeds = cases(3000);
+    const seeds = cases(chooseSize({ small: 1000, full: 3000 }), 300);
     for (let seed = 1; seed <= seeds; seed++) {
       try {
         outcomes.add(new BootstrapSim(seed).run());

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { cases } from '../../support/cases.js';
+import { cases, chooseSize } from '../../support/cases.js';
 import { SimRandom } from '../random.js';
 import { CoreSim } from './core-sim.js';
 import { drawSwarm, type SwarmPlan } from './swarm.js';
@@ -50,7 +50,7 @@ function runSeed(seed: number): number {
 describe('the fault simulation of a Raft group with quarantined members', () => {
   it('D641: keeps every invariant, serves again, and finishes every rebuild', function () {
     this.timeout(600_000);
-    const seeds = cases(60);
+    const seeds = cases(chooseSize({ small: 20, full: 60 }));
     let rebuilds = 0;
     for (let seed = 1; seed <= seeds; seed++) {
       try {

@@ -1,9 +1,9 @@
 /** Runs the simulation of a standby. */
 import { expect } from 'chai';
-import { cases } from '../../support/cases.js';
+import { cases, chooseSize } from '../../support/cases.js';
 import { situations, StandbySimulation, type Situation } from './standby-sim.js';
 
-const seeds = cases(12);
+const seeds = cases(chooseSize({ small: 5, full: 12 }));
 
 async function simulate(seed: number): Promise<StandbySimulation> {
   const simulation = new StandbySimulation(seed);

@@ -23,7 +23,7 @@ import {
   type Pair,
   type SnapshotPageOptions,
 } from '../../../storage/index.js';
-import { cases } from '../../support/cases.js';
+import { cases, chooseSize } from '../../support/cases.js';
 import { bytes, put } from './engine-contract.js';
 
 /** There are so few keys that most bounds of a page are keys that exist. */
@@ -110,7 +110,7 @@ describe('D541: the pages of both engines', function () {
         for (const view of views) view.close();
         await change(rocks, 'clear');
       }),
-      { numRuns: cases(300) },
+      { numRuns: cases(chooseSize({ small: 100, full: 300 })) },
     ));
 });
 

@@ -12,7 +12,7 @@ import type {
 } from '../../../../src/shard/apply/command.js';
 import { HistoryRing } from '../../../../src/shard/history/history-ring.js';
 import { isKeyChange } from '../../../../src/shard/history/shard-event.js';
-import { cases, hasAllCases } from '../../../support/cases.js';
+import { cases, chooseSize, hasAllCases } from '../../../support/cases.js';
 import {
   bytes,
   get,
@@ -246,7 +246,7 @@ describe('gRPC writes in rounds', function () {
       }
       expect(joined.listEvents()).to.deep.equal(direct.listEvents());
     });
-    await fc.assert(property, { numRuns: cases(200, 5) });
+    await fc.assert(property, { numRuns: cases(chooseSize({ small: 60, full: 200 }), 5) });
     if (hasAllCases)
       for (const word of [
         'notInteger',
