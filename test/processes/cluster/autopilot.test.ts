@@ -2,20 +2,43 @@
 import { expect } from 'chai';
 import { randomBytes } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { MiB } from '../../../src/runtime/bytes.js';
+import { KiB, MiB } from '../../../src/runtime/bytes.js';
 import { fetchClusterOverview } from '../../../src/cli/cluster/cluster-overview.js';
 import { connect, QuorateClient } from '../../../src/client/index.js';
 import type { ClusterOverview } from '../../../src/overview/overview.js';
+import { slotCount, slotOf } from '../../../src/slots/slot.js';
 import { checkLinearizable, HistoryRecorder, registerModel } from '../../../src/testing/index.js';
 import { SimRandom } from '../../sim/random.js';
+import { chooseSize, isFullSize } from '../../support/cases.js';
 import { testSeed } from '../../support/property-seed.js';
 import { startLoadForEach, type BackgroundLoad } from '../support/background-load.js';
 import { bytes, text } from '../support/fixture.js';
+import { prefixOf } from '../support/migrating.js';
+import { argv } from '../support/quorate-command.js';
 import { SeedNodes } from '../support/seed-nodes.js';
 
 const zones = 'abcabc';
-const value = randomBytes(2048);
-const [fewKeys, manyKeys] = [550, 5500];
+/**
+ * Merges stop at two shards per node. The small size therefore splits and merges on three nodes,
+ * which needs half as many shards, and the other nodes join afterwards.
+ */
+const { earlyNodes, valueBytes, fewKeys, manyKeys, shardsAfterSplits } = chooseSize({
+  small: { earlyNodes: 3, valueBytes: 16 * KiB, fewKeys: 35, manyKeys: 350, shardsAfterSplits: 8 },
+  full: { earlyNodes: 6, valueBytes: 2 * KiB, fewKeys: 550, manyKeys: 5500, shardsAfterSplits: 16 },
+});
+const value = randomBytes(valueBytes);
+/**
+ * A split costs in proportion to the slots that it moves, and takes them from the end until it has
+ * half of the bytes. The small size therefore keeps its keys in the last slots.
+ */
+const firstUsedSlot = chooseSize({ small: slotCount - 512, full: 0 });
+const dataKeys = listKeys('data', manyKeys);
+const registerKeys = listKeys('register', 64);
+/** One shard at the start needs few new replicas, and slow ticks make the long waits cheap. */
+const sizeFlags = chooseSize({
+  small: argv`--bootstrap-shards 1 --tick-ms 100 --election-ticks 10`,
+  full: [],
+});
 /** A phase has many actions, so it fails only if the topology has not changed for this long. */
 const stallMsMax = 90_000;
 /** These settings only shrink sizes and waiting times, and ignore how full this machine's disk is. */
@@ -26,6 +49,13 @@ const settings = {
   replaceAfterMs: 15_000,
   diskPercentMax: 100,
 };
+
+function listKeys(prefix: string, count: number): readonly string[] {
+  const keys: string[] = [];
+  for (let n = 0; keys.length < count; n++)
+    if (slotOf(bytes(`${prefix}-${n}`)) >= firstUsedSlot) keys.push(`${prefix}-${n}`);
+  return keys;
+}
 
 describe('a cluster that runs itself', function () {
   this.timeout(900_000);
@@ -42,23 +72,28 @@ describe('a cluster that runs itself', function () {
       `zone=${zones[node]}`,
       '--memory-mib',
       '1024',
+      ...sizeFlags,
     ]);
   }
 
   function startRegisterLoad(): BackgroundLoad {
     const users = [1, 2, 3].map((id) => ({ id, random: new SimRandom(testSeed + id) }));
-    return startLoadForEach(users, 25, async ({ id, random }, turn) => {
-      const key = `register-${random.integer(0, 63)}`;
-      const written = `${id}-${turn}`;
-      await (turn % 2 === 0
-        ? recorder.record({ client: id, op: 'write', key, value: written }, () =>
-            client.put({ key: bytes(key), value: bytes(written) }),
-          )
-        : recorder.record({ client: id, op: 'read', key }, async () => {
-            const { kv } = await client.get({ key: bytes(key) });
-            return kv ? text(kv.value) : null;
-          }));
-    });
+    return startLoadForEach(
+      users,
+      chooseSize({ small: 6, full: 25 }),
+      async ({ id, random }, turn) => {
+        const key = registerKeys[random.integer(0, 63)] ?? '';
+        const written = `${id}-${turn}`;
+        await (turn % 2 === 0
+          ? recorder.record({ client: id, op: 'write', key, value: written }, () =>
+              client.put({ key: bytes(key), value: bytes(written) }),
+            )
+          : recorder.record({ client: id, op: 'read', key }, async () => {
+              const { kv } = await client.get({ key: bytes(key) });
+              return kv ? text(kv.value) : null;
+            }));
+      },
+    );
   }
 
   async function forKeys(
@@ -67,7 +102,14 @@ describe('a cluster that runs itself', function () {
     use: (key: Uint8Array) => Promise<unknown>,
   ): Promise<void> {
     for (let first = from; first < to; first += 110)
-      await Promise.all(Array.from({ length: 110 }, (_, at) => use(bytes(`data-${first + at}`))));
+      await Promise.all(
+        dataKeys.slice(first, Math.min(first + 110, to)).map((key) => use(bytes(key))),
+      );
+  }
+
+  async function changeSettings(values: Readonly<Record<string, number>>): Promise<void> {
+    for (const [name, setting] of Object.entries(values))
+      await client.changeCluster({ kind: 'setSetting', name, value: setting });
   }
 
   const findAutopilot = ({ nodes: all }: ClusterOverview): object | undefined =>
@@ -101,14 +143,26 @@ describe('a cluster that runs itself', function () {
     });
   }
 
-  function expectSpread({ groups }: ClusterOverview): void {
+  function expectSpread({ groups, topology }: ClusterOverview): void {
+    const hasAllNodes = topology.nodes.length === zones.length;
     for (const { name, nodes: ids, id } of groups) {
       const perZone = Array.from(
         'abc',
         (zone) => ids.filter((node) => zones[node - 1] === zone).length,
       );
-      expect(perZone, name).to.have.members(id === 0 ? [2, 2, 1] : [1, 1, 1]);
+      expect(perZone, name).to.have.members(id === 0 && hasAllNodes ? [2, 2, 1] : [1, 1, 1]);
     }
+  }
+
+  /** The nodes join in turn, so that their ids follow their numbers. */
+  async function grow(from: number, to: number): Promise<void> {
+    for (let node = from; node < to; node++) {
+      start(node);
+      await nodes.ready(node);
+    }
+    expectSpread(
+      await settle(({ topology }) => topology.shards.every(({ replication }) => replication === 3)),
+    );
   }
 
   after(async () => {
@@ -123,21 +177,18 @@ describe('a cluster that runs itself', function () {
     client = new QuorateClient({ endpoints: Array.from(zones, (_, node) => nodes.address(node)) });
     start(0);
     await nodes.ready(0);
-    for (const [name, setting] of Object.entries(settings))
-      await client.changeCluster({ kind: 'setSetting', name, value: setting });
+    await changeSettings(settings);
+    // This value keeps the shard with the unused slots from being the smallest, which a merge would move.
+    if (!isFullSize) await client.put({ key: bytes(prefixOf(0)), value: randomBytes(192 * KiB) });
     await forKeys(0, fewKeys, (key) => client.put({ key, value }));
     load = startRegisterLoad();
 
-    // The nodes join in turn, so that their ids follow their numbers.
-    for (let node = 1; node < zones.length; node++) {
-      start(node);
-      await nodes.ready(node);
-    }
-    expectSpread(
-      await settle(({ topology }) => topology.shards.every(({ replication }) => replication === 3)),
-    );
+    await grow(1, earlyNodes);
 
+    // Few keys divide evenly only once all are written, and their split must last until the kill.
+    if (!isFullSize) await changeSettings({ spreadMax: 0, migrationBytesPerSecond: 64 * KiB });
     await forKeys(fewKeys, manyKeys, (key) => client.put({ key, value }));
+    if (!isFullSize) await changeSettings({ spreadMax: 1 });
     const splitting = await waitUntil(
       ({ topology, groups }) =>
         groups[0]?.leader !== undefined &&
@@ -146,10 +197,11 @@ describe('a cluster that runs itself', function () {
     const metadataLeader = (splitting.groups[0]?.leader?.node ?? 0) - 1;
     await nodes.kill(metadataLeader);
     start(metadataLeader);
+    if (!isFullSize) await changeSettings({ migrationBytesPerSecond: 32 * MiB });
     const grown = await settle(({ groups }) =>
       groups.every(({ leader }) => (leader?.status.bytes ?? 0) <= MiB),
     );
-    expect(grown.topology.shards).to.have.length(16);
+    expect(grown.topology.shards).to.have.length(shardsAfterSplits);
     expectSpread(grown);
 
     // A merge drops the history of a shard, which a connected watcher must not notice.
@@ -162,7 +214,7 @@ describe('a cluster that runs itself', function () {
     try {
       await watch.ready;
       await forKeys(fewKeys, manyKeys, (key) => client.delete({ key }));
-      expectSpread(await settle(({ topology }) => topology.shards.length === 2 * zones.length));
+      expectSpread(await settle(({ topology }) => topology.shards.length === 2 * earlyNodes));
     } finally {
       watch.close();
       await watched;
@@ -172,6 +224,7 @@ describe('a cluster that runs itself', function () {
       .to.include('put')
       .and.not.include('reset');
 
+    if (earlyNodes < zones.length) await grow(earlyNodes, zones.length);
     await nodes.kill(0, 3);
     await settle(({ groups }) =>
       groups.every(({ nodes: ids }) => !ids.includes(1) && !ids.includes(4)),

@@ -6,6 +6,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { messageOf } from '../../../src/runtime/errors.js';
 import { NodeProcesses } from '../../../src/testing/node-processes.js';
 import { at, freeHostPort } from './host-service.js';
+import { warmHosts } from './node-hosts.js';
 import { quorate } from './quorate-command.js';
 
 const waitMsMax = 60_000;
@@ -13,7 +14,7 @@ const waitMsMax = 60_000;
 /** Nodes are numbered from 0, whatever ids they get. */
 export class SeedNodes {
   readonly directory = mkdtempSync(join(tmpdir(), 'quorate-seeds-'));
-  readonly processes = new NodeProcesses(this.directory);
+  readonly processes = new NodeProcesses(this.directory, warmHosts);
   /** The client port of each node. */
   private ports: number[] = [];
   private readonly clusterId: string;
