@@ -1,6 +1,7 @@
 /**
  * Takes keys, values and elements of the largest sizes in docs/reference/limits.md through every tool.
- * The tests share their data, and each leaves it as it found it.
+ * The tests share their data, and each leaves it as it found it. At the small size, only the list has
+ * an element of the largest size, and the tools get a shorter string, which is still stored in chunks.
  */
 import { Client, credentials } from '@grpc/grpc-js';
 import { expect } from 'chai';
@@ -13,9 +14,11 @@ import type { KeyValueMessage, RequestHeader } from '../../../proto/messages.js'
 import { connect, QuorateClient } from '../../../src/client/index.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { streamLimits } from '../../../src/resp/commands/stream/support.js';
+import { MiB } from '../../../src/runtime/bytes.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import type { LocalNode } from '../../../src/testing/local-cluster.js';
 import { rpc } from '../../../src/wire/rpc.js';
+import { chooseSize } from '../../support/cases.js';
 import { DashboardClient } from '../../support/dashboard-client.js';
 import { parse } from '../../support/redis-client.js';
 import { leaderOf, startCluster, type RunningCluster } from '../support/fixture.js';
@@ -24,6 +27,8 @@ import { argv, QuorateCommand } from '../support/quorate-command.js';
 import { readRestored } from '../support/restored-cluster.js';
 
 const { keyBytesMax, valueBytesMax, redisStringBytesMax, largeReplyBytesMax } = defaultLimits;
+/** The small size still exceeds the pages and batches of the tools, which hold a MiB. */
+const elementBytes = chooseSize({ small: MiB + 2, full: valueBytesMax });
 /** Every operation gets the longest timeout, so that no result depends on the machine's speed. */
 const timeoutMs = 45_000;
 
@@ -59,12 +64,20 @@ interface Sample {
   readonly reads: readonly (readonly [Words, unknown])[];
 }
 
+function createStringSample(key: Buffer, value: Buffer): Sample {
+  return { key, writes: [['SET', key, value]], reads: [[['GET', key], value]] };
+}
+
 function createSamples(value: Buffer, string: Buffer): Sample[] {
-  const element = createNoise(valueBytesMax);
+  const listElement = createNoise(valueBytesMax);
+  const [element, fieldValue] = [
+    listElement.subarray(0, elementBytes),
+    value.subarray(0, elementBytes),
+  ];
   const nameBytesMax = streamLimits['bytes in the name of a group or consumer'];
   const [group, consumer] = [createNoise(nameBytesMax), createNoise(nameBytesMax)];
   // The limit applies to a hash field together with its value, and to a whole stream entry.
-  const fields = [element.subarray(0, valueBytesMax / 2), value.subarray(valueBytesMax / 2)];
+  const fields = [element.subarray(0, elementBytes / 2), fieldValue.subarray(elementBytes / 2)];
   const expiresAtMs = Date.UTC(2200, 0);
   // The keys differ in what decides their slot: all bytes, a long tag, a database, or a tag at the end.
   const hash = createBinaryKey();
@@ -73,30 +86,30 @@ function createSamples(value: Buffer, string: Buffer): Sample[] {
   const zset = createBinaryKey('', '{z}');
   const stream = createBinaryKey('{}');
   return [
-    { key: valueKey, writes: [['SET', valueKey, value]], reads: [[['GET', valueKey], value]] },
-    { key: stringKey, writes: [['SET', stringKey, string]], reads: [[['GET', stringKey], string]] },
+    createStringSample(valueKey, value),
+    createStringSample(stringKey, string),
     {
       key: hash,
       writes: [
-        ['HSET', hash, element, 'v', 'small', value],
+        ['HSET', hash, element, 'v', 'small', fieldValue],
         ['HPEXPIREAT', hash, `${expiresAtMs}`, 'FIELDS', '1', element],
       ],
       reads: [
         [['HLEN', hash], 2],
         [
           ['HMGET', hash, element, 'small'],
-          ['v', value],
+          ['v', fieldValue],
         ],
         [['HPEXPIRETIME', hash, 'FIELDS', '1', element], [expiresAtMs]],
       ],
     },
     {
       key: list,
-      writes: [['RPUSH', list, 'first', element, 'last']],
+      writes: [['RPUSH', list, 'first', listElement, 'last']],
       reads: [
         [
           ['LRANGE', list, '0', '-1'],
-          ['first', element, 'last'],
+          ['first', listElement, 'last'],
         ],
       ],
     },
@@ -243,6 +256,48 @@ describe('data at the size limits', function () {
       expect(await attempt().catch(String)).to.match(/limit|maximum allowed size/);
   });
 
+  it('is written and read by a plain gRPC client, in batches if it states its limit', async () => {
+    const client = new Client(entry.clientAddress, credentials.createInsecure(), {
+      'grpc.max_receive_message_length': largeReplyBytesMax,
+    });
+    const call = <Q extends object, R extends object>(
+      method: RpcMethod<Q, R>,
+      request: Q,
+    ): Promise<R> =>
+      new Promise((resolve, reject) => {
+        client.makeUnaryRequest(
+          method.path,
+          (message: Q) => Buffer.from(method.request.encode(message)),
+          (reply) => method.reply.decode(reply),
+          request,
+          { deadline: Date.now() + timeoutMs },
+          (error, reply) => (reply ? resolve(reply) : reject(error ?? new Error('no reply'))),
+        );
+      });
+    const readInBatch = async (header: RequestHeader): Promise<unknown> => {
+      const operations = [{ get: { key: stringKey } }, { get: { key: stringKey.subarray(1) } }];
+      const [first] = (await call(rpc.batch, { header, operations })).results ?? [];
+      return first?.error?.code ?? first?.get?.kv?.value;
+    };
+    try {
+      expect(await call(rpc.put, { key: valueKey, value })).to.include({ applied: true });
+      expectSame((await call(rpc.get, { key: stringKey })).kv?.value, string);
+      expectSame(await readInBatch({}), 'KV_TOO_LARGE');
+      expectSame(await readInBatch({ replyBytesMax: largeReplyBytesMax }), string);
+      // The retry of a transaction that only reads gets the value too, although no session can store it.
+      const session = { clientId: Buffer.alloc(16, 1), sequence: 1 };
+      const txn = {
+        header: { replyBytesMax: largeReplyBytesMax },
+        session,
+        then: [{ get: { key: valueKey } }],
+      };
+      for (let attempt = 1; attempt <= 2; attempt++)
+        expectSame((await call(rpc.txn, txn)).results?.[0]?.get?.kv?.value, value);
+    } finally {
+      client.close();
+    }
+  });
+
   describe('is read by the first call of a new client:', () => {
     const gets = [{ get: { key: valueKey } }, { get: { key: stringKey } }];
     const prefix = Buffer.from('text:');
@@ -288,147 +343,124 @@ describe('data at the size limits', function () {
     });
   });
 
-  it('is replaced, watched and leased with the client library', async () => {
-    const client = new QuorateClient({ endpoints: fixture.cluster.endpoints, timeoutMs });
-    try {
-      const put = { key: stringKey, value, returnPrevious: true };
-      expectSame((await client.put(put)).previous?.value, string);
-      const watch = client.watch({ key: stringKey, strict: true });
-      await watch.ready;
-      const { lease } = await client.grant({ key: createBinaryKey(), ttlMs: 600_000 });
-      if (!lease) throw new Error('the lease was not granted');
-      await client.put({ key: stringKey, value, lease });
-      await client.revoke({ lease });
+  describe('in the clients and tools', () => {
+    async function resizeString(length: number): Promise<void> {
+      if (string.length === length) return;
+      string = createNoise(length);
+      samples = samples.with(1, createStringSample(stringKey, string));
       await redis.set(stringKey, string);
-      const events: unknown[] = [];
-      for await (const event of watch)
-        if (events.push(event.kind === 'put' ? event.kv.value : event.kind) === 3) break;
-      expectSame(events, [value, 'delete', string]);
-    } finally {
-      client.close();
     }
-  });
 
-  it('is written and read by a plain gRPC client, in batches if it states its limit', async () => {
-    const client = new Client(entry.clientAddress, credentials.createInsecure(), {
-      'grpc.max_receive_message_length': largeReplyBytesMax,
+    // Mocha runs this block last, so no test needs the largest string afterwards.
+    before(() =>
+      resizeString(chooseSize({ small: valueBytesMax + MiB, full: redisStringBytesMax })),
+    );
+
+    it('is replaced, watched and leased with the client library', async () => {
+      const client = new QuorateClient({ endpoints: fixture.cluster.endpoints, timeoutMs });
+      try {
+        const put = { key: stringKey, value, returnPrevious: true };
+        expectSame((await client.put(put)).previous?.value, string);
+        const watch = client.watch({ key: stringKey, strict: true });
+        await watch.ready;
+        const { lease } = await client.grant({ key: createBinaryKey(), ttlMs: 600_000 });
+        if (!lease) throw new Error('the lease was not granted');
+        await client.put({ key: stringKey, value, lease });
+        await client.revoke({ lease });
+        await redis.set(stringKey, string);
+        const events: unknown[] = [];
+        for await (const event of watch)
+          if (events.push(event.kind === 'put' ? event.kv.value : event.kind) === 3) break;
+        expectSame(events, [value, 'delete', string]);
+      } finally {
+        client.close();
+      }
     });
-    const call = <Q extends object, R extends object>(
-      method: RpcMethod<Q, R>,
-      request: Q,
-    ): Promise<R> =>
-      new Promise((resolve, reject) => {
-        client.makeUnaryRequest(
-          method.path,
-          (message: Q) => Buffer.from(method.request.encode(message)),
-          (reply) => method.reply.decode(reply),
-          request,
-          { deadline: Date.now() + timeoutMs },
-          (error, reply) => (reply ? resolve(reply) : reject(error ?? new Error('no reply'))),
-        );
-      });
-    const readInBatch = async (header: RequestHeader): Promise<unknown> => {
-      const operations = [{ get: { key: stringKey } }, { get: { key: stringKey.subarray(1) } }];
-      const [first] = (await call(rpc.batch, { header, operations })).results ?? [];
-      return first?.error?.code ?? first?.get?.kv?.value;
-    };
-    try {
-      expect(await call(rpc.put, { key: valueKey, value })).to.include({ applied: true });
-      expectSame((await call(rpc.get, { key: stringKey })).kv?.value, string);
-      expectSame(await readInBatch({}), 'KV_TOO_LARGE');
-      expectSame(await readInBatch({ replyBytesMax: largeReplyBytesMax }), string);
-      // The retry of a transaction that only reads gets the value too, although no session can store it.
-      const session = { clientId: Buffer.alloc(16, 1), sequence: 1 };
-      const txn = {
-        header: { replyBytesMax: largeReplyBytesMax },
-        session,
-        then: [{ get: { key: valueKey } }],
+
+    it('is written and printed by the CLI', async () => {
+      writeFileSync(toPath('value'), value);
+      await run(argv`put ${valueName} --file ${toPath('value')}`);
+      const parseKeyValue = (json: string): Pick<KeyValueMessage, 'key' | 'value'> => {
+        const { key = '', value_base64: base64 = '' } = JSON.parse(json) as Record<string, string>;
+        return { key: Buffer.from(key), value: Buffer.from(base64, 'base64') };
       };
-      for (let attempt = 1; attempt <= 2; attempt++)
-        expectSame((await call(rpc.txn, txn)).results?.[0]?.get?.kv?.value, value);
-    } finally {
-      client.close();
-    }
-  });
+      expectSame(parseKeyValue(await run(argv`get ${stringName} -o json`)).value, string);
+      const lines = (await run(argv`kv scan --prefix text: -o json`)).trimEnd().split('\n');
+      expectStrings(lines.map(parseKeyValue));
+      const transaction = JSON.stringify({ then: [{ get: { key: stringName } }] });
+      const printed = await run(argv`kv txn - -o json`, transaction);
+      expect(printed.includes(string.toString('base64'))).to.equal(true);
+    });
 
-  it('is written and printed by the CLI', async () => {
-    writeFileSync(toPath('value'), value);
-    await run(argv`put ${valueName} --file ${toPath('value')}`);
-    const parseKeyValue = (json: string): Pick<KeyValueMessage, 'key' | 'value'> => {
-      const { key = '', value_base64: base64 = '' } = JSON.parse(json) as Record<string, string>;
-      return { key: Buffer.from(key), value: Buffer.from(base64, 'base64') };
-    };
-    expectSame(parseKeyValue(await run(argv`get ${stringName} -o json`)).value, string);
-    const lines = (await run(argv`kv scan --prefix text: -o json`)).trimEnd().split('\n');
-    expectStrings(lines.map(parseKeyValue));
-    const transaction = JSON.stringify({ then: [{ get: { key: stringName } }] });
-    const printed = await run(argv`kv txn - -o json`, transaction);
-    expect(printed.includes(string.toString('base64'))).to.equal(true);
-  });
+    it("is listed and shown by the dashboard's key browser", async () => {
+      const dashboard = new DashboardClient(entry.httpAddress);
+      const largest: number[] = [];
+      for (const sample of samples) {
+        const key = sample.key.toString('base64');
+        const { content } = await dashboard.call('POST api/key', { key });
+        const shown = content.kind === 'elements' ? content.elements : [content];
+        largest.push(Math.max(...shown.map((each) => ('value' in each ? each.value.size : 0))));
+      }
+      expect(largest).to.deep.equal([
+        valueBytesMax,
+        string.length,
+        elementBytes,
+        valueBytesMax,
+        elementBytes,
+        elementBytes,
+        elementBytes / 2,
+      ]);
+      const listed: Buffer[] = [];
+      let page = await dashboard.call('POST api/keys', { prefix: '' });
+      for (;;) {
+        listed.push(...page.keys.map(({ key }) => Buffer.from(key, 'base64')));
+        if (page.cursor === null) break;
+        page = await dashboard.call('POST api/keys', { prefix: '', cursor: page.cursor });
+      }
+      expect(summarize(listed)).to.have.members(samples.map(({ key }) => summarize(key)));
+    });
 
-  it("is listed and shown by the dashboard's key browser", async () => {
-    const dashboard = new DashboardClient(entry.httpAddress);
-    const largest: number[] = [];
-    for (const sample of samples) {
-      const key = sample.key.toString('base64');
-      const { content } = await dashboard.call('POST api/key', { key });
-      const shown = content.kind === 'elements' ? content.elements : [content];
-      largest.push(Math.max(...shown.map((each) => ('value' in each ? each.value.size : 0))));
-    }
-    expect(largest).to.deep.equal([
-      valueBytesMax,
-      redisStringBytesMax,
-      ...Array.from({ length: 4 }, () => valueBytesMax),
-      valueBytesMax / 2,
-    ]);
-    const listed: Buffer[] = [];
-    let page = await dashboard.call('POST api/keys', { prefix: '' });
-    for (;;) {
-      listed.push(...page.keys.map(({ key }) => Buffer.from(key, 'base64')));
-      if (page.cursor === null) break;
-      page = await dashboard.call('POST api/keys', { prefix: '', cursor: page.cursor });
-    }
-    expect(summarize(listed)).to.have.members(samples.map(({ key }) => summarize(key)));
-  });
+    it('passes through DUMP and RESTORE', async () => {
+      for (const { key } of samples)
+        await redis.restore(key, 0, await redis.dumpBuffer(key), 'REPLACE');
+      await expectSamples();
+    });
 
-  it('passes through DUMP and RESTORE', async () => {
-    for (const { key } of samples)
-      await redis.restore(key, 0, await redis.dumpBuffer(key), 'REPLACE');
-    await expectSamples();
-  });
+    it('passes through kv dump and kv load', async () => {
+      await run(argv`kv dump ${toPath('dump')}`);
+      await deleteSamples();
+      await run(argv`kv load ${toPath('dump')}`);
+      await expectSamples();
+    });
 
-  it('passes through kv dump and kv load', async () => {
-    await run(argv`kv dump ${toPath('dump')}`);
-    await deleteSamples();
-    await run(argv`kv load ${toPath('dump')}`);
-    await expectSamples();
-  });
+    it('passes through backup create, verify, restore and cat', async () => {
+      const backups = toPath('backups');
+      await run(argv`backup create ${backups}`);
+      await quorate.expect(argv`backup verify ${backups}`, 0, /7 keys/);
+      await readRestored(backups, toPath('restored'), expectSamples);
+      const { out } = await quorate.run(argv`backup cat ${backups}`);
+      await deleteSamples();
+      await run(argv`kv load -`, out);
+      await expectSamples();
+    });
 
-  it('passes through backup create, verify, restore and cat', async () => {
-    const backups = toPath('backups');
-    await run(argv`backup create ${backups}`);
-    await quorate.expect(argv`backup verify ${backups}`, 0, /7 keys/);
-    await readRestored(backups, toPath('restored'), expectSamples);
-    const { out } = await quorate.run(argv`backup cat ${backups}`);
-    await deleteSamples();
-    await run(argv`kv load -`, out);
-    await expectSamples();
-  });
+    it('passes through redis export and redis import', async () => {
+      await run(argv`redis export ${toPath('dump.rdb')}`);
+      await deleteSamples();
+      await run(argv`redis import ${toPath('dump.rdb')} --to ${entry.redisAddress}`);
+      await expectSamples();
+    });
 
-  it('passes through redis export and redis import', async () => {
-    await run(argv`redis export ${toPath('dump.rdb')}`);
-    await deleteSamples();
-    await run(argv`redis import ${toPath('dump.rdb')} --to ${entry.redisAddress}`);
-    await expectSamples();
-  });
-
-  it('moves with its slot to another shard', async () => {
-    const slots = samples.map(({ key }) => slotOf(key));
-    const owners = await Promise.all(slots.map((slot) => ownerOf(fixture.client, slot)));
-    for (const source of new Set(owners)) {
-      const owned = slots.filter((_, at) => owners[at] === source).join();
-      await run(argv`migration start --slots ${owned} --from ${source} --to ${3 - source} --wait`);
-    }
-    await expectSamples();
+    it('moves with its slot to another shard', async () => {
+      const slots = samples.map(({ key }) => slotOf(key));
+      const owners = await Promise.all(slots.map((slot) => ownerOf(fixture.client, slot)));
+      for (const source of new Set(owners)) {
+        const owned = slots.filter((_, at) => owners[at] === source).join();
+        await run(
+          argv`migration start --slots ${owned} --from ${source} --to ${3 - source} --wait`,
+        );
+      }
+      await expectSamples();
+    });
   });
 });
