@@ -6,8 +6,11 @@ import { QuorateClient } from '../../../src/client/index.js';
 import { isUnfinished } from '../../../src/overview/slot-moves.js';
 import { processClock } from '../../../src/runtime/clock.js';
 import { pollUntil } from '../../../src/runtime/retry.js';
+import { slotCount } from '../../../src/slots/slot.js';
+import { chooseSize, isFullSize } from '../../support/cases.js';
 import { startLoadForEach, type BackgroundLoad } from '../support/background-load.js';
 import { bytes, text } from '../support/fixture.js';
+import { prefixOf } from '../support/migrating.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
 import { SeedNodes } from '../support/seed-nodes.js';
 
@@ -15,10 +18,22 @@ import { SeedNodes } from '../support/seed-nodes.js';
 const commonFlags = argv`--tick-ms 150 --memory-mib 1024`;
 const plainPortOffset = 4;
 
+/**
+ * A split costs in proportion to the slots that it moves, and takes them from the end until it has
+ * half of the bytes. The small size therefore spreads its keys over the last slots, with these tags.
+ */
+function listTags(): readonly string[] {
+  return isFullSize ? [] : Array.from({ length: 48 }, (_, n) => prefixOf(slotCount - 1 - 8 * n));
+}
+
 /** Starts a load whose steps check their own replies. */
-function startLoad(client: QuorateClient, connections: readonly Redis[]): BackgroundLoad {
+function startLoad(
+  client: QuorateClient,
+  connections: readonly Redis[],
+  tags: readonly string[],
+): BackgroundLoad {
   const listKeys = (prefix: string): string[] =>
-    Array.from({ length: 8 }, (_, at) => `${prefix}-${at}`);
+    Array.from({ length: 8 }, (_, at) => `${tags[6 * at] ?? ''}${prefix}-${at}`);
   const useGrpc = async (turn: number): Promise<void> => {
     for (const key of listKeys('grpc').map(bytes)) {
       await client.increment({ key, delta: 1 });
@@ -32,7 +47,8 @@ function startLoad(client: QuorateClient, connections: readonly Redis[]): Backgr
     await redis.mset(new Map(keys.map((key) => [key, turn])));
     expect(await redis.mget(keys)).to.deep.equal(keys.map(() => String(turn)));
   });
-  return startLoadForEach([useGrpc, ...useRedis], 20, (step, turn) => step(turn + 1));
+  const perSecond = chooseSize({ small: 6, full: 20 });
+  return startLoadForEach([useGrpc, ...useRedis], perSecond, (step, turn) => step(turn + 1));
 }
 
 describe('a cluster whose number of shards is auto', function () {
@@ -68,7 +84,9 @@ describe('a cluster whose number of shards is auto', function () {
       (node) =>
         new Redis(`redis://${nodes.address(node, plainPortOffset)}`, { retryStrategy: () => null }),
     );
-    const load = startLoad(client, connections);
+    const tags = listTags();
+    for (const tag of tags) await client.put({ key: bytes(tag), value: Buffer.alloc(8192, 'v') });
+    const load = startLoad(client, connections, tags);
     cleanUps.push(() => {
       load.abort();
       client.close();
@@ -98,9 +116,12 @@ describe('a cluster whose number of shards is auto', function () {
     await waitForShards(2);
     expect((await client.topology()).shards.flatMap((shard) => shard.nodes)).to.include(4);
 
-    // Of three such values, two share a shard, which then exceeds the limit.
+    // Two of these values share a shard, which then exceeds the limit.
     const value = Buffer.alloc(600 * 1024, 'v');
-    const keys = ['a', 'b', 'c'].map(bytes);
+    const keys = chooseSize({
+      small: [slotCount - 2, slotCount - 130].map(prefixOf),
+      full: ['a', 'b', 'c'],
+    }).map(bytes);
     for (const key of keys) await client.put({ key, value });
     await waitForShards(3);
 

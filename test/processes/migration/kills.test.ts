@@ -1,6 +1,7 @@
 import { expect } from 'chai';
 import type { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { SimRandom } from '../../sim/random.js';
+import { chooseSize } from '../../support/cases.js';
 import { testSeed } from '../../support/property-seed.js';
 import { type BackgroundLoad } from '../support/background-load.js';
 import { leaderOf, withCluster, type Fixture } from '../support/fixture.js';
@@ -8,8 +9,12 @@ import { ended, expectWhole, fill, migrate, migrationTo, Writing } from '../supp
 
 /** At this rate, migrating the test data takes a few seconds. */
 const bytesPerSecond = 65_536;
-const [first, last] = [0, 2047];
+const [first, last] = [0, chooseSize({ small: 1023, full: 2047 })];
 const slots = last - first + 1;
+/** Both sizes have the same number of bytes in the slots that move. */
+const data = chooseSize({ small: { count: 400, size: 4000 }, full: { count: 1600, size: 500 } });
+/** Several batches of slots remain after the latest kill. */
+const movedAtKillMax = Math.floor(slots * chooseSize({ small: 0.5, full: 0.8 }));
 const random = new SimRandom(testSeed);
 
 type Victims = (
@@ -38,7 +43,7 @@ async function killDuring(
   const { client, cluster } = fixture;
   const [source, target] = round % 2 === 0 ? [1, 2] : [2, 1];
   const id = await migrate(client, { source, target, first, last, bytesPerSecond });
-  const moment = random.integer(0, Math.floor(slots * 0.8));
+  const moment = random.integer(0, movedAtKillMax);
   try {
     // Writes must be in flight at the kill, and nothing may delay it until the migration has ended.
     const killed = await load.withoutPauses(async () => {
@@ -61,7 +66,7 @@ describe('R73, R77: a slot migration whose nodes are killed', function () {
 
   async function kills(order: readonly Victims[]): Promise<void> {
     await withCluster({ shards: 2 }, async (fixture) => {
-      const filled = await fill(fixture.client, { count: 1600, size: 500 });
+      const filled = await fill(fixture.client, data);
       const writing = new Writing(fixture);
       await writing.stopAfter(async () => {
         for (const [round, choose] of order.entries())
@@ -75,5 +80,5 @@ describe('R73, R77: a slot migration whose nodes are killed', function () {
     kills([leaderOfSource, leaderOfTarget, leaderOfMetadata]));
 
   it('completes and keeps every acknowledged write exactly once, after a kill of all nodes', () =>
-    kills([everyNode, everyNode]));
+    kills(chooseSize({ small: [everyNode], full: [everyNode, everyNode] })));
 });
