@@ -1,14 +1,17 @@
 import { expect } from 'chai';
 import { KvError, QuorateClient } from '../../../src/client/index.js';
+import { chooseSize } from '../../support/cases.js';
 import { noProgress, withLoad, type StepPosition } from '../support/background-load.js';
 import { bytes, leaderOf, text, withCluster } from '../support/fixture.js';
 
 describe('client batches against real nodes', function () {
   this.timeout(120_000);
 
-  it('apply 10,000 puts from one event-loop tick, which are then visible through any node', () =>
-    withCluster({ shards: 4 }, async ({ client, cluster }) => {
-      const keys = Array.from({ length: 10_000 }, (_, n) => `key-${n}`);
+  it('apply thousands of puts from one event-loop tick, which are then visible through any node', () =>
+    withCluster({ shards: chooseSize({ small: 2, full: 4 }) }, async ({ client, cluster }) => {
+      // Each shard gets more operations than fit into one batch.
+      const length = chooseSize({ small: 2500, full: 10_000 });
+      const keys = Array.from({ length }, (_, n) => `key-${n}`);
       await Promise.all(keys.map((key) => client.put({ key: bytes(key), value: bytes(key) })));
       for (const endpoint of cluster.endpoints) {
         const one = new QuorateClient({ endpoints: [endpoint], timeoutMs: 20_000 });
@@ -36,7 +39,7 @@ describe('client batches against real nodes', function () {
         }
       };
       await withLoad({ perSecond: 600, workers: 600 }, increment, async (load) => {
-        for (let round = 0; round < 2; round++) {
+        for (let round = 0; round < chooseSize({ small: 1, full: 2 }); round++) {
           const leader = await leaderOf(cluster);
           // Large batches must be in flight at the kill, so that the client retries them.
           await load.withoutPauses(async () => {

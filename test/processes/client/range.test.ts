@@ -16,12 +16,22 @@ import { QuorateClient, type ClientOptions, type Range } from '../../../src/clie
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { errorOf } from '../../client/support/fake-cluster.js';
+import { chooseSize } from '../../support/cases.js';
 import { parseMetrics, valueOf } from '../../support/prometheus-text.js';
 import { bytes } from '../support/fixture.js';
 import { migrate, migrationOf } from '../support/migrating.js';
 import { warmHosts } from '../support/node-hosts.js';
 
-const keys = Array.from({ length: 60_000 }, (_, n) => `key/${n}`).sort();
+/** At both sizes, the keys with their values fill more than a page of each shard, and of the reply. */
+const { keyCount, value, lastKeys } = chooseSize({
+  small: {
+    keyCount: 4000,
+    value: Buffer.alloc(400, 'v'),
+    lastKeys: ['key/2999', 'key/2998', 'key/2997'],
+  },
+  full: { keyCount: 60_000, value: bytes('v'), lastKeys: ['key/29999', 'key/29998', 'key/29997'] },
+});
+const keys = Array.from({ length: keyCount }, (_, n) => `key/${n}`).sort();
 const rareKeys = Array.from({ length: 10 }, (_, n) => `rare/${n}`);
 /** Their values exceed what a connection buffers, so that a stream stays open while it is not read. */
 const largeKeys = Array.from({ length: 48 }, (_, n) => `large/${10 + n}`);
@@ -88,9 +98,7 @@ describe('ranges on a real cluster with access control', function () {
   });
 
   // All operations of a batch share one deadline, so a single batch would test the machine's speed.
-  const puts = [...keys, ...rareKeys].map((key) => ({
-    put: { key: bytes(key), value: bytes('v') },
-  }));
+  const puts = [...keys, ...rareKeys].map((key) => ({ put: { key: bytes(key), value } }));
   for (let from = 0; from < puts.length; from += 10_000)
     before(`load keys from number ${from}`, async () => {
       const results = await client.batch(puts.slice(from, from + 10_000));
@@ -103,10 +111,10 @@ describe('ranges on a real cluster with access control', function () {
     rmSync(directory, { recursive: true, force: true });
   });
 
-  it('returns 60,000 keys in order, and parts of them in reverse', async () => {
+  it('returns thousands of keys in order, and parts of them in reverse', async () => {
     expect(await readKeys({ prefix: 'key/' })).to.eql(keys);
     const bounds = { start: 'key/2', end: 'key/3', reverse: true, limit: 3 };
-    expect(await readKeys(bounds)).to.eql(['key/29999', 'key/29998', 'key/29997']);
+    expect(await readKeys(bounds)).to.eql(lastKeys);
   });
 
   it('D155: answers 100 concurrent callers exactly while slots migrate', async () => {
@@ -121,7 +129,10 @@ describe('ranges on a real cluster with access control', function () {
   });
 
   it('D550: lets consumers page through a queue over all shards without skipping a job', async () => {
-    const jobs = Array.from({ length: 300 }, (_, n) => `jobs/${1000 + n}`);
+    const jobs = Array.from(
+      { length: chooseSize({ small: 120, full: 300 }) },
+      (_, n) => `jobs/${1000 + n}`,
+    );
     const producer = { isDone: false };
     const produce = async (): Promise<void> => {
       const writes = jobs.map((key) => ({ put: { key: bytes(key), value: bytes('v') } }));

@@ -5,9 +5,11 @@ import { expect } from 'chai';
 import type { LockReply, LockRequest } from '../../../proto/messages.js';
 import type { RpcMethod } from '../../../proto/rpc-method.js';
 import { defaultLimits } from '../../../src/config/limits.js';
+import { runningJoinsPerLockMax } from '../../../src/locks/join-scheduler.js';
 import { LoopbackNetwork } from '../../../src/testing/network/loopback.js';
 import { allLinks } from '../../../src/testing/network/network.js';
 import { rpc } from '../../../src/wire/rpc.js';
+import { chooseSize } from '../../support/cases.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { bytes, followerOf, startCluster, text, type RunningCluster } from '../support/fixture.js';
 
@@ -89,7 +91,8 @@ describe('the lock RPCs', function () {
     });
   }
 
-  it('K1: gives the lock to each of 1,000 simultaneous waiters in turn, and serves bystanders meanwhile', async () => {
+  it('K1: gives the lock to each of many simultaneous waiters in turn, and serves bystanders meanwhile', async () => {
+    const waiters = chooseSize({ small: 3 * runningJoinsPerLockMax, full: 1000 });
     const node = await followerOf(running.cluster);
     const opener = createRequest('crowd');
     const fences = [(await call(node, rpc.lock, opener)).fence];
@@ -98,8 +101,8 @@ describe('the lock RPCs', function () {
       fences.push((await waitForLock(node, request)).fence);
       await call(node, rpc.unlock, request);
     };
-    const contenders = Promise.all(Array.from({ length: 1000 }, contend));
-    await Promise.race([contenders, waitForTickets('crowd', 1001)]);
+    const contenders = Promise.all(Array.from({ length: waiters }, contend));
+    await Promise.race([contenders, waitForTickets('crowd', waiters + 1)]);
     const key = bytes('{crowd}bystander');
     await call(node, rpc.put, { key, value: key });
     expect((await running.client.get({ key })).found).to.equal(true);
@@ -108,7 +111,7 @@ describe('the lock RPCs', function () {
     await Promise.all([contenders, call(node, rpc.unlock, opener)]);
     expect(fences)
       .to.deep.equal([...new Set(fences)].sort((a, b) => a - b))
-      .and.have.length(1001);
+      .and.have.length(waiters + 1);
   });
 
   it('lets exactly one of 32 tries on three nodes win, again and again', async () => {
