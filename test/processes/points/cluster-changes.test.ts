@@ -1,5 +1,6 @@
 /** Checks every restore point of a cluster that loses leaders and changes its layout under load. */
 import { expect } from 'chai';
+import { chooseSize } from '../../support/cases.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { isInstalled } from '../deploy/deploy-files.js';
 import { leaderOf } from '../support/fixture.js';
@@ -39,7 +40,7 @@ describe('restore points of a changing cluster', function () {
     await server.stop();
   });
 
-  for (const store of ['a directory', 'SeaweedFS'])
+  for (const store of chooseSize({ small: ['a directory'], full: ['a directory', 'SeaweedFS'] }))
     it(`are consistent cuts despite elections, migrations, pins and a flush, in ${store}`, async function () {
       if (store === 'SeaweedFS' && !isInstalled('weed')) this.skip();
       const primary = await sites.startPrimary({

@@ -6,6 +6,7 @@ import { takeClusterSnapshot } from '../../../src/backup/cut.js';
 import { PointLog } from '../../../src/backup/points/point-log.js';
 import { findJournalStarts } from '../../../src/backup/recording/point-plan.js';
 import { createClusterAccess } from '../../../src/cli/backup/cluster-calls.js';
+import { chooseSize } from '../../support/cases.js';
 import { seededBytes } from '../../support/seeded-random.js';
 import { bytes } from '../support/fixture.js';
 import { LedgerWorkload } from '../support/ledger-workload.js';
@@ -69,7 +70,7 @@ describe('restore points after an outage', function () {
     await quorate.expect(argv`backup cat ${sites.location} --at ${duringOutage}`, 0, gap);
   });
 
-  it('copy whole slots after the key journals have overflowed', async () => {
+  async function overflowJournals(): Promise<void> {
     const { client, cluster, quorate } = primary;
     await quorate.expect('cluster settings backupJournalMib 1', 0, /./);
     const hasOverflowed = async (): Promise<boolean> => {
@@ -91,9 +92,9 @@ describe('restore points after an outage', function () {
     });
     expect(await expectResumed(since)).to.be.above(0);
     await quorate.expect('cluster settings backupJournalMib 1024', 0, /./);
-  });
+  }
 
-  it('follow a forced recovery that has lost writes which earlier points hold', async () => {
+  async function forceRecovery(): Promise<void> {
     const { client, cluster, quorate, directory } = primary;
     const accepted = await dumpCluster(quorate);
     await cluster.waitFor('the replicas are equal', 120_000, async () => {
@@ -125,7 +126,15 @@ describe('restore points after an outage', function () {
     await quorate.expect('recover advance --timeout 45s', 0, /advanced/);
     await writeNumbers();
     await expectResumed(since);
-  });
+  }
+
+  const outages = [
+    ['copy whole slots after the key journals have overflowed', overflowJournals],
+    ['follow a forced recovery that has lost writes which earlier points hold', forceRecovery],
+  ] as const;
+  // The overflow adds megabytes to every later point that the last test reads, so it comes last in CI.
+  for (const [title, test] of chooseSize({ small: outages.toReversed(), full: [...outages] }))
+    it(title, test);
 
   it('are all consistent cuts', async () => {
     expect(await backupRun.stop(), backupRun.output).to.equal(0);

@@ -2,6 +2,7 @@
 import { expect } from 'chai';
 import { BucketServer } from '../../backup/support/bucket-server.js';
 import { resetAwsEnvironment } from '../../support/aws-environment.js';
+import { chooseSize } from '../../support/cases.js';
 import { LedgerWorkload } from '../support/ledger-workload.js';
 import { dumpCluster, readAllPoints, readPoint } from '../support/point-contents.js';
 import { argv } from '../support/quorate-command.js';
@@ -80,8 +81,10 @@ describe('restore points of a disturbed command', function () {
 
   it('form one chain while two commands compete for their numbers, and take backups', () =>
     ledger.runDuring(async () => {
-      const second = startCommand(argv`--every 5s --keep 1000`);
-      for (let round = 0; round < 3; round++) {
+      const second = startCommand(
+        argv`--every ${chooseSize({ small: '2s', full: '5s' })} --keep 1000`,
+      );
+      for (let round = 0; round < chooseSize({ small: 1, full: 3 }); round++) {
         await whileUploadsHang('.point', 2, () => Promise.resolve());
         await sites.waitForFreshPoint(second);
       }
