@@ -2,6 +2,7 @@ import { expect } from 'chai';
 import { join } from 'node:path';
 import { prepareProgram } from '../../../scripts/application-programs.js';
 import { sumBy } from '../../../src/runtime/collections.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { RunningProgram } from '../applications/running-program.js';
 import { isInstalled } from '../deploy/deploy-files.js';
 import { withLoad } from '../support/background-load.js';
@@ -9,6 +10,7 @@ import { bytes, leaderOf } from '../support/fixture.js';
 import { argv } from '../support/quorate-command.js';
 import { RecoverySites, type Site } from '../support/recovery-sites.js';
 import { S3Server } from '../support/s3-server.js';
+import { splitShard } from './split-shard.js';
 import { askRedis, follow, moveLeader, waitMs, waitUntilApplied } from './standby-sites.js';
 
 const accounts = Array.from({ length: 16 }, (_, n) => `account:${n}`);
@@ -49,8 +51,13 @@ describe('a standby whose primary is lost under load', function () {
 
   /** Splits a shard and kills its leaders. Node 1 stays up, because BullMQ is connected to it. */
   async function disturb(primary: Site): Promise<void> {
-    const { cluster, quorate } = primary;
-    await quorate.expect('shard split 1 --wait --timeout 45s', 0, /all slots have moved/);
+    const { cluster } = primary;
+    await splitShard(primary, [
+      ...accounts,
+      'bull:jobs:id',
+      'bull:jobs:wait',
+      'bull:jobs:completed',
+    ]);
     for (const node of [2, 3]) {
       await moveLeader(primary, node - 1, node);
       await cluster.kill(node);
@@ -128,7 +135,7 @@ describe('a standby whose primary is lost under load', function () {
     await loseAndPromote(await sites.startPrimary({ shards: 2, redis: true }));
   });
 
-  it('does the same with a bucket of SeaweedFS', async function () {
+  itAtFullSize('does the same with a bucket of SeaweedFS', async function () {
     if (!isInstalled('weed')) this.skip();
     const primary = await sites.startPrimary({ shards: 2, redis: true });
     await s3.start('weed', primary);

@@ -6,6 +6,7 @@ import { bytes } from '../support/fixture.js';
 import { argv } from '../support/quorate-command.js';
 import { RecoverySites, type Site } from '../support/recovery-sites.js';
 import type { RunningCommand } from '../support/running-command.js';
+import { splitShard } from './split-shard.js';
 import {
   follow,
   get,
@@ -130,7 +131,10 @@ describe('the operation of a standby of three nodes', function () {
     points = await sites.takePoints(standby);
     const home = await sites.startEmptyNodes('home', { nodes: 1 });
     agent = follow(sites, home, 1);
-    await standby.quorate.expect('shard split 1 --wait --timeout 45s', 0, /all slots have moved/);
+    await splitShard(
+      standby,
+      Array.from({ length: 8 }, (_, n) => `key:${n}`),
+    );
     await put(standby, 'abroad', '1');
     await waitUntilApplied(home, agent, 1);
     await home.quorate.expect(
