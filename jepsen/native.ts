@@ -3,7 +3,7 @@ import { basename, dirname, join } from 'node:path';
 import { findUp } from '../src/config/find-up.js';
 import { describeMissingPrograms, runCommand } from './shell.js';
 
-type NativeHelper = 'power-cut' | 'bad-disk' | 'slow-disk' | 'suspend';
+type NativeHelper = 'power-cut' | 'bad-disk' | 'bad-sector' | 'slow-disk' | 'suspend';
 
 /** Returns the path of the compiled program or shared library. */
 export function resolveNativePath(folder: string, source: NativeHelper): string {

@@ -69,8 +69,10 @@ export class RaftCore {
       // A quiet leader sends no heartbeat whose reply could tell it about the quarantine.
       if (role.kind === 'follower' && role.electionElapsed > heartbeatTicks)
         role.reportQuarantine();
-      // A quarantined member campaigns late, so that an intact one wins if it can.
-      if (role.electionElapsed < role.electionTimeout + electionTicks) return;
+      // A quarantined member campaigns late, so that an intact one wins if it can. One that cannot
+      // even apply entries comes last.
+      const delayTicks = (replica.isApplyHalted ? 2 : 1) * electionTicks;
+      if (role.electionElapsed < role.electionTimeout + delayTicks) return;
     }
     if (role.electionElapsed >= role.electionTimeout) this.onElectionTimeout();
   }
@@ -564,6 +566,7 @@ export class RaftCore {
     // A failed restore leaves partial state, which only another snapshot can repair.
     replica.needsSnapshot = !ok;
     if (!ok) return;
+    replica.isApplyHalted = false;
     replica.installSnapshot(snapshot);
     if (replica.leader !== noReplica && replica.leader !== replica.id) {
       replica.acknowledge(replica.leader, snapshot.index);

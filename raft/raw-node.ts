@@ -122,6 +122,7 @@ export class RawNode {
     if (this.isPersistInFlight && ticks - this.persistStartTick >= options.stalledTicksMax)
       return true;
     return (
+      !this.replica.isApplyHalted &&
       log.applyingIndex > log.appliedIndex &&
       ticks - this.lastApplyProgressTick >= options.stalledTicksMax
     );
@@ -144,11 +145,38 @@ export class RawNode {
 
   /**
    * Reports that the state machine is damaged, or with undefined that it no longer is (D641). A quarantined
-   * member still votes, appends and applies. It confirms no read, sends no snapshot, and leads only to pass on
+   * member still votes and appends. It confirms no read, sends no snapshot, and leads only to pass on
    * its log and its leadership. The driver must store the mode, and set it again after a restart.
    */
   setQuarantine(mode: QuarantineMode | undefined): void {
     this.core.setQuarantine(mode);
+  }
+
+  /**
+   * Reports that the state machine of a quarantined member cannot apply entries (D756). It gets no more of
+   * them until a snapshot is installed. The member still votes, appends and passes on its log.
+   */
+  haltApply(): void {
+    this.replica.isApplyHalted = true;
+  }
+
+  /** True if this member leads, another voter is quarantined, and no intact one could take over. */
+  get hasOnlyDamagedVoters(): boolean {
+    const { role } = this.core;
+    return role.kind === 'leader' && role.hasOnlyDamagedVoters;
+  }
+
+  get isApplyHalted(): boolean {
+    return this.replica.isApplyHalted;
+  }
+
+  /** Ends a halt. The state machine has passed all entries up to the committed `index` by other means. */
+  resumeApplyAfter(index: LogIndex): void {
+    const { log } = this.replica;
+    assert(index <= log.applicableIndex, () => `entry ${index} is not committed and durable`);
+    log.applyingIndex = index;
+    log.appliedTo(index);
+    this.replica.isApplyHalted = false;
   }
 
   /**
@@ -322,7 +350,8 @@ export class RawNode {
    * flight, and entries that are durable locally (D12).
    */
   private hasEntriesToApply(): boolean {
-    const { log, needsSnapshot, restoring } = this.replica;
+    const { log, needsSnapshot, restoring, isApplyHalted } = this.replica;
+    if (isApplyHalted) return false;
     if (needsSnapshot || restoring !== undefined || log.applyingIndex > log.appliedIndex)
       return false;
     if (this.fetchedEntriesToApply.length > 0) return true;

@@ -77,6 +77,8 @@ export class Replica {
   needsSnapshot: boolean;
   /** This field is set while the state machine is damaged. See `RawNode.setQuarantine`. */
   quarantine: QuarantineMode | undefined;
+  /** True while the state machine cannot apply entries. See `RawNode.haltApply`. */
+  isApplyHalted = false;
 
   /**
    * The highest index that this replica acknowledged to its leader but no longer has, or 0. If set, the disk

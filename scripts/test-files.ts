@@ -36,6 +36,7 @@ const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
       'scripts/verify',
       'sim/core-sim',
       'sim/node/backups',
+      'sim/node/bad-blocks',
       'sim/node/damaged-records',
       'sim/node/node-sim',
       'sim/node/read-replicas',

@@ -24,7 +24,7 @@ import { systemClock } from './runtime/clock.js';
 import { limitGarbage } from './observe/garbage-limit.js';
 import { MiB } from './runtime/bytes.js';
 import { loadNodeClass } from './node/load.js';
-import type { QuorateNode } from './node/node.js';
+import { RestartableNode } from './node/restartable-node.js';
 import { detectResources, listMemoryWarnings } from './config/resources.js';
 import { tuneRuntime } from './config/runtime.js';
 
@@ -141,7 +141,7 @@ function waitForStopSignal(): Promise<void> {
 async function serve(
   config: Config,
   log: Log,
-  waitForStop: (node: QuorateNode, log: Log) => Promise<void>,
+  waitForStop: (node: RestartableNode, log: Log) => Promise<void>,
   onIdentity: (nodeId: number) => void,
 ): Promise<void> {
   tuneRuntime();
@@ -153,10 +153,9 @@ async function serve(
     process.exit();
   };
   process.on('SIGTERM', exitWhileStarting).on('SIGINT', exitWhileStarting);
-  let node: QuorateNode;
+  let node: RestartableNode;
   try {
-    const nodeClass = await loadNodeClass();
-    node = await nodeClass.open({
+    node = await RestartableNode.open(await loadNodeClass(), {
       config,
       log,
       clock: systemClock,

@@ -7,6 +7,7 @@
  * applied index are written in one batch, and the log keeps all entries after the durably applied index.
  *
  * A failed write breaks the engine: every later call rejects with `EngineFailure`, and the node must stop.
+ * A damaged file does not stop the node, and is reported as `StateDamaged` instead (D634).
  */
 
 /** Keys from `start` (inclusive) to `end` (exclusive), in byte order. */
@@ -183,13 +184,16 @@ export interface EngineScan {
 }
 
 export interface ScanOptions {
-  /** If true, a bad block fails only the scan, with `ScanCorrupt`, and does not break the engine (D634). */
-  readonly toleratesCorruption?: boolean;
   /** If true, the scan runs in a worker thread, and the engine does not first try to copy the range into memory. */
   readonly usesThread?: boolean;
 }
 
+/** The engine calls this whenever it meets damage, and throws the result, whose `cause` must be the damage. */
+export type DamageHandler = (damage: StateDamaged) => Error;
+
 export interface Engine {
+  /** Without a handler, the engine throws each `StateDamaged` as it is. */
+  setDamageHandler(handler: DamageHandler): void;
   /** Reads the values of `keys` atomically and in order. A missing key yields undefined. */
   getMany(keys: readonly Uint8Array[]): Promise<readonly (Uint8Array | undefined)[]>;
   /**
@@ -262,15 +266,34 @@ export interface Engine {
   close(): Promise<void>;
 }
 
-/** A read or write failed, or data is corrupt, so the node must stop. `cause` holds the original error. */
+/** An operation failed for another reason than a damaged file, so the node must stop. `cause` holds the original error. */
 export class EngineFailure extends Error {
   override readonly name = 'EngineFailure';
 }
 
-/** Thrown when a scan that tolerates corruption reads a bad block. The scan must not be read further. */
-export class ScanCorrupt extends Error {
-  override readonly name = 'ScanCorrupt';
+/** A file has a bad block, or the disk cannot read it. An iterator or a scan must not be read further. */
+export class StateDamaged extends Error {
+  override readonly name = 'StateDamaged';
+  /**
+   * The first key of the read that has failed, while other reads may succeed. It is undefined if all
+   * calls fail from now on, because a compaction has met the damage, or the database does not open.
+   */
+  readonly key: Uint8Array | undefined;
+
+  constructor(message: string, key?: Uint8Array) {
+    super(message);
+    this.key = key;
+  }
 }
+
+/** Returns the damage behind an error of the engine, which a `DamageHandler` may have wrapped. */
+export function findStateDamage(error: unknown): StateDamaged | undefined {
+  if (error instanceof StateDamaged) return error;
+  return error instanceof Error && error.cause instanceof StateDamaged ? error.cause : undefined;
+}
+
+export const isStateDamaged = (error: unknown): error is Error =>
+  findStateDamage(error) !== undefined;
 
 /** Thrown when an engine, iterator or engine snapshot is used after `close()`. */
 export class EngineClosed extends Error {

@@ -12,6 +12,7 @@ export * from './rocks-engine.js';
 export { EngineLocked, fileLimitRemedy } from './rocks-errors.js';
 export * from './snapshot-stream.js';
 export * from './socket-lock.js';
+export * from './unopened-engine.js';
 export * from './range-hash.js';
 export * from './key-hash.js';
 export * from './key-text.js';

@@ -66,6 +66,15 @@ export function replicaPrefix(group: GroupId, replica: ReplicaId): Uint8Array {
   return prefix;
 }
 
+/** Returns the replica to which a key belongs, or undefined if the key is too short for one. */
+export function readReplicaPrefix(
+  key: Uint8Array,
+): { readonly group: GroupId; readonly replica: ReplicaId } | undefined {
+  if (key.length < replicaPrefixBytes) return undefined;
+  const bytes = asBuffer(key);
+  return { group: bytes.readUInt32BE(0) as GroupId, replica: bytes.readUInt32BE(4) as ReplicaId };
+}
+
 /** Returns the range of all keys of a replica, which is deleted when the replica is removed. */
 export function replicaRange(prefix: Uint8Array): KeyRange {
   return { start: prefix, end: prefixUpperBound(prefix) };

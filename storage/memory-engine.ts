@@ -10,6 +10,8 @@ import {
   EngineClosed,
   EngineFailure,
   fullPageBytesMin,
+  StateDamaged,
+  type DamageHandler,
   type Engine,
   type EngineBatch,
   type EngineIterator,
@@ -26,6 +28,7 @@ import {
 } from './engine.js';
 import { createArrayScan } from './engine-task.js';
 import { EngineVariation } from './engine-variation.js';
+import { getNextKey } from './keys.js';
 import { OperationList, type EngineOperation } from './operation-list.js';
 
 /** Converts a key to a string with the same sort order; latin1 maps each byte to one code unit. */
@@ -129,7 +132,10 @@ export class MemoryEngine implements Engine {
   private durableState = new SortedMap();
   private unsyncedChanges: EngineChange[] = [];
   private readonly snapshots = new Set<MemorySnapshot>();
-  private failure: EngineFailure | undefined;
+  private failure: Error | undefined;
+  private handleDamage: DamageHandler = (damage) => damage;
+  /** Reads of these ranges fail, whatever is written there later. */
+  private badBlocks: readonly KeyRange[] = [];
   private closed = false;
   private nextWriteError: Error | undefined;
   private readonly variation: EngineVariation | undefined;
@@ -142,6 +148,26 @@ export class MemoryEngine implements Engine {
   /** Makes the next write fail with `cause`, which breaks the engine. */
   failNextWrite(cause: Error): void {
     this.nextWriteError = cause;
+  }
+
+  /** Makes every read that touches `range` fail, also after a crash. */
+  addBadBlock(range: KeyRange): void {
+    this.badBlocks = [...this.badBlocks, range];
+  }
+
+  get hasBadBlocks(): boolean {
+    return this.badBlocks.length > 0;
+  }
+
+  /** Breaks the engine until its next crash, as a compaction does that meets a bad block. */
+  failCompaction(): void {
+    if (this.failure !== undefined) return;
+    const damage = (this.failure = new StateDamaged('a compaction has met a bad block'));
+    this.failure = this.handleDamage(damage);
+  }
+
+  setDamageHandler(handler: DamageHandler): void {
+    this.handleDamage = handler;
   }
 
   /** The number of changes that a power failure could lose. */
@@ -158,6 +184,7 @@ export class MemoryEngine implements Engine {
     const after = new MemoryEngine(this.variation ?? 'steady');
     for (const change of this.unsyncedChanges.slice(0, kept))
       applyChange(this.durableState, change);
+    after.badBlocks = this.badBlocks;
     after.durableState = this.durableState;
     after.currentState = new SortedMap(this.durableState.values);
     return after;
@@ -165,6 +192,8 @@ export class MemoryEngine implements Engine {
 
   async getMany(keys: readonly Uint8Array[]): Promise<readonly (Uint8Array | undefined)[]> {
     this.assertUsable();
+    if (this.hasBadBlocks)
+      for (const key of keys) this.assertReadable({ start: key, end: getNextKey(key) });
     return Promise.resolve(
       keys.map((key) => this.currentState.values.get(keyToString(key))?.value),
     );
@@ -189,6 +218,7 @@ export class MemoryEngine implements Engine {
     this.assertUsable();
     return new MemoryIterator(this.currentState.range(options), options, this.variation, () => {
       this.assertUsable();
+      this.assertReadable(options);
     });
   }
 
@@ -199,6 +229,7 @@ export class MemoryEngine implements Engine {
       check: () => {
         this.assertUsable();
       },
+      assertReadable: (part) => this.assertReadable(part),
       unregister: () => {
         this.snapshots.delete(view);
       },
@@ -215,9 +246,11 @@ export class MemoryEngine implements Engine {
           ? null
           : this.currentState.values.get(keyToString(key))?.value,
       );
-    const scan = createArrayScan(this.currentState.range(range), () => this.assertUsable(), {
-      lookUpLatest,
-    });
+    const assertUsable = (): void => {
+      this.assertUsable();
+      this.assertReadable(range);
+    };
+    const scan = createArrayScan(this.currentState.range(range), assertUsable, { lookUpLatest });
     return Promise.resolve({
       run: async (task, input) => this.pass(await scan.run(task, this.pass(input))),
       close: () => scan.close(),
@@ -325,6 +358,13 @@ export class MemoryEngine implements Engine {
     throw this.failure;
   }
 
+  private assertReadable({ start, end }: KeyRange): void {
+    const overlaps = (block: KeyRange): boolean =>
+      Buffer.compare(start, block.end) < 0 && Buffer.compare(end, block.start) > 0;
+    if (this.badBlocks.some(overlaps))
+      throw this.handleDamage(new StateDamaged('a read has met a bad block', start));
+  }
+
   private assertUsable(): void {
     if (this.closed) throw new EngineClosed('state engine is closed');
     if (this.failure !== undefined) throw this.failure;
@@ -346,6 +386,8 @@ interface SnapshotOwner {
   readonly variation: EngineVariation | undefined;
   /** Throws if the engine is closed or has failed. */
   readonly check: () => void;
+  /** Throws if the range has a bad block. */
+  readonly assertReadable: (range: KeyRange) => void;
   readonly unregister: () => void;
 }
 
@@ -379,6 +421,7 @@ class MemorySnapshot implements EngineSnapshot {
 
   get(key: Uint8Array): Uint8Array | undefined {
     this.checkOpen();
+    this.engine.assertReadable({ start: key, end: getNextKey(key) });
     const { start, end } = this.range;
     if (Buffer.compare(key, start) >= 0 && Buffer.compare(key, end) < 0)
       return this.map.values.get(keyToString(key))?.value;
@@ -389,6 +432,7 @@ class MemorySnapshot implements EngineSnapshot {
 
   page(options: SnapshotPageOptions): readonly Pair[] {
     this.checkOpen();
+    this.engine.assertReadable(options);
     const pairs = this.map.range(options, options.lengthMax);
     const { variation } = this.engine;
     if (variation === undefined) return pairs;

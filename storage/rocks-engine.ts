@@ -13,8 +13,9 @@ import type { RocksBatch, RocksIterator, RocksLevel } from 'rocksdb';
 import { noBytes } from './buffers.js';
 import {
   EngineClosed,
+  isStateDamaged,
+  type DamageHandler,
   type Engine,
-  type EngineFailure,
   type EngineBatch,
   type EngineFile,
   type EngineIterator,
@@ -32,6 +33,7 @@ import {
 import { hashKey } from './key-hash.js';
 import { getNextKey } from './keys.js';
 import { preserveSnapshots } from './open-snapshots.js';
+import { checkManifest } from './manifest-check.js';
 import { OperationList, type EngineOperation } from './operation-list.js';
 import type { KeyCount } from './reads/disk-monitor.js';
 import { EmptyRanges } from './reads/empty-ranges.js';
@@ -41,7 +43,12 @@ import { SampleFile } from './reads/sample-file.js';
 import { SnapshotIterator } from './reads/snapshot-iterator.js';
 import { TombstoneSamples } from './reads/tombstone-samples.js';
 import { RecordCache } from './record-cache.js';
-import { createOpenError, createOperationError, isRefusedByOptions } from './rocks-errors.js';
+import {
+  createOpenError,
+  createOperationError,
+  findDamage,
+  isRefusedByOptions,
+} from './rocks-errors.js';
 import {
   endPageAt,
   RocksEngineIterator,
@@ -56,6 +63,7 @@ import {
   SpaceReclaimer,
   type ReclaimHost,
 } from './rocks-reclaim.js';
+import { refuseSocketLock } from './socket-lock.js';
 import { markWalGaps } from './wal-gaps.js';
 import { writeBackWal } from './wal-write-back.js';
 import { WriteBuffer } from './write-buffer.js';
@@ -120,7 +128,8 @@ export class RocksEngine implements Engine {
   private flushTimer: NodeJS.Timeout | undefined;
   /** The native batch, which is reused because creating one costs more than a small write. */
   private nativeBatch: RocksBatch | undefined;
-  private failure: EngineFailure | undefined;
+  private failure: Error | undefined;
+  private handleDamage: DamageHandler = (damage) => damage;
   private readonly onFailure: RocksEngineOptions['onFailure'];
   /** True if data was deleted since the last call of `reclaimSpace`, or perhaps before the start. */
   private hasUnreclaimedDeletes: boolean;
@@ -147,7 +156,7 @@ export class RocksEngine implements Engine {
     this.reads = new RocksReads(db, {
       cache: this.cache,
       buffer: this.buffer,
-      fail: (operation, cause) => this.fail(operation, cause),
+      fail: (operation, cause, readKey) => this.fail(operation, cause, readKey),
       assertIntact: () => {
         this.assertIntact();
       },
@@ -159,7 +168,7 @@ export class RocksEngine implements Engine {
       assertUsable: () => {
         this.assertUsable();
       },
-      fail: (operation, cause) => this.fail(operation, cause),
+      fail: (operation, cause, readKey) => this.fail(operation, cause, readKey),
       hasManyTombstones: (range) => this.tombstones.hasMany(range),
       onWritten: ({ keyHashes, putKeys, putKeyLengths }) => {
         for (const hash of keyHashes) this.cache?.forget(hash);
@@ -172,8 +181,8 @@ export class RocksEngine implements Engine {
   }
 
   /**
-   * Opens the database. Throws EngineLocked if another process has the directory open, and
-   * EngineFailure for any other failure. Both errors name the directory.
+   * Opens the database. Throws EngineLocked if another process has the directory open, StateDamaged
+   * if a file is damaged, and EngineFailure for any other failure. All errors name the directory.
    */
   static async open(options: RocksEngineOptions): Promise<RocksEngine> {
     const { directory } = options;
@@ -181,7 +190,10 @@ export class RocksEngine implements Engine {
     const { default: rocksdb } = await import('rocksdb');
     let db: RocksLevel;
     try {
-      await markWalGaps(directory, () => assertUnlocked(rocksdb.RocksLevel, options));
+      await refuseSocketLock(directory);
+      const requireUnlocked = (): Promise<void> => assertUnlocked(rocksdb.RocksLevel, options);
+      await markWalGaps(directory, requireUnlocked);
+      await checkManifest(directory, requireUnlocked);
       db = new rocksdb.RocksLevel(directory, toBindingOptions(options));
       await db.open();
     } catch (error) {
@@ -192,8 +204,12 @@ export class RocksEngine implements Engine {
     return engine;
   }
 
+  setDamageHandler(handler: DamageHandler): void {
+    this.handleDamage = handler;
+  }
+
   getMany(keys: readonly Uint8Array[]): Promise<readonly (Uint8Array | undefined)[]> {
-    return this.runAsPromise('read', () => this.reads.readAllKeys(keys));
+    return this.runAsPromise('read', () => this.reads.readAllKeys(keys), keys[0]);
   }
 
   getManyWithinBytes(
@@ -206,6 +222,7 @@ export class RocksEngine implements Engine {
       () =>
         this.reads.readUnlessDiskIsSlow(keys, bytesMax) ??
         this.reads.readAfterPrefetch(keys, bytesMax, isUrgent),
+      keys[0],
     );
   }
 
@@ -218,7 +235,11 @@ export class RocksEngine implements Engine {
     const trimmed = this.emptyRanges.trimRange(locatePage());
     if (trimmed === undefined || Buffer.compare(trimmed.start, trimmed.end) >= 0) return undefined;
     const page = endPageAt(trimmed, this.emptyRanges.findSplitKey(trimmed));
-    return this.runAsPromise('read', () => this.reads.prefetchPage(page, snapshotPageBytes));
+    return this.runAsPromise(
+      'read',
+      () => this.reads.prefetchPage(page, snapshotPageBytes),
+      page.start,
+    );
   }
 
   iterate(options: IterateOptions): EngineIterator {
@@ -297,12 +318,12 @@ export class RocksEngine implements Engine {
   }
 
   getSync(key: Uint8Array): Uint8Array | undefined {
-    return this.reads.readKey(key);
+    return this.runSync('read', () => this.reads.readKey(key), key);
   }
 
   /** Runs a read of an engine snapshot, which counts toward the verdict on the disk's speed. */
-  runSnapshotRead<T>(keys: KeyCount<T>, read: () => T): T {
-    return this.runSync('read', () => this.reads.monitor.watch(keys, read));
+  runSnapshotRead<T>(keys: KeyCount<T>, read: () => T, readKey: Uint8Array): T {
+    return this.runSync('read', () => this.reads.monitor.watch(keys, read), readKey);
   }
 
   async openScan(range: KeyRange, options: ScanOptions = {}): Promise<EngineScan> {
@@ -385,7 +406,7 @@ export class RocksEngine implements Engine {
     try {
       this.flushBuffer();
     } catch {
-      // The engine has reported its failure to `onFailure`, and every later call throws it.
+      // The engine has reported its failure, and every later call throws it.
     }
   };
 
@@ -489,6 +510,9 @@ export class RocksEngine implements Engine {
     clearTimeout(this.flushTimer);
     try {
       if (this.failure === undefined) this.flushBuffer();
+    } catch (error) {
+      // The Raft log has the writes that a damaged database refuses.
+      if (!isStateDamaged(error)) throw error;
     } finally {
       await this.closeDatabase();
     }
@@ -522,35 +546,45 @@ export class RocksEngine implements Engine {
   }
 
   /**
-   * Runs a synchronous binding call and returns its result as a promise. If the call throws, the
-   * engine fails permanently.
+   * Works like `runSync`, but returns a promise.
    */
-  runAsPromise<T>(operation: string, call: () => T | Promise<T>): Promise<T> {
+  runAsPromise<T>(operation: string, call: () => T | Promise<T>, readKey?: Uint8Array): Promise<T> {
     try {
-      return Promise.resolve(this.runSync(operation, call));
+      return Promise.resolve(this.runSync(operation, call, readKey));
     } catch (error) {
       return Promise.reject(error instanceof Error ? error : new Error(String(error)));
     }
   }
 
-  /**
-   * Runs a synchronous binding call. If the call throws, the engine fails permanently and throws
-   * EngineFailure.
-   */
-  runSync<T>(operation: string, call: () => T): T {
+  /** Runs a synchronous binding call, and passes its exception to `fail`. */
+  runSync<T>(operation: string, call: () => T, readKey?: Uint8Array): T {
     this.assertUsable();
     try {
       return call();
     } catch (error) {
-      throw this.fail(operation, error);
+      throw this.fail(operation, error, readKey);
     }
   }
 
-  private fail(operation: string, cause: unknown): EngineFailure {
+  /**
+   * Returns the error to throw. A read passes its first key, and fails alone if a file is damaged. Any
+   * other failure breaks the engine permanently. RocksDB refuses all writes once a compaction has met
+   * a bad block, so a write can report damage too.
+   */
+  private fail(operation: string, cause: unknown, readKey?: Uint8Array): Error {
     if (this.failure !== undefined) return this.failure;
-    this.failure = createOperationError(this.directory, operation, cause);
-    if (!this.closed) this.onFailure?.(this.failure);
-    return this.failure;
+    // A nested call has already reported this damage.
+    if (isStateDamaged(cause)) return cause;
+    const damage = findDamage(cause, readKey);
+    if (damage === undefined) {
+      this.failure = createOperationError(this.directory, operation, cause);
+      if (!this.closed) this.onFailure?.(this.failure);
+      return this.failure;
+    }
+    if (readKey !== undefined) return this.handleDamage(damage);
+    // The handler may call the engine, which must be broken by then.
+    this.failure = damage;
+    return (this.failure = this.handleDamage(damage));
   }
 
   private assertUsable(): void {

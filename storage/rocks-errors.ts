@@ -1,6 +1,6 @@
 /** Turns the errors of the RocksDB binding into errors that name the directory and a remedy. */
 import { join } from 'node:path';
-import { EngineFailure, ScanCorrupt } from './engine.js';
+import { EngineFailure, StateDamaged } from './engine.js';
 import { findLockHolder } from './lock-holder.js';
 
 /** Thrown when another running process has locked the engine's directory. */
@@ -10,7 +10,7 @@ export class EngineLocked extends Error {
 
 const isDiskFullError = (text: string): boolean => /no space left|quota exceeded/i.test(text);
 const diskFullRemedy = 'disk (or quota) is full: free space there, then start the node again';
-const isCorruptionError = (text: string): boolean => /\bCorruption\b/.test(text);
+const isPermissionError = (text: string): boolean => /permission denied/i.test(text);
 const isTooManyOpenFilesError = (text: string): boolean => text.includes('Too many open files');
 
 /**
@@ -21,22 +21,31 @@ export const fileLimitRemedy =
   'allow this process more open files (systemd: LimitNOFILE, shell: ulimit -n), or give it a larger ' +
   '--engine-memory-mib, with which tables are larger and fewer';
 
-/** The remedy for damaged files. It keeps the Raft log, and with it the node's votes (D744). */
-const damagedFilesRemedy =
-  'rename only the directory `state` while the node is stopped, and start it again. Do so on one node at a ' +
-  'time, and only if each of its groups, including the metadata group, has an intact voter on another ' +
-  'node; otherwise restore a backup. Keep the old directory until `quorate cluster check` passes. If the ' +
-  'error returns, the disk is failing: replace the node';
+/**
+ * These errors show that a file is damaged: a wrong checksum or size, a missing table, and a read that the
+ * disk has failed. Errors that pass, such as a lack of memory or of file descriptors, do not match (D755).
+ */
+const damagePatterns = [
+  /\bCorruption\b/,
+  /\bWhile (pread|reading)\b.*: (Input\/output error|Bad message|Structure needs cleaning)/,
+  /\bEIO: .*, read\b/,
+  /No such file or directory: .*\/(MANIFEST-\d+|\d+\.sst)\b/,
+];
 
 function describeError(error: unknown): string {
   if (!(error instanceof Error)) return String(error);
   return error.cause instanceof Error ? `${error.message}: ${error.cause.message}` : error.message;
 }
 
-/** Returns a `ScanCorrupt` if RocksDB has reported a bad block, and otherwise undefined. */
-export function findCorruption(cause: unknown): ScanCorrupt | undefined {
+/** Returns a `StateDamaged` for `key` if the error shows a damaged file, and otherwise undefined. */
+export function findDamage(cause: unknown, key?: Uint8Array): StateDamaged | undefined {
   const text = describeError(cause);
-  return isCorruptionError(text) ? new ScanCorrupt(text, { cause }) : undefined;
+  // RocksDB calls every table corrupt that it cannot open, whatever the reason.
+  if (isTooManyOpenFilesError(text) || isPermissionError(text) || isDiskFullError(text))
+    return undefined;
+  return damagePatterns.some((pattern) => pattern.test(text))
+    ? new StateDamaged(text, key)
+    : undefined;
 }
 
 /** Returns true if RocksDB did not open a database only because it exists, or because it does not. */
@@ -55,14 +64,16 @@ export function createLockedError(directory: string, options?: ErrorOptions): En
 }
 
 export function createOpenError(directory: string, error: unknown): Error {
+  if (error instanceof EngineLocked) return error;
   const text = describeError(error);
   if (/\block (file|hold)\b/i.test(text)) return createLockedError(directory, { cause: error });
+  const damage = error instanceof StateDamaged ? error : findDamage(error);
+  if (damage !== undefined)
+    return new StateDamaged(`state engine in ${directory} cannot be opened: ${damage.message}`);
   let remedy = '';
   if (isDiskFullError(text)) remedy = `. The ${diskFullRemedy}`;
   else if (isTooManyOpenFilesError(text)) remedy = `: ${fileLimitRemedy}`;
-  else if (/permission denied/i.test(text))
-    remedy = ": give the files to the node's user, with chown -R";
-  else if (isCorruptionError(text)) remedy = `. Its files are damaged: ${damagedFilesRemedy}`;
+  else if (isPermissionError(text)) remedy = ": give the files to the node's user, with chown -R";
   return new EngineFailure(`state engine in ${directory} cannot be opened: ${text}${remedy}`, {
     cause: error,
   });
@@ -74,7 +85,7 @@ export function createOperationError(
   cause: unknown,
 ): EngineFailure {
   const text = describeError(cause);
-  let remedy = `if the files are damaged, ${damagedFilesRemedy}`;
+  let remedy = 'start it again, and replace its disk if the error returns';
   if (isDiskFullError(text)) remedy = `the ${diskFullRemedy}`;
   else if (isTooManyOpenFilesError(text)) remedy = fileLimitRemedy;
   return new EngineFailure(

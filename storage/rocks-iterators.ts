@@ -45,8 +45,8 @@ interface IteratorOwner {
   closeNativeIterator(iterator: RocksIterator): void;
   flushBuffer(): void;
   getSync(key: Uint8Array): Uint8Array | undefined;
-  runSnapshotRead<T>(keys: KeyCount<T>, read: () => T): T;
-  runAsPromise<T>(operation: string, call: () => T): Promise<T>;
+  runSnapshotRead<T>(keys: KeyCount<T>, read: () => T, readKey: Uint8Array): T;
+  runAsPromise<T>(operation: string, call: () => T, readKey: Uint8Array): Promise<T>;
   unregisterIterator(iterator: RocksEngineIterator): void;
   unregisterSnapshot(view: RocksSnapshot): void;
 }
@@ -272,7 +272,7 @@ export class RocksSnapshot implements EngineSnapshot {
     // Check for a closed snapshot here, because an exception from the binding would fail the whole
     // engine permanently.
     if (this.isClosed) throw new EngineClosed('the engine snapshot is closed');
-    return this.engine.runSnapshotRead(keys, read);
+    return this.engine.runSnapshotRead(keys, read, this.range.start);
   }
 }
 
@@ -295,8 +295,12 @@ function isFullPage(pairs: readonly Pair[], { lengthMax }: SnapshotPageOptions):
   return pairs.length >= lengthMax || measurePairs(pairs) > fullPageBytesMin;
 }
 
+/** An iterator whose read has failed has no position, and must not advance before its next seek. */
+const readErrors = new WeakMap<RocksIterator, unknown>();
+
 /** Moves an iterator to `target`. The binding refuses an empty target, so the lowest key stands for it. */
 export function seek(iterator: RocksIterator, target: Uint8Array): void {
+  readErrors.delete(iterator);
   iterator._seekSync(target.length === 0 ? Buffer.of(0) : target);
 }
 
@@ -305,11 +309,17 @@ export function readRows(
   iterator: RocksIterator,
   length: number,
 ): ReturnType<RocksIterator['_nextvSync']> {
-  const page = iterator._nextvSync(Math.min(length, bindingLengthMax), noOptions);
-  // The caller would mistake an empty page for the end of the range.
-  if (page.rows.length === 0 && !page.finished)
-    throw new Error('the iterator returned an empty page before its end');
-  return page;
+  if (readErrors.has(iterator)) throw readErrors.get(iterator);
+  try {
+    const page = iterator._nextvSync(Math.min(length, bindingLengthMax), noOptions);
+    // The caller would mistake an empty page for the end of the range.
+    if (page.rows.length === 0 && !page.finished)
+      throw new Error('the iterator returned an empty page before its end');
+    return page;
+  } catch (error) {
+    readErrors.set(iterator, error);
+    throw error;
+  }
 }
 
 /** Widens the range of a held reverse iterator, because the binding cannot seek to an exclusive bound. */
@@ -355,12 +365,13 @@ export class RocksEngineIterator implements EngineIterator {
     // engine permanently.
     if (this.closing !== undefined)
       return Promise.reject(new EngineClosed('the iterator is closed'));
-    return this.engine.runAsPromise('iterate', () => {
+    const readPage = (): readonly Pair[] => {
       if (this.finished) return [];
       const { rows, finished } = readRows(this.nativeIterator, getPageLength(this.options));
       this.finished = finished;
       return rowsToPairs(rows);
-    });
+    };
+    return this.engine.runAsPromise('iterate', readPage, this.options.start);
   }
 
   close(): Promise<void> {

@@ -27,7 +27,6 @@ import {
   type TaskOutcome,
   type TaskWrites,
 } from './rocks-task-runner.js';
-import { findCorruption } from './rocks-errors.js';
 import { RocksRangeReader } from './rocks-range-reader.js';
 import { WorkerPool } from './worker-pool.js';
 
@@ -45,8 +44,8 @@ let scansOpened = 0;
 export interface TaskHost {
   /** Throws if the engine is closed or has failed. */
   assertUsable(): void;
-  /** Breaks the engine, and returns the error to throw. */
-  fail(operation: string, cause: unknown): EngineFailure;
+  /** Reports a failure to the engine, and returns the error to throw. A read passes its first key. */
+  fail(operation: string, cause: unknown, readKey?: Uint8Array): Error;
   hasManyTombstones(range: KeyRange): boolean;
   /** Called after a task has written its batch, and before it resolves. */
   onWritten(writes: TaskWrites): void;
@@ -81,6 +80,7 @@ export class RocksTasks {
       bytes < threadTaskBytesMin && !this.host.hasManyTombstones(range)
         ? catchBindingError(() => executeTask(this.db, task, { input, range }))
         : await this.pool.call(runTaskInThread, { task: registerExport(task), input, range }),
+      range,
     );
     this.host.onWritten(writes);
     return output as O;
@@ -88,12 +88,12 @@ export class RocksTasks {
 
   async openScan(range: KeyRange, options: ScanOptions): Promise<EngineScan> {
     this.host.assertUsable();
-    if (options.usesThread === true) return this.openThreadScan(range, options);
+    if (options.usesThread === true) return this.openThreadScan(range);
     const pairs = this.unwrap(
       catchBindingError(() => this.readIfSmall(range)),
-      options,
+      range,
     );
-    if (pairs === undefined) return this.openThreadScan(range, options);
+    if (pairs === undefined) return this.openThreadScan(range);
     return createArrayScan(pairs, () => {
       this.host.assertUsable();
     });
@@ -120,7 +120,7 @@ export class RocksTasks {
     }
   }
 
-  private async openThreadScan(range: KeyRange, options: ScanOptions): Promise<EngineScan> {
+  private async openThreadScan(range: KeyRange): Promise<EngineScan> {
     const id = ++scansOpened;
     const lease = this.pool.lease();
     let closing: Promise<void> | undefined;
@@ -135,7 +135,7 @@ export class RocksTasks {
       }
     };
     try {
-      this.unwrap(await lease.call(openScanInThread, { id, range }), options);
+      this.unwrap(await lease.call(openScanInThread, { id, range }), range);
     } catch (error) {
       lease.release();
       throw error;
@@ -145,15 +145,15 @@ export class RocksTasks {
         this.host.assertUsable();
         if (closing !== undefined) throw new EngineClosed('the scan is closed');
         const call = { id, task: registerExport(task), input };
-        return this.unwrap(await lease.call(stepScanInThread, call), options) as O;
+        return this.unwrap(await lease.call(stepScanInThread, call), range) as O;
       },
       close: () => (closing ??= close()),
     };
   }
 
-  private unwrap<O>(outcome: TaskOutcome<O>, { toleratesCorruption }: ScanOptions = {}): O {
+  /** If it was a task's write that met damage, the engine breaks at its own next write. */
+  private unwrap<O>(outcome: TaskOutcome<O>, { start }: KeyRange): O {
     if (outcome.kind === 'done') return outcome.result;
-    const corruption = toleratesCorruption === true ? findCorruption(outcome.cause) : undefined;
-    throw corruption ?? this.host.fail('bulk work', outcome.cause);
+    throw this.host.fail('bulk work', outcome.cause, start);
   }
 }

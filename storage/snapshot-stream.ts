@@ -36,8 +36,16 @@ export async function exportSnapshot(
   chunkBytes = packedChunkBytes,
 ): Promise<SnapshotStream> {
   const scan = await engine.openScan(range);
+  return createSnapshotStream(scan, () => scan.run(readSnapshotChunk, { range, chunkBytes }));
+}
+
+/** `readChunk` must return the next result of `readSnapshotChunk` on the scan. */
+export function createSnapshotStream(
+  scan: EngineScan,
+  readChunk: () => Promise<Uint8Array>,
+): SnapshotStream {
   return {
-    [Symbol.asyncIterator]: () => streamChunks(scan, { range, chunkBytes }),
+    [Symbol.asyncIterator]: () => streamChunks(scan, readChunk),
     discard: () => scan.close(),
   };
 }
@@ -47,10 +55,13 @@ interface ExportRequest {
   readonly chunkBytes: number;
 }
 
-async function* streamChunks(scan: EngineScan, request: ExportRequest): AsyncGenerator<Uint8Array> {
+async function* streamChunks(
+  scan: EngineScan,
+  readChunk: () => Promise<Uint8Array>,
+): AsyncGenerator<Uint8Array> {
   try {
     for (;;) {
-      const chunk = await scan.run(readSnapshotChunk, request);
+      const chunk = await readChunk();
       const isEnd = chunk[1] === chunkKind.end;
       yield chunk;
       if (isEnd) return;

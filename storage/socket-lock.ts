@@ -1,5 +1,6 @@
 /**
- * Locks a directory without native code, for platforms that lack RocksDB and its file lock.
+ * Locks a directory without RocksDB's file lock, for platforms that lack RocksDB, and for a database
+ * that is too damaged to open.
  *
  * Each contender listens on a Unix socket of its own in the directory, and then connects to all
  * others. Of two contenders, the one that looks later finds the other, so at most one wins. The
@@ -7,7 +8,7 @@
  */
 import { randomBytes } from 'node:crypto';
 import { once } from 'node:events';
-import { closeSync, mkdirSync, openSync, readdirSync, rmSync } from 'node:fs';
+import { closeSync, existsSync, mkdirSync, openSync, readdirSync, rmSync } from 'node:fs';
 import { connect, createServer } from 'node:net';
 import { join } from 'node:path';
 import { createLockedError } from './rocks-errors.js';
@@ -22,9 +23,7 @@ export interface DirectoryLock {
 /** Rejects with EngineLocked if another process holds the lock. */
 export async function lockWithSocket(directory: string): Promise<DirectoryLock> {
   mkdirSync(directory, { recursive: true });
-  const descriptor = openSync(directory, 'r');
-  // On Linux, /proc/self/fd gives every open directory a short path.
-  const base = process.platform === 'linux' ? `/proc/self/fd/${descriptor}` : directory;
+  const { descriptor, base } = openDirectory(directory);
   const own = `${randomBytes(4).toString('hex')}.lock`;
   const server = createServer((socket) => socket.destroy()).unref();
   const close = async (): Promise<void> => {
@@ -35,8 +34,8 @@ export async function lockWithSocket(directory: string): Promise<DirectoryLock> 
     if (Buffer.byteLength(join(base, own)) > pathBytesMax)
       throw new Error(`${directory} is too long a path to lock: use a shorter --data-directory`);
     await once(server.listen(join(base, own)), 'listening');
-    for (const name of readdirSync(directory)) {
-      if (name === own || !name.endsWith('.lock')) continue;
+    for (const name of listSockets(directory)) {
+      if (name === own) continue;
       if (await isListening(join(base, name))) throw createLockedError(directory);
       rmSync(join(directory, name), { force: true });
     }
@@ -45,6 +44,27 @@ export async function lockWithSocket(directory: string): Promise<DirectoryLock> 
     throw error;
   }
   return { close };
+}
+
+/** Rejects with EngineLocked if a process holds the lock, without taking it. */
+export async function refuseSocketLock(directory: string): Promise<void> {
+  for (const name of existsSync(directory) ? listSockets(directory) : []) {
+    const { descriptor, base } = openDirectory(directory);
+    const isHeld = await isListening(join(base, name));
+    closeSync(descriptor);
+    if (isHeld) throw createLockedError(directory);
+  }
+}
+
+function listSockets(directory: string): readonly string[] {
+  return readdirSync(directory).filter((name) => name.endsWith('.lock'));
+}
+
+function openDirectory(directory: string): { readonly descriptor: number; readonly base: string } {
+  const descriptor = openSync(directory, 'r');
+  // On Linux, /proc/self/fd gives every open directory a short path.
+  const base = process.platform === 'linux' ? `/proc/self/fd/${descriptor}` : directory;
+  return { descriptor, base };
 }
 
 /** An error that does not prove the listener's death, such as a full backlog, counts as listening. */

@@ -21,11 +21,11 @@ import { readdirSync, readSync, writeSync } from 'node:fs';
 import { join } from 'node:path';
 
 /** A WAL file consists of blocks of this size. Each block begins with the header of a record. */
-const blockBytes = 32 * 1024;
+export const blockBytes = 32 * 1024;
 /** A header holds a checksum (4 bytes), the record's length (2) and its type (1). */
-const headerBytes = 7;
-const lengthOffset = 4;
-const typeOffset = 6;
+export const headerBytes = 7;
+export const lengthOffset = 4;
+export const typeOffset = 6;
 /** The type of a record that holds a whole batch. With a length of 0, such a record is invalid. */
 const wholeBatchType = 1;
 
@@ -40,9 +40,7 @@ export async function markWalGaps(
   directory: string,
   assertUnlocked: () => Promise<void>,
 ): Promise<void> {
-  const names = (unlessMissing(() => readdirSync(directory)) ?? [])
-    .filter((name) => /^\d+\.log$/.test(name))
-    .sort((a, b) => parseInt(a, 10) - parseInt(b, 10));
+  const names = listWalFiles(directory);
   if (names.length === 0) return;
   await assertUnlocked();
   for (const name of names) {
@@ -53,6 +51,13 @@ export async function markWalGaps(
       if (name !== names.at(-1)) markEnd(path);
     });
   }
+}
+
+/** Lists the names of the WAL files, the oldest first. */
+export function listWalFiles(directory: string): readonly string[] {
+  return (unlessMissing(() => readdirSync(directory)) ?? [])
+    .filter((name) => /^\d+\.log$/.test(name))
+    .sort((a, b) => parseInt(a, 10) - parseInt(b, 10));
 }
 
 /**
@@ -80,7 +85,7 @@ function markHole(path: string): void {
   });
 }
 
-function withFile<T>(path: string, flags: 'r' | 'r+', use: (file: number) => T): T {
+export function withFile<T>(path: string, flags: 'r' | 'r+', use: (file: number) => T): T {
   const file = openSync(path, flags);
   try {
     return use(file);
@@ -93,7 +98,7 @@ function withFile<T>(path: string, flags: 'r' | 'r+', use: (file: number) => T):
  * Returns the offset of the first header of zeros, if a later block has a record. Checksums do not
  * matter here: if an earlier record is invalid, RocksDB never reads as far as that offset.
  */
-function findHole(file: number): number | undefined {
+export function findHole(file: number): number | undefined {
   const block = Buffer.alloc(blockBytes);
   let hole: number | undefined;
   for (let start = 0; ; start += blockBytes) {
@@ -114,7 +119,7 @@ function findHole(file: number): number | undefined {
   }
 }
 
-function unlessMissing<T>(access: () => T): T | undefined {
+export function unlessMissing<T>(access: () => T): T | undefined {
   try {
     return access();
   } catch (error) {

@@ -109,6 +109,7 @@ export class Leader {
     if (this.ticksSinceQuorumCheck >= options.electionTicks) {
       this.ticksSinceQuorumCheck = 0;
       if (options.checkQuorum && !this.isQuorumActive()) return 'stepDown';
+      if (this.shouldYieldToDamagedVoter) return 'stepDown';
       if (this.canBecomeQuiet) {
         this.becomeQuiet();
         return undefined;
@@ -516,6 +517,34 @@ export class Leader {
   /** Makes a quarantined leader transfer its leadership to the best intact voter, if there is one. */
   passOnLeadership(): void {
     if (!this.hasSentTimeoutNow) this.transferLeadership(noReplica);
+  }
+
+  /** True if another voter is quarantined, and no intact one receives this leader's entries. */
+  get hasOnlyDamagedVoters(): boolean {
+    const { peers } = this.replication;
+    return (
+      peers.some(({ learner, quarantine }) => !learner && quarantine !== undefined) &&
+      !peers.some(
+        ({ learner, quarantine, state }) =>
+          !learner && quarantine === undefined && state === 'replicate',
+      )
+    );
+  }
+
+  /**
+   * True if this leader cannot apply entries, and only a quarantined voter could follow it. That voter
+   * accepts no transfer, but may still be able to serve most keys once it is elected (D757).
+   */
+  private get shouldYieldToDamagedVoter(): boolean {
+    const { isApplyHalted, log } = this.replica;
+    return (
+      isApplyHalted &&
+      this.hasOnlyDamagedVoters &&
+      this.replication.peers.some(
+        ({ learner, quarantine, match }) =>
+          !learner && quarantine === 'held' && match >= log.lastIndex,
+      )
+    );
   }
 
   private get hasSentTimeoutNow(): boolean {

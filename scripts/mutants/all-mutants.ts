@@ -7,6 +7,7 @@ import { collectionMutants } from './collection-mutants.js';
 import { coordinatorMutants } from './coordinator-mutants.js';
 import { verificationMutants } from './verification-mutants.js';
 import { damageMutants } from './damage-mutants.js';
+import { damagedDiskMutants } from './damaged-disk-mutants.js';
 import { dashboardMutants } from './dashboard-mutants.js';
 import { eventMutants } from './event-mutants.js';
 import { followMutants } from './follow-mutants.js';
@@ -90,6 +91,7 @@ export const allMutants: readonly Mutant[] = [
   ...largeValueMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...quarantineMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...damageMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...damagedDiskMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...verificationMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...rangeMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...lockGateMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

@@ -46,9 +46,9 @@ export const speedMutants: readonly Mutant[] = [
     section: 'storage',
     breaks: 'A read that waits for the disk mixes values from before and after a write (D80)',
     file: 'storage/reads/rocks-reads.ts',
-    find: 'return this.runAfterPrefetch(this.loadUncachedKeys(keys, bytesMax, isUrgent), () => {\n      const values: LookupResult[] = [];',
+    find: 'return this.runAfterPrefetch(keys[0], this.loadUncachedKeys(keys, bytesMax, isUrgent), () => {\n      const values: LookupResult[] = [];',
     replace:
-      'const values = keys.slice(0, 1).map((key) => this.readFromMemory(key));\n    return this.runAfterPrefetch(this.loadUncachedKeys(keys, bytesMax, isUrgent), () => {',
+      'const values = keys.slice(0, 1).map((key) => this.readFromMemory(key));\n    return this.runAfterPrefetch(keys[0], this.loadUncachedKeys(keys, bytesMax, isUrgent), () => {',
     checks: [tests('storage/engine/slow-disk', 'D80')],
   },
   {

@@ -26,9 +26,9 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'applied-index-behind-the-batch',
     breaks: 'The applied index is written after the data (R40)',
     file: 'src/group/applier.ts',
-    find: 'putAppliedMarker(batch, prefix, last);\n    // The engine cannot have changed during the await above, because the next batch and snapshot\n    // installs wait for this batch.\n    await engine.write(batch, { sync: false });',
+    find: 'putAppliedMarker(batch, prefix, last);\n    // The engine cannot have changed during the await above, because the next batch and snapshot\n    // installs wait for this batch.\n    await engine.write(batch, { sync });',
     replace:
-      'await engine.write(batch, { sync: false });\n    const late = engine.batch();\n    putAppliedMarker(late, prefix, last);\n    await engine.write(late, { sync: false });',
+      'await engine.write(batch, { sync });\n    const late = engine.batch();\n    putAppliedMarker(late, prefix, last);\n    await engine.write(late, { sync: false });',
     checks: [groupRecoveryTests],
   },
   {
@@ -74,7 +74,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'forgotten-replica-begins-anew',
     breaks: 'A replica missing from the Raft log keeps its data but forgets its vote (D12, R24)',
-    file: 'src/group/host.ts',
+    file: 'src/group/open-replica.ts',
     find: 'await assertNoEngineState({ group: id, replica }, engine, prefix);',
     replace:
       'void assertNoEngineState({ group: id, replica }, engine, prefix).catch(() => undefined);',
@@ -270,8 +270,8 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'cut-snapshot-taken-for-whole',
     breaks: 'A snapshot counts as installed when its stream breaks (D15)',
     file: 'src/group/snapshots.ts',
-    find: "return 'interrupted';",
-    replace: "return 'installed';",
+    find: "if (error !== diskFull) return 'interrupted';",
+    replace: "if (error !== diskFull) return 'installed';",
     checks: [snapshotInstallTests],
   },
   {

@@ -48,7 +48,7 @@ const descriptions: Readonly<Record<ErrorCode, readonly [Outcome | 'either', str
   KV_COMPACTED: ['notApplied', 'A strict watch has lost events: start it again with `current`'],
   KV_DAMAGED: [
     'notApplied',
-    'The records of a collection contradict its metadata: run `quorate cluster check --deep --repair`, or delete the key',
+    'The records of a collection contradict its metadata: run `quorate cluster check --deep --repair`, or delete the key. Or the key lies in a bad block of the last replica that can serve: see `quorate cluster status`',
   ],
   KV_LOCK_HELD: [
     'notApplied',

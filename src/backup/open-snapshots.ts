@@ -175,6 +175,8 @@ export async function readSnapshot<Q extends ViewRequest, R extends object>(
       return await cluster.callNode(address, method, fullRequest, { timeoutMs: readTimeoutMs });
     } catch (error) {
       const isSnapshotClosed = error instanceof KvError && error.code === 'KV_INVALID';
+      if (error instanceof KvError && error.code === 'KV_DAMAGED')
+        throw new DamagedSource(`shard ${shard} at ${address}: ${error.message}`, { cause: error });
       if (isSnapshotClosed || isPermanentError(error) || attempt === attemptsMax)
         throw new Unhealthy(`shard ${shard} at ${address}: ${messageOf(error)}`, { cause: error });
       await cluster.sleep(readPauseMs * attempt);
@@ -185,3 +187,6 @@ export async function readSnapshot<Q extends ViewRequest, R extends object>(
 export function isPermanentError(error: unknown): boolean {
   return error instanceof KvError && permanentErrorCodes.has(error.code);
 }
+
+/** A shard's leader has turned out to be damaged. An intact replica may lead by the time of the next cut. */
+export class DamagedSource extends Unhealthy {}

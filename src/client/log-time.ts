@@ -114,8 +114,7 @@ export class LogTimeFetcher {
  * only the write of that key.
  */
 function isFatalFailure({ key, error }: FetchFailure, ownKey: Uint8Array): boolean {
-  const isCausedByKey = ['KV_INVALID', 'KV_TOO_LARGE', 'KV_FORBIDDEN'].includes(error.code);
-  return isCausedByKey
+  return ['KV_INVALID', 'KV_TOO_LARGE', 'KV_FORBIDDEN', 'KV_DAMAGED'].includes(error.code)
     ? key === ownKey
     : !isTransientError(error) || error.fields.tlsFailed === true;
 }

@@ -4,10 +4,9 @@
  * from that replica, and other nodes fetch them. A partitioned node keeps using its last copy,
  * which is also saved in its data directory.
  */
-import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { emptyPermissions, type Permissions } from '../auth/permissions.js';
-import { writeFileDurably } from '../config/durable-file.js';
+import { readCheckedJson, writeCheckedJson } from '../config/durable-file.js';
 import { messageOf, unavailableError } from '../runtime/errors.js';
 import type { Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
@@ -141,8 +140,7 @@ export class PermissionCache {
  */
 export function readPermissionsFile(directory: string): Permissions | undefined {
   try {
-    // The file needs no validation, because this node wrote it atomically.
-    return JSON.parse(readFileSync(join(directory, permissionsFileName), 'utf8')) as Permissions;
+    return JSON.parse(readCheckedJson(join(directory, permissionsFileName))) as Permissions;
   } catch {
     return undefined;
   }
@@ -150,5 +148,5 @@ export function readPermissionsFile(directory: string): Permissions | undefined 
 
 /** Durably saves the permissions in the data directory. Throws if the directory is not writable. */
 export function writePermissionsFile(directory: string, rights: Permissions): void {
-  writeFileDurably(join(directory, permissionsFileName), JSON.stringify(rights), 0o600);
+  writeCheckedJson(join(directory, permissionsFileName), JSON.stringify(rights), 0o600);
 }

@@ -2,9 +2,8 @@
  * Saves the latest topology in the data directory. A node without a metadata replica needs this
  * copy after a restart, to find the other nodes.
  */
-import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { writeFileDurably } from '../config/durable-file.js';
+import { readCheckedJson, writeCheckedJson } from '../config/durable-file.js';
 import { parseTopology, type Topology } from '../meta/topology/topology.js';
 import type { Cancel, Clock } from '../runtime/clock.js';
 
@@ -69,8 +68,7 @@ export class TopologyCacheWriter {
  */
 export function readTopologyCache(directory: string): Topology | undefined {
   try {
-    // The file needs no validation, because this node wrote it atomically.
-    return parseTopology(readFileSync(join(directory, topologyFileName), 'utf8'));
+    return parseTopology(readCheckedJson(join(directory, topologyFileName)));
   } catch {
     return undefined;
   }
@@ -82,5 +80,5 @@ export function readTopologyCache(directory: string): Topology | undefined {
  * directory is not writable.
  */
 export function writeTopologyCache(directory: string, topology: Topology): void {
-  writeFileDurably(join(directory, topologyFileName), JSON.stringify(topology));
+  writeCheckedJson(join(directory, topologyFileName), JSON.stringify(topology));
 }

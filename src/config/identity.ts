@@ -7,10 +7,15 @@
  * vote twice in one term (R24).
  */
 import { randomBytes } from 'node:crypto';
-import { existsSync, readdirSync, readFileSync, rmSync } from 'node:fs';
+import { existsSync, readdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { z } from 'zod';
-import { makeDirectoryDurably, renameDurably, writeFileDurably } from './durable-file.js';
+import {
+  makeDirectoryDurably,
+  readCheckedJson,
+  renameDurably,
+  writeCheckedJson,
+} from './durable-file.js';
 import { messageOf } from '../runtime/errors.js';
 
 export const identityFile = 'identity.json';
@@ -208,7 +213,7 @@ function readOwnIdentity(
 
 function readIdentityFile(path: string): IdentityFields {
   try {
-    return identitySchema.parse(JSON.parse(readFileSync(path, 'utf8')));
+    return identitySchema.parse(JSON.parse(readCheckedJson(path)));
   } catch (error) {
     const reason = messageOf(error);
     throw new IdentityMismatch(
@@ -255,5 +260,5 @@ export function makeDataDirectory(directory: string): void {
 }
 
 function writeIdentityFile(path: string, fields: IdentityFields): void {
-  writeFileDurably(path, `${JSON.stringify(fields, undefined, 2)}\n`);
+  writeCheckedJson(path, JSON.stringify(fields, undefined, 2));
 }

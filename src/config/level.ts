@@ -193,6 +193,9 @@ export const featureTable = {
     level: 8,
     summary: 'A shard is checked at once if a migration or promotion meets a wrong checksum',
   },
+  auditedCopies: { level: 8, summary: 'Snapshots and backups refuse to copy a damaged replica' },
+  renewal: { level: 8, summary: 'A node with a damaged file renews its state' },
+  recount: { level: 8, summary: '`quorate shard repair --from` accepts a damaged replica' },
 } as const;
 
 export type Feature = keyof typeof featureTable;

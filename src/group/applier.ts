@@ -5,6 +5,8 @@
  * index is synced only at periodic checkpoints, and the Raft log is never compacted past the last
  * one. For example, with a checkpoint at index 900 and 950 applied, a crash costs at most a
  * replay of entries 901 to 950.
+ *
+ * A batch that cannot read its records halts the loop, and not the node (D756).
  */
 import {
   EntryKind,
@@ -13,7 +15,8 @@ import {
   type SnapshotMeta,
   type Term,
 } from '../../raft/index.js';
-import { putAppliedMarker } from '../../storage/index.js';
+import { isStateDamaged, putAppliedMarker } from '../../storage/index.js';
+import { noBytes } from '../runtime/bytes.js';
 import { nextTick } from '../runtime/waits.js';
 import { splitIntoBatches } from './apply-batches.js';
 import { smallBatchBytesMax, resumeCostBytes } from './apply-turns.js';
@@ -54,6 +57,8 @@ export class Applier<R> {
   checkpointIndex: LogIndex = 0;
   private readonly checkpoints: Checkpoint[] = [];
   private indexWaiters: IndexWaiter[] = [];
+  /** True if the loop has halted at entries that it may discard; see `canDiscard`. */
+  private shouldDiscard = false;
   private readonly driver: GroupContext<R>;
   private readonly hashes: StateHashes<R>;
 
@@ -117,6 +122,7 @@ export class Applier<R> {
     if (mayWait && urgentKeysLoaded !== this.urgentKeysAtLastTick)
       this.driver.node.reportApplyProgress();
     this.urgentKeysAtLastTick = urgentKeysLoaded;
+    if (this.shouldDiscard) this.discardUnappliedEntries();
   }
 
   private trackBatch(batch: Promise<void>): void {
@@ -154,7 +160,7 @@ export class Applier<R> {
   }
 
   /** Moves the applied index to an installed snapshot, and fails all waiters. */
-  reset({ index }: SnapshotMeta): void {
+  reset({ index }: Pick<SnapshotMeta, 'index'>): void {
     this.appliedIndex = index;
     this.checkpointIndex = index;
     this.checkpoints.length = 0;
@@ -171,18 +177,80 @@ export class Applier<R> {
 
   private async applyInBatches(entries: readonly Entry[]): Promise<void> {
     for (const batch of splitIntoBatches(entries, this.driver.machine))
-      await this.applyBatch(batch.entries, batch.endsWithHash);
+      try {
+        if (this.driver.node.isApplyHalted) return;
+        await this.applyBatch(batch.entries, batch.endsWithHash);
+      } catch (error) {
+        if (!isStateDamaged(error)) throw error;
+        this.shouldDiscard = this.canDiscard(batch.entries);
+        this.driver.haltApply();
+      }
+  }
+
+  /**
+   * Returns true if the entries of a failed batch, and all later ones, can count as never committed
+   * (D758). That holds if this replica has been the only member since it proposed them, because nobody
+   * else has a copy, and no client has their results. A halt would stop that shard for good.
+   */
+  private canDiscard([first]: readonly Entry[]): boolean {
+    const { node, machine, term } = this.driver;
+    const { membership, index } = node.membership;
+    const isOwn = first?.term === term && first.index > Math.max(index, this.appliedIndex);
+    const isAlone = node.isLeader && membership.members.length === 1;
+    return isOwn && isAlone && !node.isApplyHalted && machine.hasUnfinishedBatch === false;
+  }
+
+  /**
+   * Moves the applied index to the end of the log, as soon as that is committed. The step is synced, and
+   * the log compacted, so that neither a restart nor a new replica applies the entries.
+   */
+  private discardUnappliedEntries(): void {
+    const { node, dependencies, id, term } = this.driver;
+    const { lastIndex: index, commitIndex, persistedIndex } = node.status();
+    if (Math.min(commitIndex, persistedIndex) < index) return;
+    this.shouldDiscard = false;
+    const last = { kind: EntryKind.noop, index, term: node.termAt(index) ?? term, data: noBytes };
+    const discard = async (): Promise<void> => {
+      await this.writeBatch([last], last, true);
+      this.reset(last);
+      dependencies.log.compact({ group: id, firstIndex: index + 1, appliedDurable: index });
+      node.resumeApplyAfter(index);
+      node.compacted(index + 1);
+      this.driver.onEntriesDiscarded();
+      dependencies.logLine('warn', { group: id, index }, 'refused writes that it could not apply');
+    };
+    this.driver.runInBackground(this.runBetweenBatches(discard));
   }
 
   private async applyBatch(entries: readonly Entry[], endsWithHash: boolean): Promise<void> {
-    const { machine, dependencies, prefix } = this.driver;
-    const { engine } = dependencies;
+    const { machine, dependencies } = this.driver;
     const last = entries[entries.length - 1];
     if (last === undefined) return;
     this.ticksSinceProgress = 0;
     const bytes = entries.reduce((sum, { data }) => sum + data.length, 0);
     if (dependencies.throttle.isThrottling('apply')) await this.waitForCompaction(bytes);
     if (bytes > smallBatchBytesMax) await dependencies.applyTurns.wait(bytes, this.awaitNextTick);
+    const results = await this.writeBatch(entries, last, false);
+    // Start computing the state hash before reporting the index as applied. Otherwise a client
+    // could ask for the hash and be told that it is missing.
+    const scanOpened = endsWithHash
+      ? (machine.handleHashRequest?.(last) ?? this.hashes.startHash(last.index))
+      : undefined;
+    this.advanceApplied(entries, last.index);
+    this.resolveIndexWaiters(last.index);
+    this.driver.onApplied(entries, results);
+    await this.maybeCheckpoint(last);
+    // The next batch must not change the state before the hash has its scan (D82).
+    if (scanOpened !== undefined) await this.reportProgressUntil(scanOpened);
+  }
+
+  private async writeBatch(
+    entries: readonly Entry[],
+    last: Entry,
+    sync: boolean,
+  ): Promise<readonly R[]> {
+    const { machine, dependencies, prefix } = this.driver;
+    const { engine } = dependencies;
     const commands = entries.filter((entry) => entry.kind === EntryKind.command);
     const batch = engine.batch();
     const { results, clears } = await machine.apply(
@@ -201,20 +269,10 @@ export class Applier<R> {
     putAppliedMarker(batch, prefix, last);
     // The engine cannot have changed during the await above, because the next batch and snapshot
     // installs wait for this batch.
-    await engine.write(batch, { sync: false });
+    await engine.write(batch, { sync });
     machine.onWritten(last.index);
     for (const range of clears) await engine.clear(range);
-    // Start computing the state hash before reporting the index as applied. Otherwise a client
-    // could ask for the hash and be told that it is missing.
-    const scanOpened = endsWithHash
-      ? (machine.handleHashRequest?.(last) ?? this.hashes.startHash(last.index))
-      : undefined;
-    this.advanceApplied(entries, last.index);
-    this.resolveIndexWaiters(last.index);
-    this.driver.onApplied(entries, results);
-    await this.maybeCheckpoint(last);
-    // The next batch must not change the state before the hash has its scan (D82).
-    if (scanOpened !== undefined) await this.reportProgressUntil(scanOpened);
+    return results;
   }
 
   private readonly yieldToEventLoop = async (): Promise<void> => {

@@ -1,33 +1,26 @@
 /**
- * The Raft driver: performs the I/O that the Raft core of one replica requests in each `Ready`.
- *
- * Invariant: a message that promises durability is sent only after the Raft log is synced. For
- * example, a leader sends new entries in parallel with its own disk write (thesis §10.2.1), but a
- * follower acknowledges them only after its sync. Committed entries go to the `Applier`.
+ * The Raft driver: performs the work that the Raft core of one replica requests in each `Ready`.
+ * Messages and log writes go to `RaftIo`, and committed entries to the `Applier`.
  */
 import {
   EntryKind,
   noReplica,
   RawNode,
   type Entry,
-  type EntryId,
-  type Fetch,
   type Generation,
   type GroupId,
   type LogIndex,
   type MembershipAt,
   type MembershipChange,
-  type Message,
   type NodeId,
   type RaftOptions,
   type RaftStatus,
   type Ready,
   type ReplicaId,
-  type RestoredState,
   type SnapshotMeta,
   type Term,
 } from '../../raft/index.js';
-import type { QuarantineMarker } from '../../storage/index.js';
+import { isStateDamaged, type QuarantineMarker, type StateDamaged } from '../../storage/index.js';
 import { copyIfShared } from '../runtime/bytes.js';
 import { asError } from '../runtime/errors.js';
 import type { GroupMessage, IncomingSnapshot } from '../transport/transport.js';
@@ -38,9 +31,12 @@ import type { Group, GroupStats, HashAt, ProposeOutcome, ReplicaHash } from './g
 import { WriteBarrier } from './write-barrier.js';
 import { GroupTicker } from './group-ticker.js';
 import { backloggedShare, ReplicaMemory } from './log-memory.js';
+import type { OpenedReplica } from './open-replica.js';
 import { ReplicaNodes } from './replica-nodes.js';
 import { Proposals, getRejectionReason } from './proposals.js';
 import { Quarantine } from './quarantine.js';
+import { RaftIo } from './raft-io.js';
+import { ReadFailures } from './read-failures.js';
 import { Reads, type ReadCallback } from './reads.js';
 import { DiskOutdated } from './recover.js';
 import { Snapshots } from './snapshots.js';
@@ -48,17 +44,10 @@ import { StateHashes } from './state-hashes.js';
 import type { ResultBudget, StateMachine } from './state-machine.js';
 import { ProposalThrottle } from './write-throttle.js';
 
-export interface DriverOptions<R> {
+export interface DriverOptions<R> extends OpenedReplica<R> {
   readonly id: GroupId;
   readonly replica: ReplicaId;
-  /** The common prefix of this replica's keys in the storage engine. */
-  readonly prefix: Uint8Array;
-  readonly machine: StateMachine<R>;
   readonly raft: RaftOptions;
-  /** The Raft state that was loaded from disk, or that of a new replica. */
-  readonly state: RestoredState;
-  /** The stored quarantine marker, if the replica was quarantined before the node started. */
-  readonly quarantineMarker: QuarantineMarker | undefined;
   /**
    * True for the one initial member that campaigns at once, so that a new group need not wait for
    * an election timeout.
@@ -87,6 +76,8 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   private readonly snapshots: Snapshots<R>;
   private readonly hashes: StateHashes<R>;
   private readonly quarantineState: Quarantine;
+  private readonly readFailures: ReadFailures;
+  private readonly io: RaftIo = new RaftIo(this);
   readonly replicaNodes: ReplicaNodes;
   /** Tracks the followers that are being rebuilt from a snapshot. */
   readonly catchUps: CatchUpTracker = new CatchUpTracker(this);
@@ -121,6 +112,8 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
       () => (this.throttle.barrier?.deferredBytes ?? 0) + (this.writeBarrier?.deferredBytes ?? 0),
     );
     this.quarantineState = new Quarantine(this, options.quarantineMarker);
+    this.readFailures = new ReadFailures(this, this.quarantineState, options.raft.electionTicks);
+    if (!options.hasState) this.node.haltApply();
     this.snapshots = new Snapshots(this);
     this.hashes = new StateHashes(this);
     this.applier = new Applier(this, options.state.appliedIndex, this.hashes);
@@ -199,6 +192,26 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     return this.quarantineState.end();
   }
 
+  get readFailure(): string | undefined {
+    return this.readFailures.reason;
+  }
+
+  get isApplyHalted(): boolean {
+    return this.node.isApplyHalted;
+  }
+
+  /** True from the moment at which a repair has given up the state, until a snapshot has replaced it. */
+  get isBeingRebuilt(): boolean {
+    const { node } = this;
+    return (
+      this.isQuarantined && this.readFailure === undefined && (node.restoring || node.isApplyHalted)
+    );
+  }
+
+  forgetReadFailure(): void {
+    this.readFailures.clear();
+  }
+
   propose(
     payload: Uint8Array,
     done: (outcome: ProposeOutcome<R>) => void,
@@ -213,10 +226,18 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     // Queue behind the throttle's barrier first. It holds the older commands, which move on to a
     // backup's write barrier when released, so the order is kept.
     const pause = this.throttle.barrier ?? this.writeBarrier;
+    const { isLastResort } = this.readFailures;
     if (this.closed) {
       reject('closed');
     } else if (this.pendingCommandCount >= this.dependencies.limits.proposalsMax) {
       reject('overloaded');
+    } else if (
+      (isLastResort || this.node.hasOnlyDamagedVoters) &&
+      this.machine.canRead?.(payload) === false
+    ) {
+      // The entry would halt this replica, which is the last one that serves. The first such entry may
+      // hold several requests, which are retried one by one.
+      reject(isLastResort ? 'unreadable' : 'overwritten');
     } else if (this.isLeader && !this.memory.admitProposal(payload.length)) {
       reject('overloaded');
     } else if (pause !== undefined) {
@@ -354,12 +375,19 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   }
 
   hashAt(index: LogIndex): HashAt {
+    if (this.readFailure !== undefined) return { kind: 'unreadable' };
     return this.hashes.getHashAt(index);
   }
 
   // ---- Events from the host
 
+  /** Handles damage that concerns this replica, and returns the error for the reader that has met it. */
+  onDamage(damage: StateDamaged): Error {
+    return this.readFailures.add(damage);
+  }
+
   tick(isLeaderStalling: boolean): void {
+    this.readFailures.tick();
     if (this.isQuarantined) this.quarantineState.updateCore();
     this.applier.tick();
     this.ticker.tick(isLeaderStalling);
@@ -384,16 +412,16 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   get isAsleep(): boolean {
     return (
       this.closed ||
-      (this.ticker.canSleep && this.reads.length === 0 && this.proposals.length === 0)
+      (this.ticker.canSleep &&
+        this.reads.length === 0 &&
+        this.proposals.length === 0 &&
+        this.readFailure === undefined)
     );
   }
 
   /** Passes a Raft message to the core, and records that the sending replica is on node `from`. */
   step(from: NodeId, { message, generation }: Omit<GroupMessage, 'group'>): void {
-    // A reply would make the leader read more entries for the learner, or promote it.
-    const isReply = message.type === 'appendReply' || message.type === 'heartbeatReply';
-    const isCurrent = message.term === this.term && generation === this.generation;
-    if (isReply && isCurrent && this.isPausedLearner(message.from, from)) return;
+    if (!this.io.accepts(from, message, generation)) return;
     this.ticker.onMessage();
     this.replicaNodes.recordReplicaNode(message.from, from);
     this.node.step(this.memory.admitMessage(message), generation);
@@ -478,62 +506,13 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
 
   /** Starts replication and the log write first, so that they overlap with applying and replying. */
   private handleReady(ready: Ready): void {
-    for (const message of ready.messages) this.send(message);
-    this.persist(ready);
+    for (const message of ready.messages) this.io.send(message);
+    if (this.io.persist(ready)) this.counts.persistBatches++;
     this.applier.apply(ready.committed);
     for (const { context, index } of ready.readStates) this.reads.onReadIndex(context, index);
-    for (const fetch of ready.fetches) this.fetchLogEntries(fetch);
+    for (const fetch of ready.fetches) this.io.fetchLogEntries(fetch);
     for (const to of ready.snapshotsWanted) this.snapshots.sendTo(to);
     if (ready.restore !== undefined) this.snapshots.restore(ready.restore);
-  }
-
-  private send(message: Message): void {
-    const node = this.replicaNodes.findNode(message.to);
-    if (node === undefined) return;
-    if (message.type === 'append' && this.isPausedLearner(message.to, node)) return;
-    const { generation } = this.node;
-    this.dependencies.transport.send(node, { group: this.id, generation, message });
-  }
-
-  private persist({ hardState, entries, logReset: reset, messagesAfterPersist }: Ready): void {
-    if (hardState === undefined && entries.length === 0 && reset === undefined) return;
-    if (reset !== undefined || entries.some((entry) => entry.kind === EntryKind.membership)) {
-      this.replicaNodes.syncWithMembership();
-    }
-    const lastEntry = entries[entries.length - 1];
-    const last: EntryId | undefined = lastEntry ?? reset;
-    this.counts.persistBatches++;
-    this.dependencies.log.append({ group: this.id, hardState, entries, reset }, () => {
-      this.onDurable(messagesAfterPersist, last);
-    });
-  }
-
-  private onDurable(messages: readonly Message[], last: EntryId | undefined): void {
-    if (this.closed) return;
-    try {
-      for (const message of messages) {
-        // A candidate counts its own vote only once that vote is durable (D02).
-        if (message.to === this.replica) this.node.step(message, this.node.generation);
-        else this.send(message);
-      }
-      this.node.persisted(last === undefined ? undefined : { term: last.term, index: last.index });
-      this.dependencies.wake();
-    } catch (error) {
-      this.reportFatal(error);
-    }
-  }
-
-  private fetchLogEntries(fetch: Fetch): void {
-    const { log, memory } = this.dependencies;
-    const { from, last, bytesMax } = fetch;
-    this.runInBackground(
-      memory.runRead(async () => {
-        const entries = await log.read({ group: this.id, from, last, bytesMax });
-        // The role or the log may have changed during the read; the core validates the result.
-        if (!this.closed) this.node.entriesFetched(fetch, entries);
-        this.dependencies.wake();
-      }),
-    );
   }
 
   // ---- Callbacks from `Snapshots`
@@ -577,19 +556,15 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     this.dependencies.wake();
   }
 
-  // ---- Helpers
-
-  /**
-   * Returns true for a learner whose node reports a nearly full disk. It gets only heartbeats (rule
-   * D232). The learner cannot drop the entries itself, because only the leader knows whether it has
-   * been promoted, and is needed for a quorum.
-   */
-  private isPausedLearner(replica: ReplicaId, node: NodeId): boolean {
-    return (
-      this.node.membership.membership.learners.includes(replica) &&
-      this.dependencies.refusesBulkData(node, this.id)
-    );
+  haltApply(): void {
+    this.readFailures.haltApply();
   }
+
+  onEntriesDiscarded(): void {
+    this.proposals.failAllAsOverwritten();
+  }
+
+  // ---- Helpers
 
   /**
    * Stops serving reads and logs a warning once a forced recovery has excluded this replica (D07).
@@ -639,7 +614,8 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   }
 
   reportFatal(error: unknown): void {
-    if (this.closed) return;
+    // The engine has already reported its damage through `onDamage`.
+    if (this.closed || isStateDamaged(error)) return;
     this.dependencies.onFatal(asError(error));
   }
 }

@@ -77,7 +77,7 @@ export interface GroupLimits {
 /** The part of a group's driver that `Applier`, `Snapshots` and `StateHashes` use. */
 export interface GroupContext<R> extends Pick<
   Group<R>,
-  'isQuarantined' | 'quarantineCount' | 'endQuarantine'
+  'isQuarantined' | 'quarantineCount' | 'endQuarantine' | 'readFailure'
 > {
   readonly id: GroupId;
   readonly replica: ReplicaId;
@@ -107,6 +107,10 @@ export interface GroupContext<R> extends Pick<
    * Called after `entries` were written to the engine, with one result for each command among them.
    */
   onApplied(entries: readonly Entry[], results: readonly R[]): void;
+  /** Called when a damaged file has failed an apply batch. */
+  haltApply(): void;
+  /** Called when the applier has discarded the entries of all pending proposals. */
+  onEntriesDiscarded(): void;
   /** Fails the reads in progress. It is called when a snapshot install or a quarantine begins. */
   stopReads(): void;
   /** Called when the snapshot has completely replaced the state. */

@@ -36,6 +36,7 @@ export type ProposeOutcome<R> =
         | 'staleMembership'
         | 'invalidMembership'
         | 'closed'
+        | 'unreadable'
         | 'overwritten';
     }
   | { readonly kind: 'unknown'; readonly reason: 'steppedDown' | 'snapshotInstalled' | 'closed' };
@@ -94,6 +95,10 @@ export interface Group<R> {
   /** True while the replica is out of service because its state is damaged (D640). */
   readonly isQuarantined: boolean;
   readonly quarantineMarker: QuarantineMarker | undefined;
+  /** Describes the first read of this replica that a damaged file has failed; see read-failures.ts. */
+  readonly readFailure: string | undefined;
+  /** True while the replica applies no entries, because its state is unreadable or awaits a rebuild (D756). */
+  readonly isApplyHalted: boolean;
   /** Counts the quarantines that have begun. A long read must fail if this number changes. */
   readonly quarantineCount: number;
   /**
@@ -179,7 +184,7 @@ export interface ReplicaHash {
  * The result of looking up a state hash by index.
  *
  * - `pending`: the index is not applied yet, or the hash is being computed.
- * - `unreadable`: the scan has met a bad block.
+ * - `unreadable`: a read of the replica has failed.
  * - `missing`: a restart or a snapshot skipped the index, or the hash was evicted, or it was
  *   abandoned because no client polled for it.
  */

@@ -7,27 +7,21 @@
  */
 import { randomBytes } from 'node:crypto';
 import {
-  createMembership,
-  newGroupState,
   noReplica,
   type Generation,
   type GroupId,
-  type Member,
   type NodeId,
   type RaftOptions,
   type ReplicaId,
-  type RestoredState,
-  type SnapshotMeta,
 } from '../../raft/index.js';
 import {
-  readQuarantineMarker,
+  isStateDamaged,
+  readReplicaPrefix,
   replicaPrefix,
   replicaRange,
-  type Engine,
-  type RaftLog,
+  type StateDamaged,
 } from '../../storage/index.js';
 import type { Clock } from '../runtime/clock.js';
-import type { Log } from '../observe/log.js';
 import { pollUntil } from '../runtime/retry.js';
 import { PeriodicTask } from '../runtime/tasks.js';
 import { sleep } from '../runtime/waits.js';
@@ -38,19 +32,17 @@ import { Driver } from './driver.js';
 import type { DriverDependencies, GroupLimits } from './group-context.js';
 import type { Group } from './group.js';
 import { LogMemory, type LogMemoryLimits } from './log-memory.js';
-import { recoverReplica, assertNoEngineState } from './recover.js';
+import { openReplica, type GroupOptions, type ReplicaStorage } from './open-replica.js';
+import { leftServiceError } from './read-failures.js';
 import { clearRemovedReplicas } from './removed-replicas.js';
 import { StallNotices } from './stall-notices.js';
-import type { StateMachine } from './state-machine.js';
 import { ApplyTurns } from './apply-turns.js';
 import { WriteThrottle } from './write-throttle.js';
 
 export type RaftSettings = Omit<RaftOptions, 'id' | 'seed' | 'silentTicks'>;
 
-export interface HostOptions {
+export interface HostOptions extends ReplicaStorage {
   readonly node: NodeId;
-  readonly log: RaftLog;
-  readonly engine: Engine;
   readonly transport: Transport;
   readonly clock: Clock;
   readonly tickMs: number;
@@ -60,8 +52,6 @@ export interface HostOptions {
   readonly memory?: LogMemoryLimits | undefined;
   /** The rate limit of snapshots, state hashes and backups together. There is none by default. */
   readonly bulkBytesPerSecond?: number;
-  /** Writes a line to the node's diagnostic log. */
-  readonly logLine: Log;
   /** An unsigned 32-bit random seed, from which each group's seed is derived. */
   readonly seed: number;
   /**
@@ -71,30 +61,6 @@ export interface HostOptions {
   readonly readContexts?: string;
   /** Called at most once, when an unrecoverable error requires the node to stop. */
   readonly onFatal: (error: Error) => void;
-}
-
-export interface GroupOptions<R> {
-  readonly id: GroupId;
-  /** The id of this node's replica. */
-  readonly replica: ReplicaId;
-  /** The group's initial voters. Used only when the replica is created. */
-  readonly firstMembers: readonly Member[];
-  /**
-   * The generation of the group's latest forced recovery, 0 by default. Used only when the replica
-   * is created (D07).
-   */
-  readonly generation?: Generation;
-  /**
-   * Notifies followers of every commit at once, even under load. Set this if followers act on what
-   * they apply.
-   */
-  readonly isUrgent?: boolean;
-  /** Creates the state machine, whose engine keys must all start with `prefix`. */
-  readonly createMachine: (
-    prefix: Uint8Array,
-    generation: Generation,
-    isQuarantined: () => boolean,
-  ) => StateMachine<R>;
 }
 
 /** The driver methods that the host uses, independent of the state machine's result type. */
@@ -109,6 +75,11 @@ export type HostedGroup = Pick<
   | 'quarantine'
   | 'requestRebuild'
   | 'endQuarantine'
+  | 'readFailure'
+  | 'isApplyHalted'
+  | 'isBeingRebuilt'
+  | 'onDamage'
+  | 'forgetReadFailure'
   | 'tick'
   | 'isAsleep'
   | 'step'
@@ -135,6 +106,8 @@ export class Host {
   isNearDiskReserve: () => boolean = () => false;
   /** Returns true if a node's disk is too full for a copy of the group. The node sets this too. */
   refusesBulkData: DriverDependencies['refusesBulkData'] = () => false;
+  /** Called at a replica's first failed read, and without a group for damage that concerns all or none. */
+  onDamage: (group: GroupId | undefined) => void = () => undefined;
   /** Slows down writers while the storage engine's compaction lags. */
   readonly throttle: WriteThrottle;
   private readonly applyTurns: ApplyTurns;
@@ -152,6 +125,8 @@ export class Host {
   private readonly ticks: PeriodicTask;
   private running = false;
   private failed = false;
+  /** The latest damage that concerns all replicas, or none of them. */
+  private engineDamage: StateDamaged | undefined;
   /** Nodes with a live connection, as of the last tick. */
   private readonly connectedNodes = new Set<NodeId>();
   private readonly readContextPrefix: string;
@@ -166,6 +141,36 @@ export class Host {
     this.stallNotices = new StallNotices(options.clock, options.tickMs);
     this.bulkRate = new BulkRateLimit(options.bulkBytesPerSecond ?? Infinity, options.clock);
     this.readContextPrefix = options.readContexts ?? randomBytes(8).toString('hex');
+    options.engine.setDamageHandler((damage) => this.handleDamage(damage));
+  }
+
+  /** Describes a damaged file of this node, if a read or a compaction has met one. */
+  get damage(): string | undefined {
+    const failures = this.allGroups().map(({ readFailure }) => readFailure);
+    return this.engineDamage?.message ?? failures.find((reason) => reason !== undefined);
+  }
+
+  /** Takes the replicas that the damage concerns out of service, before its reader gets the error (D634). */
+  private handleDamage(damage: StateDamaged): Error {
+    const owner = damage.key && readReplicaPrefix(damage.key);
+    const driver = owner && this.groups.get(owner.group);
+    if (driver !== undefined && driver.replica === owner?.replica) {
+      const isFirst = driver.readFailure === undefined;
+      const error = driver.onDamage(damage);
+      if (isFirst) this.onDamage(driver.id);
+      return error;
+    }
+    if (
+      this.engineDamage === undefined ||
+      (damage.key === undefined && damage !== this.engineDamage)
+    ) {
+      this.engineDamage = damage;
+      this.options.logLine('error', { error: damage.message }, 'the state engine is damaged');
+      if (damage.key === undefined)
+        for (const group of this.groups.values()) group.onDamage(damage);
+      this.onDamage(undefined);
+    }
+    return leftServiceError(damage);
   }
 
   /**
@@ -175,25 +180,19 @@ export class Host {
   async addGroup<R>(options: GroupOptions<R>): Promise<Group<R>> {
     const { id, replica } = options;
     const { raft, seed } = this.options;
-    const prefix = replicaPrefix(id, replica);
-    const { state, isNew, needsSnapshot } = await this.restoreReplica(options, prefix);
-    const quarantineMarker = isNew
-      ? undefined
-      : await readQuarantineMarker(this.options.engine, prefix);
-    const isQuarantined = (): boolean =>
-      this.groups.get(id)?.isQuarantined ?? quarantineMarker !== undefined;
-    const machine = options.createMachine(prefix, state.generation, isQuarantined);
-    if (!needsSnapshot) await machine.load();
+    const opened = await openReplica(
+      this.options,
+      options,
+      () => this.groups.get(id)?.isQuarantined,
+    );
+    const { isNew, damage } = opened;
     // Two drivers of one replica would apply its log twice, and vote twice in a term.
     if (this.groups.has(id))
       throw new Error(`group ${id}: its replica on this node is already open`);
     const driver = new Driver<R>({
       id,
       replica,
-      prefix,
-      machine,
-      state,
-      quarantineMarker,
+      ...opened,
       raft: {
         ...raft,
         id: replica,
@@ -209,6 +208,7 @@ export class Host {
       }),
     });
     this.groups.set(id, driver);
+    if (damage !== undefined) driver.onDamage(damage);
     this.wake(driver);
     return driver;
   }
@@ -242,7 +242,12 @@ export class Host {
     const { transport, log, engine, logLine } = this.options;
     // All groups are open, so the state recovered from the Raft log can be freed.
     log.releaseRecovered();
-    const cleared = await clearRemovedReplicas(engine, (group) => log.highestRemovedReplica(group));
+    const cleared = await clearRemovedReplicas(engine, (group) =>
+      log.highestRemovedReplica(group),
+    ).catch((error: unknown) => {
+      if (!isStateDamaged(error)) throw error;
+      return 0;
+    });
     if (cleared > 0) logLine('info', { cleared }, 'deleted the remaining data of removed replicas');
     await transport.start({
       onMessages: (from, messages) => {
@@ -345,41 +350,6 @@ export class Host {
     // Wait one heartbeat interval, so that proposals in flight learn their outcome from the new
     // leader.
     await sleep(clock, asked.length > 0 ? tickMs * raft.heartbeatTicks : 0);
-  }
-
-  private async restoreReplica<R>(
-    { id, replica, firstMembers, generation = 0 }: GroupOptions<R>,
-    prefix: Uint8Array,
-  ): Promise<{ state: RestoredState; isNew: boolean; needsSnapshot: boolean }> {
-    const { log, engine, logLine } = this.options;
-    const recovered = log.recovered.find((group) => group.group === id);
-    if (recovered === undefined) {
-      await assertNoEngineState({ group: id, replica }, engine, prefix);
-      const membership = createMembership(firstMembers);
-      await log.createGroup({ group: id, replica, membership, generation });
-      return { state: newGroupState(membership, generation), isNew: true, needsSnapshot: false };
-    }
-    if (recovered.replica !== replica) {
-      throw new Error(
-        `group ${id}: this node's Raft log belongs to replica ${recovered.replica}, configured is ${replica}: ` +
-          'a replica id is never used again',
-      );
-    }
-    const { state, reset, reason } = await recoverReplica(recovered, engine, prefix);
-    if (reason !== undefined)
-      logLine('warn', { group: id, reason }, 'this replica needs a snapshot from its leader');
-    if (reset !== undefined) await this.finishLogReset(id, reset);
-    return { state, isNew: false, needsSnapshot: state.restoring };
-  }
-
-  /**
-   * Resets the Raft log to a snapshot, after a crash between installing that snapshot and resetting
-   * the log (rule D15).
-   */
-  private finishLogReset(group: GroupId, reset: SnapshotMeta): Promise<void> {
-    return new Promise((resolve) => {
-      this.options.log.append({ group, reset }, resolve);
-    });
   }
 
   private createDependencies(wake: () => void): DriverDependencies {

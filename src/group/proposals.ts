@@ -97,6 +97,13 @@ export class Proposals<R> {
     }
   }
 
+  /** Fails all pending proposals, whose entries no replica will ever apply. */
+  failAllAsOverwritten(): void {
+    const waiters = [...this.pendingByIndex.values()];
+    this.pendingByIndex.clear();
+    for (const waiter of waiters) this.failAsOverwritten(waiter);
+  }
+
   private failAsOverwritten({ done }: PendingProposal<R>): void {
     this.outcomes.overwritten++;
     done({ kind: 'notApplied', reason: 'overwritten' });

@@ -1,12 +1,13 @@
 /**
  * The quarantine of a replica whose state is damaged, while its Raft log is intact.
  *
- * Invariant: no data leaves a quarantined replica, also after a restart (D640). For example, a leader
- * that is quarantined fails its waiting reads, cuts off the snapshot that it is sending, and transfers
- * its leadership. It still votes, stores entries and applies them.
+ * Invariant: no data leaves a quarantined replica (D640). For example, a leader that is quarantined fails
+ * its waiting reads, cuts off the snapshot that it is sending, and transfers its leadership. It still
+ * votes and stores entries, and applies them as far as it can.
  *
- * The quarantine is stored as a replica marker, which snapshots do not carry. It ends when a snapshot
- * has replaced the state, or when an operator releases the replica.
+ * A quarantine for wrong records is stored as a replica marker, so it survives a restart. It ends when a
+ * snapshot has replaced the state, or when an operator releases the replica. A quarantine for a failed
+ * read is not stored (read-failures.ts).
  */
 import { putQuarantineMarker, type QuarantineMarker } from '../../storage/index.js';
 import { unavailableError } from '../runtime/errors.js';
@@ -27,52 +28,65 @@ export class Quarantine {
   marker: QuarantineMarker | undefined;
   /** Counts the quarantines that have begun since the replica was opened. */
   count = 0;
+  private stored: QuarantineMarker | undefined;
+  private readFailure: QuarantineMarker | undefined;
+  private isLastResort = false;
   private readonly group: QuarantineContext;
   private readonly writeMutex = new Semaphore(1);
 
   constructor(group: QuarantineContext, stored: QuarantineMarker | undefined) {
     this.group = group;
-    this.marker = stored;
+    this.marker = this.stored = stored;
     this.updateCore();
   }
 
-  /** Takes the replica out of service. A replica that is already quarantined keeps its first reason. */
-  begin(reason: string): Promise<void> {
-    if (this.marker !== undefined) return this.store(this.marker);
-    const { id, dependencies, isLeader } = this.group;
-    this.count++;
-    dependencies.logLine('warn', { group: id, reason }, 'replica quarantined');
-    const stored = this.store({
+  /** True if the replica must not serve even as the last resort, because its records may be wrong. */
+  get isStored(): boolean {
+    return this.stored !== undefined;
+  }
+
+  createMarker(reason: string): QuarantineMarker {
+    const { dependencies, isLeader } = this.group;
+    return {
       reason: reason.slice(0, reasonLengthMax),
       sinceMs: Math.floor(dependencies.clock.wallMs()),
       wasLeader: isLeader,
       rebuildRequested: false,
-    });
-    this.group.stopReads();
-    return stored;
+    };
+  }
+
+  /** Takes the replica out of service. A replica that is already quarantined keeps its first reason. */
+  begin(reason: string): Promise<void> {
+    return this.store(this.stored ?? this.createMarker(reason));
   }
 
   /** Asks the leader for a snapshot that replaces the state. Does nothing for a replica in service. */
   requestRebuild(): Promise<void> {
-    return this.store(this.marker && { ...this.marker, rebuildRequested: true });
+    return this.store(this.stored && { ...this.stored, rebuildRequested: true });
   }
 
-  /** Returns the replica to service with the state that it has. */
+  /** Returns the replica to service with the state that it has, unless a read of that has failed. */
   end(): Promise<void> {
-    const { id, dependencies } = this.group;
-    if (this.marker !== undefined) dependencies.logLine('info', { group: id }, 'quarantine ended');
     return this.store(undefined);
+  }
+
+  setReadFailure(marker: QuarantineMarker | undefined, isLastResort: boolean): void {
+    this.readFailure = marker;
+    this.isLastResort = isLastResort;
+    this.update();
   }
 
   /**
    * Passes the quarantine to the Raft core. The driver also calls this on every tick, because a node
-   * with a full disk must not ask for a snapshot: it would refuse it, and miss appends meanwhile.
+   * with a full disk must not ask for a snapshot: it would refuse it, and miss appends meanwhile. Nor
+   * does a snapshot help after a failed read, because the bad block would stay in its file.
    */
   updateCore(): void {
     const { id, node, dependencies, closed } = this.group;
     if (closed) return;
     const wantsSnapshot =
       this.marker?.rebuildRequested === true &&
+      this.readFailure === undefined &&
       !dependencies.refusesBulkData(dependencies.ownNode, id);
     node.setQuarantine(this.marker && (wantsSnapshot ? 'rebuild' : 'held'));
   }
@@ -82,12 +96,26 @@ export class Quarantine {
     return this.writeMutex.run(() => Promise.resolve());
   }
 
-  private store(marker: QuarantineMarker | undefined): Promise<void> {
-    const { group } = this;
-    const { engine, wake } = group.dependencies;
+  private update(): void {
+    const { id, dependencies } = this.group;
+    const before = this.marker;
+    const marker = this.stored ?? (this.isLastResort ? undefined : this.readFailure);
     this.marker = marker;
     this.updateCore();
-    wake();
+    dependencies.wake();
+    if (before === undefined && marker !== undefined) {
+      this.count++;
+      dependencies.logLine('warn', { group: id, reason: marker.reason }, 'replica quarantined');
+      this.group.stopReads();
+    } else if (before !== undefined && marker === undefined)
+      dependencies.logLine('info', { group: id }, 'quarantine ended');
+  }
+
+  private store(marker: QuarantineMarker | undefined): Promise<void> {
+    const { group } = this;
+    const { engine } = group.dependencies;
+    this.stored = marker;
+    this.update();
     return this.writeMutex.run(async () => {
       if (group.closed) throw unavailableError(`the replica of group ${group.id} is closed`);
       const batch = engine.batch();

@@ -54,6 +54,8 @@ export interface Recovery {
   readonly reset: SnapshotMeta | undefined;
   /** The reason why the replica needs a snapshot, for logging; undefined if it needs none. */
   readonly reason: string | undefined;
+  /** True if the engine has nothing of the replica, and the log is too short to replay. */
+  readonly isEmpty?: boolean;
 }
 
 /**
@@ -78,7 +80,8 @@ export async function recoverReplica(
     const gap =
       `the engine has applied ${applied.index}, the log was compacted up to ${recovered.firstIndex - 1} ` +
       `relying on ${recovered.appliedDurable}`;
-    return buildRecoveryNeedingSnapshot(recovered, `the engine lost data: ${gap} (rule D13)`);
+    const reason = `the engine lost data: ${gap} (rule D13)`;
+    return { ...buildRecoveryNeedingSnapshot(recovered, reason), isEmpty: applied.index === 0 };
   }
   if (termAt(recovered, applied.index) === applied.term) {
     return {
@@ -117,6 +120,11 @@ export async function assertNoEngineState(
     `group ${group}, replica ${replica}: the state engine has its state as of entry ${index}, the Raft log ` +
       `does not know it: the end of the log was lost. ${damagedReplicaRemedy}`,
   );
+}
+
+/** Returns the Raft state of a replica that has no usable state, and so must not apply any entry. */
+export function keepOnlyLog(recovered: RecoveredGroup): RestoredState {
+  return toRestoredState(recovered, recovered.firstIndex - 1, false);
 }
 
 function buildRecoveryNeedingSnapshot(recovered: RecoveredGroup, reason: string): Recovery {

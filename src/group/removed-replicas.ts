@@ -3,7 +3,13 @@
  * D01).
  */
 import { groupId, type GroupId, type ReplicaId } from '../../raft/index.js';
-import { prefixUpperBound, replicaPrefix, replicaRange, type Engine } from '../../storage/index.js';
+import {
+  isStateDamaged,
+  prefixUpperBound,
+  replicaPrefix,
+  replicaRange,
+  type Engine,
+} from '../../storage/index.js';
 
 const replicaPrefixBytes = replicaPrefix(groupId(0), 0 as ReplicaId).length;
 /** A key that sorts after the keys of all replicas. */
@@ -31,9 +37,14 @@ export async function clearRemovedReplicas(
   return cleared;
 }
 
-/** Returns true if any replica has written to the engine. */
+/** Returns true if any replica has written to the engine. One with damaged files counts as written. */
 export async function hasKeys(engine: Engine): Promise<boolean> {
-  return (await findNextReplicaPrefix(engine, Buffer.alloc(replicaPrefixBytes))) !== undefined;
+  try {
+    return (await findNextReplicaPrefix(engine, Buffer.alloc(replicaPrefixBytes))) !== undefined;
+  } catch (error) {
+    if (!isStateDamaged(error)) throw error;
+    return true;
+  }
 }
 
 /** Finds the replica prefix of the first key at or after `start`. */

@@ -12,11 +12,13 @@ import type { LogIndex, NodeId, ReplicaId, SnapshotMeta } from '../../raft/index
 import {
   exportSnapshot,
   importSnapshot,
+  isStateDamaged,
   putInstalledMarker,
   putRestoringMarker,
   SnapshotDamaged,
   type SnapshotStream,
 } from '../../storage/index.js';
+import { KvError } from '../runtime/errors.js';
 import { timeSlice } from '../runtime/time-slice.js';
 import { sleep } from '../runtime/waits.js';
 import {
@@ -29,8 +31,12 @@ import type { DriverDependencies, GroupContext } from './group-context.js';
 
 const diskFullReason =
   "the receiver's disk is nearly full: free space there, or move the replica to another node";
-/** The leader waits this long before it offers another snapshot to a node with a full disk. */
-const diskFullRetryMs = 2000;
+const receiverDamagedReason =
+  'the receiver has a damaged file, so its node must renew its state first';
+const senderDamagedReason = "the sender's state is damaged";
+/** The leader waits this long before it repeats a snapshot that has failed for one of these reasons. */
+const retryDelayMs = 2000;
+const lastingReasons = [diskFullReason, receiverDamagedReason, senderDamagedReason];
 /**
  * After a snapshot has filled the disk, the replica refuses others for this multiple of the time
  * that it took. The node's other replicas can use the freed space meanwhile.
@@ -68,6 +74,10 @@ export class Snapshots<R> {
       incoming.finish({ ok: false, reason: 'another snapshot is being installed' });
       return false;
     }
+    if (this.driver.readFailure !== undefined) {
+      incoming.finish({ ok: false, reason: receiverDamagedReason });
+      return false;
+    }
     const nowMs = this.driver.dependencies.clock.monotonicMs();
     if (isOwnDiskFull(this.driver) || nowMs < this.refusesUntilMs) {
       incoming.finish({ ok: false, reason: diskFullReason });
@@ -101,15 +111,17 @@ export class Snapshots<R> {
     }
     this.counts.snapshotsSent++;
     this.driver.runInBackground(
-      sendSnapshot(this.driver, { to, node }).then(async (result) => {
-        const { id, dependencies } = this.driver;
-        if (result.reason === diskFullReason)
-          do await sleep(dependencies.clock, diskFullRetryMs);
-          while (this.isAwaitingSnapshot(to) && dependencies.refusesBulkData(node, id));
-        // The term may have changed meanwhile; the core ignores a result that it does not expect.
-        if (!this.driver.closed) this.driver.node.snapshotSent({ to, ...result });
-        this.driver.dependencies.wake();
-      }),
+      sendSnapshot(this.driver, { to, node })
+        .catch(describeSenderDamage)
+        .then(async (result) => {
+          const { id, dependencies } = this.driver;
+          if (lastingReasons.includes(result.reason ?? ''))
+            do await sleep(dependencies.clock, retryDelayMs);
+            while (this.isAwaitingSnapshot(to) && dependencies.refusesBulkData(node, id));
+          // The term may have changed meanwhile; the core ignores a result that it does not expect.
+          if (!this.driver.closed) this.driver.node.snapshotSent({ to, ...result });
+          this.driver.dependencies.wake();
+        }),
     );
   }
 
@@ -133,6 +145,10 @@ export class Snapshots<R> {
     const { clock } = this.driver.dependencies;
     const startMs = clock.monotonicMs();
     this.installInFlight = installSnapshot(this.driver, snapshot, offeredSnapshot)
+      .catch((error: unknown): InstallResult => {
+        if (!isStateDamaged(error)) throw error;
+        return 'interrupted';
+      })
       .then((result) => {
         this.installInFlight = undefined;
         if (this.driver.closed) {
@@ -184,7 +200,13 @@ async function openSnapshot<R>(
   const { generation } = driver.node;
   const { id: group, replica: from, term: leaderTerm } = driver;
   const header = { group, generation, from, to, term: leaderTerm, snapshot };
-  const chunks = await exportSnapshot(driver.dependencies.engine, driver.machine.range);
+  const { machine, dependencies } = driver;
+  const opening =
+    machine.openSnapshotStream?.() ?? exportSnapshot(dependencies.engine, machine.range);
+  const chunks = await opening.catch((error: unknown) => {
+    progress.onTransferEnded({ ok: false, reason: senderDamagedReason });
+    throw error;
+  });
   return { header, chunks, progress };
 }
 
@@ -194,22 +216,47 @@ interface OutgoingSnapshot {
   readonly progress: ReturnType<CatchUpTracker['begin']>;
 }
 
+interface SendResult {
+  readonly index: LogIndex;
+  readonly ok: boolean;
+  readonly reason?: string;
+}
+
+const senderDamaged: SendResult = { index: 0, ok: false, reason: senderDamagedReason };
+
+/** A failed read and a failed audit both end the stream with a KvError. Any other error is rethrown. */
+function describeSenderDamage(error: unknown): SendResult {
+  if (!(error instanceof KvError)) throw error;
+  return senderDamaged;
+}
+
 async function sendSnapshot<R>(
   driver: GroupContext<R>,
   { to, node }: { readonly to: ReplicaId; readonly node: NodeId },
-): Promise<{ readonly index: LogIndex; readonly ok: boolean; readonly reason?: string }> {
+): Promise<SendResult> {
   const { dependencies, quarantineCount } = driver;
+  // The receiver would delete its own copy for a snapshot that cannot be read to its end.
+  if (driver.readFailure !== undefined) return senderDamaged;
   const outgoing = await driver.runBetweenBatches(() => openSnapshot(driver, { to, node }));
   if (outgoing === undefined) return { index: 0, ok: false };
   const { header, chunks, progress } = outgoing;
   const { index } = header.snapshot;
+  let failure: SendResult | undefined;
+  // The receiver discards a snapshot that lacks its end. A quarantine cuts the stream off too (D640).
+  async function* streamWhileIntact(): AsyncGenerator<Uint8Array> {
+    const onChunk = (bytes: number): void => progress.onBytesSent(bytes);
+    try {
+      for await (const chunk of streamChunksWithPauses(chunks, dependencies, onChunk)) {
+        if (driver.quarantineCount !== quarantineCount) return;
+        yield chunk;
+      }
+    } catch (error) {
+      failure = describeSenderDamage(error);
+    }
+  }
   try {
-    const sliced = streamChunksWithPauses(chunks, dependencies, (bytes) => {
-      progress.onBytesSent(bytes);
-    });
-    // A quarantine cuts the stream off, and the receiver discards a snapshot that lacks its end (D640).
-    const intact = streamWhile(sliced, () => driver.quarantineCount === quarantineCount);
-    const { ok, reason } = await dependencies.transport.sendSnapshot(node, header, intact);
+    const verdict = await dependencies.transport.sendSnapshot(node, header, streamWhileIntact());
+    const { ok, reason } = { ...verdict, ...failure };
     progress.onTransferEnded({ ok, reason });
     dependencies.logLine(
       ok ? 'info' : 'warn',
@@ -219,16 +266,6 @@ async function sendSnapshot<R>(
     return { index, ok, reason };
   } finally {
     await chunks.discard();
-  }
-}
-
-async function* streamWhile(
-  chunks: AsyncIterable<Uint8Array>,
-  mayContinue: () => boolean,
-): AsyncGenerator<Uint8Array> {
-  for await (const chunk of chunks) {
-    if (!mayContinue()) return;
-    yield chunk;
   }
 }
 

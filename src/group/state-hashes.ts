@@ -9,7 +9,7 @@
  * snapshot, has no hash for it.
  */
 import type { LogIndex } from '../../raft/index.js';
-import { hashScan, ScanCorrupt } from '../../storage/index.js';
+import { hashScan } from '../../storage/index.js';
 import { timeSlice } from '../runtime/time-slice.js';
 import type { GroupContext } from './group-context.js';
 import type { HashAt, ReplicaHash } from './group.js';
@@ -38,8 +38,6 @@ export class StateHashes<R> {
   private readonly completedHashes = new Map<LogIndex, ReplicaHash>();
   private readonly context: GroupContext<R>;
   private closed = false;
-  /** The log index of the latest hash that hit a corrupt block, which must not stop the node (D634). */
-  private badBlockIndex: LogIndex | undefined;
 
   constructor(context: GroupContext<R>) {
     this.context = context;
@@ -66,7 +64,7 @@ export class StateHashes<R> {
       running.isAbandoned ||= clock.monotonicMs() - running.polledAtMs > hashPollTimeoutMs;
       if (running.isAbandoned) throw new HashAbandoned();
     };
-    const opening = engine.openScan(range, { toleratesCorruption: true });
+    const opening = engine.openScan(range);
     const ended = opening
       .then((scan) => hashScan(scan, range, onProgress))
       .then(({ hash, pairs }) => {
@@ -74,14 +72,7 @@ export class StateHashes<R> {
         dependencies.logLine('info', { group: id, index, hash, keys }, 'hashed its state');
       })
       .catch((error: unknown) => {
-        if (error instanceof HashAbandoned) return;
-        if (!(error instanceof ScanCorrupt)) throw error;
-        this.badBlockIndex = index;
-        dependencies.logLine(
-          'error',
-          { group: id, error: error.message },
-          'a check could not read the replica',
-        );
+        if (!(error instanceof HashAbandoned)) throw error;
       })
       .finally(() => {
         this.runningHashes.delete(index);
@@ -116,7 +107,6 @@ export class StateHashes<R> {
   getHashAt(index: LogIndex): HashAt {
     const hash = this.completedHashes.get(index);
     if (hash !== undefined) return { kind: 'hash', hash };
-    if (index === this.badBlockIndex) return { kind: 'unreadable' };
     const { appliedIndex, dependencies } = this.context;
     const running = this.runningHashes.get(index);
     if (running?.isAbandoned === false) {

@@ -8,7 +8,7 @@
  * node.
  */
 import type { Entry, LogIndex } from '../../raft/index.js';
-import type { EngineBatch, KeyRange } from '../../storage/index.js';
+import type { EngineBatch, KeyRange, SnapshotStream } from '../../storage/index.js';
 import type { ClockRange } from './clock-range.js';
 
 /** The result of applying one batch of commands. */
@@ -59,6 +59,12 @@ export interface StateMachine<R> {
     getResultBudget: (command: Entry) => ResultBudget,
     awaitTask: AwaitTask,
   ): Promise<Applied<R>>;
+  /** False if the last `apply` has failed before it changed anything, in memory or in the engine. */
+  readonly hasUnfinishedBatch?: boolean;
+  /** Returns false if a record that the command needs cannot be read. A damaged leader asks before it proposes. */
+  canRead?(command: Uint8Array): boolean;
+  /** Opens the stream of a snapshot, for a machine that checks what it sends. Called between two batches. */
+  readonly openSnapshotStream?: (() => Promise<SnapshotStream>) | undefined;
   /**
    * Called right before the batch of the last `apply` is written, to add records that belong to this
    * replica alone. Unlike `apply`, it may depend on the node's clock and configuration.

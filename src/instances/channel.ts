@@ -8,7 +8,7 @@ import { messageOf } from '../runtime/errors.js';
 import type { Topology } from '../meta/topology/topology.js';
 import type { Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
-import type { QuorateNode } from '../node/node.js';
+import type { RestartableNode } from '../node/restartable-node.js';
 
 /** The environment variable that passes the validated options to an instance, as JSON. */
 export const optionsVariable = 'QUORATE_OPTIONS_OF_INSTANCE';
@@ -57,7 +57,7 @@ export function exitWithSupervisor(clock: Clock, log: Log): void {
 }
 
 /** Handles the supervisor's requests, and resolves when this instance receives a stop signal. */
-export function serveSupervisor(node: QuorateNode, log: Log): Promise<void> {
+export function serveSupervisor(node: RestartableNode, log: Log): Promise<void> {
   const send = (message: InstanceMessage): void => {
     process.send?.(message, (error: Error | null) => {
       if (error !== null) log('warn', { error: error.message }, 'cannot answer the supervisor');
@@ -76,7 +76,7 @@ export function serveSupervisor(node: QuorateNode, log: Log): Promise<void> {
 }
 
 async function handleRequest(
-  node: QuorateNode,
+  node: RestartableNode,
   { id, knownVersion, command }: SupervisorRequest,
 ): Promise<InstanceMessage> {
   try {

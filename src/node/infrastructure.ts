@@ -242,6 +242,7 @@ export async function openInfrastructure(options: SecuredOptions): Promise<NodeI
     memory: divideMemory(config),
     bulkBytesPerSecond: config.bulkMibPerSecond * MiB,
     logLine: log,
+    renewedMs: platform.openStateFiles(config).findReplacedMs(),
     seed: platform.randomSeed(),
     readContexts: `${platform.randomSeed().toString(16)}-${platform.randomSeed().toString(16)}-`,
     onFatal: (error) => {

@@ -389,6 +389,7 @@ export class NodeStatus {
       diskBytes: local ? this.replicaSizes.estimateDiskBytes(toStoredReplica(local)) : 0,
       restoring: status.restoring,
       ...(group.quarantineMarker && { quarantine: group.quarantineMarker }),
+      ...(group.readFailure !== undefined && { readFailure: group.readFailure }),
       voterReplicas: [...new Set([...membership.incoming, ...membership.outgoing])],
       learnerReplicas: learners,
       membershipCommitted: status.membership.index <= status.commitIndex,

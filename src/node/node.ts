@@ -3,6 +3,7 @@
  * storage and transport, components.ts the replicas and the cluster view, and client-port.ts the
  * listeners. This file adds the background tasks, such as the controller and the migration drivers.
  */
+import { isStateDamaged } from '../../storage/index.js';
 import {
   buildRebalanceReply,
   buildTopologyReply,
@@ -36,13 +37,15 @@ import { defaultWeight } from '../config/labels.js';
 import { listSplitWarnings, toSlotSizes } from '../overview/large-slots.js';
 import { rpc } from '../wire/rpc.js';
 import { parseLabels } from './seeds/report.js';
-import type { PreviewChangeReply, StatusReply } from '../../proto/messages.js';
+import type { GroupStatusMessage, PreviewChangeReply, StatusReply } from '../../proto/messages.js';
 import type { Verifier } from '../cluster/verification/verifier.js';
 import {
   checkLocalReplica,
   createCheckRequests,
+  createRenewer,
   createVerifier,
   describeVerificationFor,
+  fetchClusterOverview,
 } from './verification-setup.js';
 import { Controller } from '../cluster/controller.js';
 import type { CheckRequests } from '../cluster/verification/check-requests.js';
@@ -59,6 +62,9 @@ import { openComponents, type NodeComponents } from './components.js';
 import { createClusterSource, mountDashboard, previewJsonCommand } from './dashboard-port.js';
 import { CpuLoadWindow, readCpuCounters } from './cpu-load.js';
 import { NodeStatus, type MigrationStatsSource } from './node-status.js';
+import type { ClusterOverview } from '../overview/overview.js';
+import { invalid } from '../runtime/errors.js';
+import type { Renewer } from './renewal/renewer.js';
 import { ReplicaAdmin } from './replica-admin.js';
 import { SeedWatcher } from './seeds/seed-watcher.js';
 
@@ -74,6 +80,8 @@ type ClientListenersFactory = (options: ClientPortOptions) => ClientListeners;
 export interface NodeOptions extends InfrastructureOptions {
   /** Creates the client listeners. The default uses real sockets; the simulator passes its own, and gets no HTTP port. */
   readonly createPort?: ClientListenersFactory;
+  /** The node calls this to renew its state. The owner must close it, run `whileClosed`, and open it again. */
+  readonly restart: (whileClosed: () => Promise<void>) => void;
 }
 
 const createSocketPort: ClientListenersFactory = (options) => new ClientPort(options);
@@ -96,6 +104,7 @@ export class QuorateNode {
   private readonly figureSource: FigureSource;
   private readonly leaderCalls: LeaderCalls;
   private readonly checkRequests: CheckRequests;
+  private readonly renewer: Renewer;
   private readonly migrationDrivers: MigrationDrivers;
   private readonly pinDrivers: PinDrivers;
   private readonly backupService: BackupService;
@@ -107,11 +116,10 @@ export class QuorateNode {
 
   private constructor(
     components: NodeComponents,
-    createPort: ClientListenersFactory,
+    { createPort = createSocketPort, restart }: NodeOptions,
     http: HttpEndpoint | undefined,
   ) {
-    const { metadata, view, clock, infrastructure, listClientAddresses, findClientAddress } =
-      components;
+    const { metadata, view, clock, infrastructure, listClientAddresses } = components;
     this.components = components;
     const listMigrationStats: MigrationStatsSource = (shard) =>
       this.migrationDrivers.listStats(shard);
@@ -126,21 +134,20 @@ export class QuorateNode {
     });
     this.admission = new ClusterAdmission(components, this.metadataCalls);
     this.seedWatcher = new SeedWatcher(components, this.admission, this.status);
-    this.leaderCalls = new LeaderCalls({
-      handlers: this.replicaAdmin,
-      findGroup: (id) => this.replicaAdmin.findGroup(id),
-      view,
-      link: infrastructure.link,
-      clock,
-      findAddress: findClientAddress,
-    });
+    this.leaderCalls = this.createLeaderCalls();
     metadata.readShardUsage = async (shardId) =>
       (await this.leaderCalls.call('shardFigures', { shardId, withUsage: true })).usage;
     this.figureSource = this.createFigureSource();
     metadata.readSlotSizes = async (id) =>
       toSlotSizes((await this.figureSource.fetchSlots(id)).slots);
     metadata.getFigures = () => this.controller.figures;
-    this.checkRequests = createCheckRequests(components, this.metadataCalls);
+    const fetchOverview = (): Promise<ClusterOverview> =>
+      fetchClusterOverview(components, this.figureSource);
+    const repairs = { components, metadataCalls: this.metadataCalls, fetchOverview };
+    this.checkRequests = createCheckRequests(repairs);
+    this.renewer = createRenewer({ ...repairs, restart }, this.checkRequests, () =>
+      this.listReplicas(),
+    );
     const driverOptions = this.buildDriverOptions();
     this.migrationDrivers = new MigrationDrivers(driverOptions);
     this.pinDrivers = new PinDrivers(driverOptions);
@@ -168,7 +175,7 @@ export class QuorateNode {
     status.listLockWarnings = () =>
       services.locks.mirrors.listWarnings({ namesKeys: !components.accessControl.isEnabled });
     this.clientPort = createPort({ components, status, services, adminMethods, http });
-    this.verifier = createVerifier(components, this.replicaAdmin, leaderCalls, this.figureSource);
+    this.verifier = createVerifier(components, this.replicaAdmin, leaderCalls, fetchOverview);
     status.describeVerification = () => this.verifier.describe(() => false);
     this.controller = this.createController();
     this.addressAnnouncer = this.createAddressAnnouncer();
@@ -194,12 +201,16 @@ export class QuorateNode {
     const dashboard = http && mountDashboard(http, options);
     let node: QuorateNode;
     try {
-      const components = await openComponents({ ...options, tls, budget, onWaiting });
-      node = new QuorateNode(components, createPort ?? createSocketPort, http);
+      // The engine has reported its damage to the Raft host, so a task that has met it merely ends.
+      const onFatal = (error: Error): void =>
+        isStateDamaged(error) ? undefined : options.onFatal(error);
+      const components = await openComponents({ ...options, tls, budget, onWaiting, onFatal });
+      node = new QuorateNode(components, options, http);
       node.controller.start();
       await components.infrastructure.host.start();
       node.seedWatcher.start();
       await node.clientPort.open();
+      node.renewer.wake();
       // A simulated node needs no statistics, and their timers would only slow the simulation.
       if (http !== undefined) {
         node.history.start();
@@ -248,6 +259,7 @@ export class QuorateNode {
     this.migrationDrivers.close();
     this.pinDrivers.close();
     this.checkRequests.close();
+    this.renewer.close();
     this.backupService.close();
     this.history.close();
     this.cpuLoad.close();
@@ -333,12 +345,27 @@ export class QuorateNode {
     });
   }
 
+  private createLeaderCalls(): LeaderCalls {
+    const { view, clock, infrastructure, findClientAddress } = this.components;
+    return new LeaderCalls({
+      handlers: this.replicaAdmin,
+      findGroup: (id) => this.replicaAdmin.findGroup(id),
+      view,
+      link: infrastructure.link,
+      clock,
+      findAddress: findClientAddress,
+    });
+  }
+
   private createFigureSource(): FigureSource {
     const { infrastructure, findClientAddress } = this.components;
     return {
       fetchStatus: (node) =>
         node === infrastructure.node
-          ? Promise.resolve(this.readStatus())
+          ? Promise.resolve({
+              ...this.readStatus(),
+              verification: this.status.describeVerification() ?? null,
+            })
           : infrastructure.link.call(findClientAddress(node) ?? '', rpc.status, {}),
       fetchSlots: (shardId) =>
         this.leaderCalls.call(
@@ -350,11 +377,17 @@ export class QuorateNode {
   }
 
   private readStatus(): StatusReply {
-    const { status, components } = this;
-    const groups = components.infrastructure.host
+    return {
+      ...this.status.nodeStatus(),
+      groups: this.listReplicas(),
+      renewal: this.renewer.describe() ?? null,
+    };
+  }
+
+  private listReplicas(): GroupStatusMessage[] {
+    return this.components.infrastructure.host
       .allGroups()
-      .map((group) => status.groupStatus(group));
-    return { ...status.nodeStatus(), groups };
+      .map((group) => this.status.groupStatus(group));
   }
 
   /** Previews a command. A split first gets the slots that the metadata leader would choose now. */
@@ -480,6 +513,13 @@ export class QuorateNode {
       }),
       stats: ({ afterMs }) => this.history.read(afterMs),
       repairReplica: (request) => this.replicaAdmin.repairReplica(request),
+      renewState: async () => {
+        if (components.config.engine === 'memory')
+          throw invalid(
+            'this node keeps its state in memory, so it has no files to renew: restart it',
+          );
+        return { waitingFor: (await this.renewer.renewNow())?.waitingFor ?? '' };
+      },
       replicaHash: (request) => this.replicaAdmin.replicaHash(request),
       replicaSlots: (request) => this.replicaAdmin.replicaSlots(request),
       getTopology: (request) => buildTopologyUpdate(topologies, request),

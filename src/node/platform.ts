@@ -8,7 +8,12 @@ import { join } from 'node:path';
 import type { Dial } from '../../proto/dial.js';
 import { watchTopology, type TopologyWatchOptions } from '../wire/topology-watch.js';
 import { MemoryEngine, RocksEngine, defaultDependencies as realLog } from '../../storage/index.js';
-import { lockWithSocket, type DirectoryLock } from '../../storage/index.js';
+import {
+  createUnopenedEngine,
+  lockWithSocket,
+  StateDamaged,
+  type DirectoryLock,
+} from '../../storage/index.js';
 import type { Engine, RaftLogDependencies } from '../../storage/index.js';
 import type { Permissions } from '../auth/permissions.js';
 import { MiB } from '../runtime/bytes.js';
@@ -26,6 +31,7 @@ import type { RoundLimits } from '../shard/transactions/round-limits.js';
 import { TcpTransport, type TcpTransportOptions } from '../transport/tcp-transport.js';
 import type { Transport } from '../transport/transport.js';
 import { recordCacheMib } from '../config/memory-budget.js';
+import { DiskStateFiles, type StateFiles } from './renewal/state-files.js';
 import type { ValueThresholds } from '../shard/values/thresholds.js';
 
 /**
@@ -62,9 +68,11 @@ export interface Platform {
   /**
    * Opens the storage engine, which also locks the data directory until the engine is closed or the
    * process exits. Call this before touching anything else in the directory. Rejects with
-   * EngineLocked. `onFailure` is called if the engine breaks later.
+   * EngineLocked. `onFailure` is called if the engine breaks later. If a damaged file keeps the database
+   * from opening, every access of the engine reports that damage.
    */
   openEngine(config: Config, onFailure: (error: Error) => void): Promise<Engine>;
+  openStateFiles(config: Config): StateFiles;
   /**
    * Opens or creates the data directory's identity. If `hasData` is true, a missing identity is an
    * error. Throws IdentityMismatch.
@@ -120,6 +128,7 @@ export const realPlatform: Platform = {
     // gives the clearer error.
     Identity.checkOwner({ directory: dataDirectory, clusterId, nodeId });
     const directory = join(dataDirectory, 'state');
+    await new DiskStateFiles(dataDirectory).finishMove();
     if (engine === 'memory') {
       // Where RocksDB runs, it is opened for its file lock, which also excludes nodes that use it.
       return new LockingMemoryEngine(
@@ -136,8 +145,12 @@ export const realPlatform: Platform = {
       recordCacheBytes,
       backgroundThreads: engineThreads,
       onFailure,
+    }).catch(async (error: unknown) => {
+      if (!(error instanceof StateDamaged)) throw error;
+      return createUnopenedEngine(error, await lockWithSocket(directory));
     });
   },
+  openStateFiles: ({ dataDirectory }) => new DiskStateFiles(dataDirectory),
   openIdentity({ clusterId, nodeId, dataDirectory: directory, initialCluster }, hasData) {
     return initialCluster.length > 0
       ? Identity.open({ directory, clusterId, nodeId, hasData })

@@ -13,12 +13,16 @@
  */
 import type { HostedGroup } from '../group/host.js';
 import { metadataGroup, type Topology } from '../meta/topology/topology.js';
+import { nameGroups } from '../overview/overview.js';
 import type { Clock } from '../runtime/clock.js';
 import { isReaderNode } from '../meta/topology/readers.js';
 import type { PeerState } from '../transport/transport.js';
 import type { NodeStatus } from './node-status.js';
 
-type Replica = Pick<HostedGroup, 'id' | 'leaderNode' | 'readIndex' | 'isQuarantined'>;
+type Replica = Pick<
+  HostedGroup,
+  'id' | 'leaderNode' | 'readIndex' | 'isQuarantined' | 'isBeingRebuilt'
+>;
 type Peer = Pick<PeerState, 'node' | 'connected' | 'rejection'>;
 
 export interface ReadinessSources {
@@ -77,6 +81,7 @@ export class Readiness {
     const reason =
       this.describeExclusion() ??
       (this.hasBeenReady ? this.describeIsolation() : this.status.describeStartup()) ??
+      this.describeRepair() ??
       this.describeCatchUp() ??
       this.status.describeLag() ??
       this.describeBackfill();
@@ -122,6 +127,17 @@ export class Readiness {
       leaderNode !== undefined && !lost.has(leaderNode);
     if (2 * lost.size <= peers.length || host.allGroups().some(reachesLeader)) return undefined;
     return `it is isolated: it reaches no leader, and ${peers.length - lost.size} of ${peers.length} other nodes`;
+  }
+
+  /**
+   * A rolling restart must not stop another voter during a rebuild. A quarantine alone never counts,
+   * because several nodes can have one, while only one is repaired at a time (D763).
+   */
+  private describeRepair(): string | undefined {
+    const replica = this.sources.infrastructure.host
+      .allGroups()
+      .find((each) => each.isBeingRebuilt);
+    return replica && `its replica of ${nameGroups([replica.id])} is being rebuilt`;
   }
 
   private waitForCatchUp(replica: Replica): void {

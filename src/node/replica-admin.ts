@@ -2,12 +2,13 @@
  * The admin RPCs that act on one of this node's replicas. Each handler has the name of its row in
  * `wire/rpc.ts`.
  */
-import { badBlockRemedy } from '../overview/verification.js';
+import { badBlockReason } from '../overview/replica-comparison.js';
 import { invalid } from '../runtime/errors.js';
 import { groupId, isReader } from '../../raft/index.js';
 import type { NodeComponents } from './components.js';
 import type { MigrationStatsSource, NodeStatus } from './node-status.js';
 import { transferAndAwaitNewLeader } from './leader-transfer.js';
+import type { RpcReply, RpcRequest } from '../wire/rpc.js';
 import { repairReplica } from './replica-repair.js';
 import type { LeaderHandlers } from '../router/admin/leader-calls.js';
 import { metadataGroup } from '../meta/topology/topology.js';
@@ -109,7 +110,7 @@ export class ReplicaAdmin implements LeaderHandlers {
     const found = group.hashAt(atIndex);
     if (found.kind === 'hash') return toHashReply(found.hash);
     if (found.kind === 'unreadable')
-      throw invalid(`a file of this replica of group ${id} has a bad block. ${badBlockRemedy}`);
+      throw invalid(`${badBlockReason}: quorate cluster status says what happens to this replica`);
     if (found.kind === 'pending') {
       const { appliedIndex, hashedBytes } = found;
       return { appliedIndex, hashedBytes, hash: '', keys: 0, pending: true };
@@ -118,6 +119,17 @@ export class ReplicaAdmin implements LeaderHandlers {
       `this replica of group ${id} has no hash of index ${atIndex}: it was restarted, skipped the index ` +
         'with a snapshot, has replaced the hash by newer ones, or was not asked for it in time: check again',
     );
+  }
+
+  async recountSlot({
+    shardId,
+    slot,
+  }: RpcRequest<'recountSlot'>): Promise<RpcReply<'recountSlot'>> {
+    checkSlots([slot]);
+    const local = this.components.shards.get(groupId(shardId));
+    if (local === undefined) throw invalid(`this node has no replica of shard ${shardId}`);
+    await local.shard.recount(slot as Slot);
+    return {};
   }
 
   /** Returns slot states of the local replica. This request is never forwarded. */

@@ -50,6 +50,11 @@ async function releaseReplica(
     throw invalid(
       `the rebuild of this replica of ${describeGroup(group.id)} has already deleted its data: wait for its end`,
     );
+  if (group.isApplyHalted)
+    throw invalid(
+      `this replica of ${describeGroup(group.id)} cannot apply its log, so it cannot serve: see quorate cluster status`,
+    );
+  group.forgetReadFailure();
   await group.endQuarantine();
   if (group.id === metadataGroup) metadata.publishTopology();
   return { diagnosisFile: '' };
@@ -63,9 +68,9 @@ async function saveDiagnosis(
 ): Promise<string> {
   if (recordKeys.length === 0) return '';
   const { engine, platform } = infrastructure;
-  const text = await buildDiagnosis(engine, group, recordKeys);
-  if (text === undefined) return '';
   try {
+    const text = await buildDiagnosis(engine, group, recordKeys);
+    if (text === undefined) return '';
     const file = platform.writeDiagnosis(config, group.id, text);
     log('info', { group: group.id, file }, 'saved the differing records of a replica');
     return file;

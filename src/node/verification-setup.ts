@@ -12,20 +12,23 @@ import type { FigureSource } from '../cluster/autopilot/sampler.js';
 import { CheckRequests } from '../cluster/verification/check-requests.js';
 import type { ReplicaRpc } from '../cluster/verification/group-check.js';
 import { Verifier } from '../cluster/verification/verifier.js';
-import { gatherOverview } from '../overview/overview.js';
+import { metadataGroup } from '../meta/topology/topology.js';
+import { gatherOverview, type ClusterOverview } from '../overview/overview.js';
+import { listShardsBeyondRepair } from '../overview/verification.js';
 import type { LeaderCalls } from '../router/admin/leader-calls.js';
 import type { MetadataCalls } from '../router/admin/metadata-calls.js';
 import { invalid } from '../runtime/errors.js';
 import { formatSpans, toSortedSpans } from '../slots/slot-spans.js';
 import { rpc, type RpcReply, type RpcRequest } from '../wire/rpc.js';
 import type { NodeComponents } from './components.js';
+import { Renewer, type RenewerOptions } from './renewal/renewer.js';
 import type { ReplicaAdmin } from './replica-admin.js';
 
 export function createVerifier(
   components: NodeComponents,
   replicaAdmin: ReplicaAdmin,
   leaderCalls: LeaderCalls,
-  figureSource: FigureSource,
+  fetchOverview: () => Promise<ClusterOverview>,
 ): Verifier {
   const { clock, log, metadata, view, infrastructure, findClientAddress } = components;
   const methods: { [Key in ReplicaRpc]: RpcMethod<RpcRequest<Key>, RpcReply<Key>> } = rpc;
@@ -44,36 +47,87 @@ export function createVerifier(
         ? local[key](request)
         : infrastructure.link.call(findClientAddress(node) ?? '', methods[key], request),
     callLeader: (key, request) => leaderCalls.call(key, request),
-    fetchOverview: () =>
-      gatherOverview(buildOperatorReply(view.topology), (node) =>
-        figureSource.fetchStatus(nodeId(node.nodeId)),
-      ),
+    fetchOverview,
   });
 }
 
+/** Asks all nodes for their status. */
+export function fetchClusterOverview(
+  { view }: NodeComponents,
+  figureSource: FigureSource,
+): Promise<ClusterOverview> {
+  return gatherOverview(buildOperatorReply(view.topology), (node) =>
+    figureSource.fetchStatus(nodeId(node.nodeId)),
+  );
+}
+
+interface RepairServices {
+  readonly components: NodeComponents;
+  readonly metadataCalls: MetadataCalls;
+  readonly fetchOverview: () => Promise<ClusterOverview>;
+}
+
 /** Creates this node's requests for checks, and makes each local replica add one when its totals are contradicted. */
-export function createCheckRequests(
-  { clock, log, view, shards }: NodeComponents,
-  metadataCalls: MetadataCalls,
-): CheckRequests {
+export function createCheckRequests({
+  components,
+  metadataCalls,
+  fetchOverview,
+}: RepairServices): CheckRequests {
+  const { clock, log, view, shards, infrastructure } = components;
   const requests = new CheckRequests({
     clock,
     log,
     topology: () => view.topology,
     propose: (command) => metadataCalls.submitJsonCommand(JSON.stringify(command), false),
   });
-  shards.onShardOpened(({ id, machine }) => {
+  shards.onShardOpened(({ id, machine, shard }) => {
     machine.onMismatch = (slots) => {
       const fields = { group: id, slots: formatSpans(toSortedSpans(new Set(slots))) };
-      log(
-        'error',
-        fields,
-        'the totals of slots differ from those of the leader: a replica is damaged',
-      );
+      log('error', fields, 'the totals of slots are contradicted: a replica is damaged');
       requests.add(id);
     };
+    // Below the level no check can be requested, so a refused copy would be refused for up to a day.
+    shard.copyAudit.isBeyondRepair = async () =>
+      !view.features.has('auditedCopies') ||
+      listShardsBeyondRepair(await fetchOverview()).some(
+        ({ groupId: group, damagedNodes }) =>
+          group === id && damagedNodes.includes(infrastructure.node),
+      );
   });
   return requests;
+}
+
+/** Creates the renewer of this node's state, and lets each failed read wake it and request a check. */
+export function createRenewer(
+  {
+    components,
+    metadataCalls,
+    fetchOverview,
+    restart,
+  }: RepairServices & Pick<RenewerOptions, 'restart'>,
+  checkRequests: CheckRequests,
+  listReplicas: RenewerOptions['listReplicas'],
+): Renewer {
+  const { config, clock, log, view, disk } = components;
+  const { node, host, platform } = components.infrastructure;
+  const renewer = new Renewer({
+    node,
+    clock,
+    log,
+    files: platform.openStateFiles(config),
+    topology: () => view.topology,
+    findDamage: () => host.damage,
+    listReplicas,
+    measureRoom: () => disk.freeBytes - disk.reserveBytes,
+    fetchOverview,
+    propose: (command) => metadataCalls.submitJsonCommand(JSON.stringify(command), false),
+    restart,
+  });
+  host.onDamage = (group) => {
+    if (group !== undefined && group !== metadataGroup) checkRequests.add(group);
+    renewer.wake();
+  };
+  return renewer;
 }
 
 /**

@@ -26,12 +26,19 @@ export const narrowedSlotsMax = 4;
 /** The search follows at most this many buckets on each level, and so finds at most as many keys. */
 export const parentsMax = 16;
 
+/** The damage in the root of a replica that cannot be read. Stored findings have this text too. */
+export const badBlockReason = 'a file has a bad block';
+/** The damage that the audit of a copy finds too (D759). */
+export const checksumReason = 'the records do not match their checksum';
+
 /** The first polls are frequent, because the hash of a small group is ready soon. */
 const pollIntervalMsMin = 50;
 /** Each poll costs the node a millisecond, so the interval grows with the time that a hash has taken. */
 const pollIntervalMsMax = 500;
 /** A replica is left out of a comparison once this many calls in a row have failed. */
 const failuresMax = 3;
+
+export const describeStall = (atIndex: number): string => `it has not reached index ${atIndex}`;
 
 export interface Patience {
   readonly clock: Pick<Clock, 'after' | 'monotonicMs'>;
@@ -188,7 +195,7 @@ class TreeDescent {
       if (reply.root || reply.readBytes > 0 || hasApplied)
         replica.progressAtMs = clock.monotonicMs();
       else if (clock.monotonicMs() - replica.progressAtMs > stallMsMax)
-        this.errors.set(replica.node, `it has not reached index ${request.atIndex}`);
+        this.errors.set(replica.node, describeStall(request.atIndex));
       return reply.readBytes;
     } catch (error) {
       const hasNoScan = error instanceof KvError && error.code === 'KV_INVALID';

@@ -1,9 +1,11 @@
 /** Describes the verification of replicas and its findings, for `cluster status` and the dashboard. */
-import type { CheckFinding, VerificationStatus } from '../../proto/messages.js';
+import type { CheckFinding, RenewalStatus, VerificationStatus } from '../../proto/messages.js';
+import { hasFeature } from '../config/level.js';
 import { asBuffer } from '../runtime/bytes.js';
 import { findDatabase, getDatabasePrefix } from '../slots/databases.js';
 import { countNoun, formatDuration, formatNames } from './format.js';
 import { metadataGroupId, type ClusterOverview, type GroupOverview } from './overview.js';
+import { badBlockReason } from './replica-comparison.js';
 
 export interface VerificationProblem {
   readonly kind:
@@ -12,7 +14,8 @@ export interface VerificationProblem {
     | 'replica_repaired'
     | 'collections_damaged'
     | 'check_overdue';
-  readonly subject: { readonly kind: 'cluster' } | { readonly kind: 'group'; readonly id: number };
+  readonly subject:
+    { readonly kind: 'cluster' } | { readonly kind: 'group' | 'node'; readonly id: number };
   readonly text: string;
   readonly remedy: string;
 }
@@ -28,6 +31,33 @@ export function findVerificationStatus({
 }: ClusterOverview): VerificationStatus | undefined {
   const leader = groups.find(({ id }) => id === metadataGroupId)?.leader?.node;
   return nodes.find(({ node }) => node.nodeId === leader)?.reply?.verification ?? undefined;
+}
+
+/** Lists the findings of the shards in which a check has found no intact voter. */
+export function listShardsBeyondRepair(overview: ClusterOverview): readonly CheckFinding[] {
+  return (findVerificationStatus(overview)?.findings ?? []).filter(
+    ({ groupId, state, intactNodes }) =>
+      groupId !== metadataGroupId &&
+      (state === 'noIntactReplica' || state === 'noMajority') &&
+      intactNodes.length === 0,
+  );
+}
+
+/** Returns a node, other than `except`, with a voter whose rebuild is running, and does not merely wait. */
+export function findRebuildingNode(
+  groups: readonly GroupOverview[],
+  except?: number,
+): number | undefined {
+  for (const { leader, replicas } of groups) {
+    const { voters = [], quarantine, readFailure } = leader?.status ?? {};
+    if (quarantine || readFailure || !voters.every((node) => replicas.has(node))) continue;
+    for (const node of voters) {
+      const replica = replicas.get(node);
+      if (node !== except && replica?.quarantine?.rebuildRequested && !replica.readFailure)
+        return node;
+    }
+  }
+  return undefined;
 }
 
 /** Describes the schedule in one line. Returns '' until the cluster has completed a check. */
@@ -46,7 +76,7 @@ export function describeVerification(overview: ClusterOverview): string {
 /** Returns the counters and times for JSON output, or null without a status. The findings are among the problems. */
 export function summarizeVerification(
   overview: ClusterOverview,
-): Omit<VerificationStatus, 'findings' | 'requestedShards'> | null {
+): Omit<VerificationStatus, 'findings' | 'requestedShards' | 'renewingNode'> | null {
   const status = findVerificationStatus(overview);
   if (status === undefined) return null;
   const { checks, differences, everyMs, oldestCheckAgeMs, uncheckedGroups, obstacle } = status;
@@ -60,10 +90,11 @@ export function listVerificationProblems(
   const problems = overview.groups.flatMap((group) => {
     const findings = status?.findings.filter(({ groupId }) => groupId === group.id) ?? [];
     return [
-      ...findings.map((finding) => convertFinding(group, finding)),
-      ...listUnexplainedQuarantines(group, findings),
+      ...findings.map((finding) => convertFinding(overview, group, finding)),
+      ...listUnexplainedQuarantines(overview, group, findings),
     ];
   });
+  problems.push(...listRenewals(overview));
   if (!status?.everyMs || status.oldestCheckAgeMs <= Math.max(2 * status.everyMs, overdueMsMin))
     return problems;
   const overdue: VerificationProblem = {
@@ -78,16 +109,50 @@ export function listVerificationProblems(
   return [...problems, overdue];
 }
 
+function listRenewals({ nodes }: ClusterOverview): readonly VerificationProblem[] {
+  return nodes.flatMap(({ node: { nodeId: id }, reply }): VerificationProblem[] => {
+    if (!reply?.renewal) return [];
+    const { phase, damage } = reply.renewal;
+    const isRebuilt = phase === 'verifying' || phase === 'done';
+    const state = isRebuilt ? 'has renewed its state' : 'is renewing its state';
+    return [
+      {
+        kind: isRebuilt ? 'replica_repaired' : 'replica_damaged',
+        subject: { kind: 'node', id },
+        text: `node ${id} ${damage === '' ? state : `has a damaged file: ${damage}`}`,
+        remedy: describeRenewal(reply.renewal),
+      },
+    ];
+  });
+}
+
+/** Says in full sentences what happens to a node, what it waits for, and what an operator must do. */
+export function describeRenewal({ phase, waitingFor, remedy }: RenewalStatus): string {
+  const wait = waitingFor === '' ? '' : ` It waits for ${waitingFor}.`;
+  if (phase === 'done') return "Check the node's disk. This warning ends after a day.";
+  if (phase === 'verifying')
+    return `Check the node's disk. The node still keeps its former files.${wait}`;
+  if (phase === 'rebuilding') return `The node has set its files aside, and keeps voting.${wait}`;
+  if (phase === 'starting') return 'The node is restarting with an empty state.';
+  return `The node keeps voting, and must renew its state.${wait} ${remedy}`.trimEnd();
+}
+
+const findRenewal = ({ nodes }: ClusterOverview, id: number): RenewalStatus | undefined =>
+  nodes.find(({ node }) => node.nodeId === id)?.reply?.renewal ?? undefined;
+
 /** Reports replicas that are out of service without a finding, for example while the metadata group has no leader. */
 function listUnexplainedQuarantines(
+  overview: ClusterOverview,
   { id, name, replicas }: GroupOverview,
   findings: readonly CheckFinding[],
 ): readonly VerificationProblem[] {
   const explained = findings.flatMap((each) =>
     each.state === 'resolved' ? [] : each.damagedNodes,
   );
-  return [...replicas].flatMap(([node, { quarantine }]): VerificationProblem[] => {
+  return [...replicas].flatMap(([node, { quarantine, readFailure }]): VerificationProblem[] => {
     if (!quarantine || explained.includes(node)) return [];
+    // One problem of the node stands for all its replicas.
+    if (readFailure || findRenewal(overview, node)?.phase === 'rebuilding') return [];
     const text = `${name}: the replica on node ${node} is out of service: ${quarantine.reason}`;
     const repair =
       id === metadataGroupId ? replaceNodeRemedy : `Run \`quorate shard repair ${id}\`.`;
@@ -103,29 +168,50 @@ const rebuildConditions =
 
 const replaceNodeRemedy =
   'Replace the node: stop it, move its data directory away, and start it on an empty one.';
-/** This remedy keeps the node's Raft log, and with it its votes (D744). */
-export const badBlockRemedy =
+/** This remedy is for a node of release 0.5.0. It keeps the node's Raft log, and with it its votes (D744). */
+const manualRenewalRemedy =
   'Stop the node, rename only the directory `state` in its data directory, and start it again. Do so on ' +
   'one node at a time, and only if each of its groups, including the metadata group, has an intact voter ' +
   'on another node; otherwise restore a backup. If the damage returns, replace the node.';
-const damagedLeaderWarning =
-  ' A damaged replica was the leader, so it may have served wrong reads and computed Redis writes from them.';
+/** A follower computes writes too, for a script or a transaction that it coordinates. */
+const damagedVoterWarning =
+  ' A damaged replica was a voter, so it may have served wrong reads, and Redis writes may have been computed from them.';
 
-function convertFinding({ id, name }: GroupOverview, finding: CheckFinding): VerificationProblem {
+function convertFinding(
+  overview: ClusterOverview,
+  { id, name, nodes }: GroupOverview,
+  finding: CheckFinding,
+): VerificationProblem {
   const { state, damagedNodes, reason, wasLeader } = finding;
-  const [kind, remedy] = chooseRemedy(finding);
+  const [kind, remedy] = chooseRemedy(overview, finding);
   const place = damagedNodes.length > 0 ? `on ${formatNames('node', damagedNodes)}` : '';
   const damage = place === '' ? reason : `damaged ${place}: ${reason}`;
   const summary = state === 'resolved' ? `was repaired ${place}`.trimEnd() : damage;
+  const wasVoter = wasLeader || damagedNodes.some((node) => nodes.includes(node));
+  // A bad block gives an error, and never a wrong value.
+  const mayHaveSpread = wasVoter && id !== metadataGroupId && reason !== badBlockReason;
   return {
     kind,
     subject: { kind: 'group', id },
     text: [`${name}: ${summary}`, ...describeLocation(finding)].join('; '),
-    remedy: wasLeader && id !== metadataGroupId ? remedy + damagedLeaderWarning : remedy,
+    remedy: mayHaveSpread ? remedy + damagedVoterWarning : remedy,
   };
 }
 
-function chooseRemedy(finding: CheckFinding): readonly [VerificationProblem['kind'], string] {
+function explainBadBlock(overview: ClusterOverview, { damagedNodes }: CheckFinding): string {
+  const renewal = damagedNodes.map((node) => findRenewal(overview, node)).find(Boolean);
+  if (renewal !== undefined) return describeRenewal(renewal);
+  const isOld = overview.nodes.some(
+    ({ node, reply }) =>
+      damagedNodes.includes(node.nodeId) && reply && !hasFeature(reply.level ?? 0, 'renewal'),
+  );
+  return isOld ? manualRenewalRemedy : 'The shard is checked again as soon as its nodes run.';
+}
+
+function chooseRemedy(
+  overview: ClusterOverview,
+  finding: CheckFinding,
+): readonly [VerificationProblem['kind'], string] {
   const repair = `\`quorate shard repair ${finding.groupId}\``;
   switch (finding.state) {
     case 'rebuilding':
@@ -144,10 +230,7 @@ function chooseRemedy(finding: CheckFinding): readonly [VerificationProblem['kin
         `The damaged copy is out of service. Run ${repair} to rebuild it.`,
       ];
     case 'unreadable':
-      return [
-        'replica_damaged',
-        `The damaged copy is out of service, and its disk may be failing. ${badBlockRemedy}`,
-      ];
+      return ['replica_damaged', explainBadBlock(overview, finding)];
     case 'resolved':
       return [
         'replica_repaired',
@@ -163,13 +246,21 @@ function chooseRemedy(finding: CheckFinding): readonly [VerificationProblem['kin
   }
 }
 
-function explainDispute({ groupId, state, intactNodes }: CheckFinding, repair: string): string {
+function explainDispute(
+  { groupId, state, intactNodes, damagedNodes, reason }: CheckFinding,
+  repair: string,
+): string {
   if (state === 'repeated')
     return `the shard differs again within a day of a repair, which suggests a bug or bad hardware. Run ${repair} to repair it anyway.`;
   if (state === 'mixedVersions')
     return `the nodes run different releases, which suggests a bug. Install one release on all of them, then run ${repair}.`;
   if (state === 'metadata')
     return `the metadata group is only compared. Find the node that differs with \`quorate cluster check\`. ${replaceNodeRemedy}`;
+  if (state === 'noIntactReplica' && reason !== badBlockReason)
+    return (
+      'no replica is intact. Restore a backup, or accept the data as it is with ' +
+      `\`quorate shard repair ${groupId} --from ${damagedNodes.length === 1 ? damagedNodes[0] : 'NODE'}\`.`
+    );
   if (intactNodes.length === 0)
     return 'no intact replica was found. Start any stopped nodes of the shard, or else restore a backup.';
   const cause =

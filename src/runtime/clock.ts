@@ -68,12 +68,40 @@ function createSystemClock(): Clock {
   return { ...processClock, monotonicMs: () => steadyTime.nowMs() };
 }
 
+const isSystemTime = (clock: Clock): boolean => clock.monotonicMs === systemClock.monotonicMs;
+
+export interface ScopedClock extends Clock {
+  /** Silences all timers of this clock, including later ones. */
+  end(): void;
+  hasEnded(): boolean;
+}
+
+/** Wraps a clock whose methods do not use `this`, for a part of the process that ends before the rest. */
+export function createScopedClock(clock: Clock): ScopedClock {
+  let hasEnded = false;
+  const guard = (run: () => void) => (): void => {
+    if (!hasEnded) run();
+  };
+  return {
+    ...clock,
+    every(intervalMs, tick) {
+      const cancel = clock.every(intervalMs, () => (hasEnded ? cancel() : tick()));
+      return cancel;
+    },
+    after: (delayMs, fire, options) => clock.after(delayMs, guard(fire), options),
+    end() {
+      hasEnded = true;
+    },
+    hasEnded: () => hasEnded,
+  };
+}
+
 /**
  * Returns a cheaper clock for measuring durations in metrics. It skips suspend detection, which
  * saves one read of the wall clock.
  */
 export function createStopwatch(clock: Clock): Pick<Clock, 'monotonicMs'> {
-  return clock === systemClock ? processClock : clock;
+  return isSystemTime(clock) ? processClock : clock;
 }
 
 /**
@@ -81,7 +109,7 @@ export function createStopwatch(clock: Clock): Pick<Clock, 'monotonicMs'> {
  * takes none.
  */
 export function measureIdleMs(clock: Clock): number {
-  return clock === systemClock ? performance.nodeTiming.idleTime : clock.monotonicMs();
+  return isSystemTime(clock) ? performance.nodeTiming.idleTime : clock.monotonicMs();
 }
 
 const resolvedPromise = Promise.resolve();

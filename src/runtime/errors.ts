@@ -27,7 +27,7 @@ export type ErrorCode =
   | 'KV_NOT_INTEGER'
   | 'KV_OUT_OF_RANGE'
   | 'KV_WRONG_TYPE' // A string operation was used on a collection.
-  | 'KV_DAMAGED' // The records of a collection contradict its metadata.
+  | 'KV_DAMAGED' // The records of a collection contradict its metadata, or no replica can read them.
   | 'KV_SESSION_EXPIRED'
   | 'KV_SESSION_FORGOTTEN'
   | 'KV_SESSION_MISMATCH'

@@ -10,6 +10,7 @@ import {
   encodeBootstrap,
   encodeFlushCommand,
   encodeHashCommand,
+  encodeRecountCommand,
   encodeVerifyCommand,
   encodeMigrationStep,
   encodePinCommand,
@@ -137,6 +138,12 @@ export class ShardCommands {
       advanced.push(...(result.advancedSlots ?? []));
     }
     return mergeSpans(advanced);
+  }
+
+  /** Makes every replica accept its records of a slot (apply-recount.ts). */
+  async recount(slot: Slot): Promise<void> {
+    this.options.features.require('recount', 'accepting a damaged replica');
+    await this.propose((ms) => encodeRecountCommand(slot, ms));
   }
 
   /** Proposes a command, and resolves when it is applied. Rejects with KvError. */

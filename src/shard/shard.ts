@@ -19,6 +19,7 @@ import { encodeCommitsCommand, encodeTimeCommand } from './apply/codecs/command-
 import type { CommandResult, CommitResult, Write } from './apply/command.js';
 import { Call } from './base/call.js';
 import { CheckRuns } from './checking/check-runs.js';
+import { CopyAudit } from './checking/copy-audit.js';
 import { ReplicaChecks } from './checking/replica-checks.js';
 import { ExpirySweep, type ExpirySweepOptions } from './expiry/expiry-sweep.js';
 import { LeaseCheckpointer } from './expiry/leases/lease-checkpointer.js';
@@ -103,6 +104,7 @@ export class Shard {
   readonly leases: LeaseCheckpointer;
   readonly collectionChecks: CheckRuns;
   readonly replicaChecks: ReplicaChecks;
+  readonly copyAudit: CopyAudit;
   /** Receives the keyspace notifications for the hash fields that the expiry sweep expires. */
   onFieldEvent: SweepEventListener | undefined;
   private readonly turns: SlotTurns;
@@ -181,6 +183,7 @@ export class Shard {
     this.expirySweep = new ExpirySweep(hooks);
     this.collectionChecks = new CheckRuns({ ...hooks, gate });
     this.replicaChecks = new ReplicaChecks(base);
+    this.copyAudit = new CopyAudit(base);
     this.leaseTimers = new LeaseTimers({ ...common, shard: this });
     this.executor = new OptimisticExecutor({
       ...common,
@@ -457,6 +460,10 @@ export class Shard {
     return this.commands.advanceRevisions(skipped);
   }
 
+  recount(slot: Slot): Promise<void> {
+    return this.commands.recount(slot);
+  }
+
   proposeHash(done: (error: KvError | undefined, index: LogIndex) => void, asTree = false): void {
     this.commands.proposeHash(done, asTree);
   }
@@ -541,7 +548,14 @@ export class Shard {
     const { group, machine, clock, reservations } = this;
     const isDrained = this.fences.renew(backupFence);
     if (!isDrained) await startScanThread(machine);
-    return BackupSnapshot.open({ group, machine, clock, reservations }, barrierMs).finally(() => {
+    const source = {
+      group,
+      machine,
+      clock,
+      reservations,
+      handleMismatch: this.copyAudit.createHandler(),
+    };
+    return BackupSnapshot.open(source, barrierMs).finally(() => {
       this.fences.end(backupFence);
     });
   }

@@ -100,6 +100,16 @@ export const rpc = {
     leaderOf: 'groupId',
   }),
   repairReplica: defineRpc('Admin/RepairReplica', { permission: 'operate', audited: true }),
+  renewState: defineRpc('Admin/RenewState', {
+    permission: 'operate',
+    audited: true,
+    timeoutMs: 20_000,
+  }),
+  recountSlot: defineRpc('Admin/RecountSlot', {
+    permission: 'node',
+    leaderOf: 'shardId',
+    timeoutMs: 600_000,
+  }),
   checkReplica: defineRpc('Admin/CheckReplica', { permission: 'operate', timeoutMs: 5000 }),
   takeHash: defineRpc('Admin/TakeHash', { permission: 'operate', leaderOf: 'groupId' }),
   replicaHash: defineRpc('Admin/ReplicaHash', { permission: 'operate' }),

@@ -37,6 +37,17 @@ export class RaftLogDamaged extends Error {
   }
 }
 
+/** Throws the error of a failed read, as `RaftLogDamaged` if the disk could not read the bytes. */
+export function throwReadError(cause: unknown, file: string, offset: number): never {
+  if (getErrorCode(cause) !== 'EIO') throw cause;
+  throw new RaftLogDamaged({
+    file,
+    offset,
+    reason: 'the disk fails a read from here (EIO)',
+    cause,
+  });
+}
+
 /** Thrown when a write or sync has failed. It is not retried, and no later write is acknowledged. */
 export class RaftLogFailed extends Error {
   override readonly name = 'RaftLogFailed';

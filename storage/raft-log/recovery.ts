@@ -9,7 +9,7 @@ import assert from 'node:assert/strict';
 import { join } from 'node:path';
 import { ByteSink } from './bytes.js';
 import type { Disk } from './disk.js';
-import { RaftLogDamaged } from './failure.js';
+import { RaftLogDamaged, throwReadError } from './failure.js';
 import type { Frame } from './frame.js';
 import { deletedSegmentId } from './frame-runs.js';
 import { LogState } from './log-state.js';
@@ -103,7 +103,9 @@ class Recovery {
     const file = await this.disk.open(path);
     const segment: Segment = { id, path, file, size: 0, readers: 0, closing: false };
     this.openSegments.push(segment);
-    const bytes = await file.read(0, await file.size());
+    const bytes = await file
+      .read(0, await file.size())
+      .catch((error: unknown) => throwReadError(error, path, 0));
     const scan = this.scan(bytes, id);
     this.throwIfCorrupt(scan, id, isLast);
     if (scan.validEnd === 0) {

@@ -52,8 +52,8 @@ export interface RocksReadsOptions {
   readonly cache: RecordCache | undefined;
   /** The writes that RocksDB does not have yet. */
   readonly buffer: WriteBuffer;
-  /** Breaks the engine, and returns its error. */
-  readonly fail: (operation: string, cause: unknown) => Error;
+  /** Reports a failure to the engine, and returns the error to throw. A read passes its first key. */
+  readonly fail: (operation: string, cause: unknown, readKey?: Uint8Array) => Error;
   /** Throws if the engine has failed. */
   readonly assertIntact: () => void;
 }
@@ -142,7 +142,7 @@ export class RocksReads {
     bytesMax: number,
     isUrgent: boolean,
   ): Promise<readonly LookupResult[]> {
-    return this.runAfterPrefetch(this.loadUncachedKeys(keys, bytesMax, isUrgent), () => {
+    return this.runAfterPrefetch(keys[0], this.loadUncachedKeys(keys, bytesMax, isUrgent), () => {
       const values: LookupResult[] = [];
       this.readInto(values, keys, bytesMax, (missed, highWaterMarkBytes) =>
         this.readFromDatabase(missed, { highWaterMarkBytes }),
@@ -158,7 +158,7 @@ export class RocksReads {
     const loading = this.runRound(1, async () => {
       this.monitor.countRead((await this.pool.call(loadPage, input)).hasWaited);
     });
-    return this.runAfterPrefetch(loading, () => undefined);
+    return this.runAfterPrefetch(start, loading, () => undefined);
   }
 
   /** Waits for the reads in flight, and ends the reader threads. */
@@ -174,14 +174,18 @@ export class RocksReads {
    * Resolves in the same step in which `read` runs. A caller that awaits the result therefore
    * continues before anything that follows a later write, as it does after a quick read.
    */
-  private async runAfterPrefetch<T>(loading: Promise<void>, read: () => T): Promise<T> {
+  private async runAfterPrefetch<T>(
+    firstKey: Uint8Array | undefined,
+    loading: Promise<void>,
+    read: () => T,
+  ): Promise<T> {
     this.prefetchesInFlight++;
     try {
       await loading;
       this.options.assertIntact();
       return read();
     } catch (error) {
-      throw this.options.fail('read', error);
+      throw this.options.fail('read', error, firstKey);
     } finally {
       if (--this.prefetchesInFlight === 0) this.onPrefetchesDone?.();
     }

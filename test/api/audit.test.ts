@@ -30,6 +30,7 @@ describe('the audit log', () => {
       'ChangeCluster',
       'TransferLeader',
       'RepairReplica',
+      'RenewState',
       'StartCollectionCheck',
     ];
     expect(await listAuditedRpcs(false)).to.have.members(changes);

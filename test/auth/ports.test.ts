@@ -90,6 +90,7 @@ describe('the ports of a node', () => {
       log: silentLog,
       clock: systemClock,
       onIdentity: () => undefined,
+      restart: () => undefined,
       onFatal: (error) => {
         throw error;
       },

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import type { ReplicaHashReply } from '../../proto/messages.js';
-import { ReplicaCheck } from '../../src/cli/cluster/cluster-check.js';
+import { ReplicaCheck } from '../../src/cli/cluster/replica-check.js';
 import type { GroupOverview, NodeStatus } from '../../src/overview/overview.js';
 
 /**

@@ -10,6 +10,7 @@ const caughtUp: ReadOutcome = { kind: 'ready', index: 9, isLeaseValid: () => tru
 class FakeReplica {
   readonly id: GroupId;
   isQuarantined = false;
+  isBeingRebuilt = false;
   leaderNode: NodeId | undefined = nodeId(2);
   private readonly reads: ((outcome: ReadOutcome) => void)[] = [];
 
@@ -52,10 +53,13 @@ function start(
 }
 
 describe('the readiness of a node', () => {
-  it('does not wait for a quarantined replica, whose requests the node forwards', () => {
+  it('D763: does not wait for a quarantined replica, but for its rebuild', () => {
     const replica = new FakeReplica(groupId(1));
     replica.isQuarantined = true;
-    expect(start([replica]).readiness.notReadyReason()).to.equal(undefined);
+    const { readiness } = start([replica]);
+    expect(readiness.notReadyReason()).to.equal(undefined);
+    replica.isBeingRebuilt = true;
+    expect(readiness.notReadyReason()).to.equal('its replica of shard 1 is being rebuilt');
   });
 
   it('D386: serves after 10 s beside a shard without a leader, but is not ready', () => {

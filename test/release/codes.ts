@@ -186,6 +186,7 @@ const commands: Readonly<
   ...checkpointCommands,
   hash: codec.encodeHashCommand(timeMs),
   verify: codec.encodeVerifyCommand(timeMs),
+  recount: codec.encodeRecountCommand(slot(7), timeMs),
   advance: codec.encodeAdvanceCommand([{ first: 0, last: 99 }], timeMs),
   flush: codec.encodeFlushCommand([{ first: 0, last: 99 }], timeMs),
   prepare: rounds.encodePrepareCommand([encodePrepare({ round, parts: [part] })], timeMs),

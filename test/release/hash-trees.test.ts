@@ -33,6 +33,8 @@ async function readRoot(machine: ShardMachine): Promise<HashTreeRoot> {
     id: groupId(1),
     appliedIndex: 1,
     status: () => ({ restoring: false }) as RaftStatus,
+    readFailure: undefined,
+    isApplyHalted: false,
   };
   const checks = new ReplicaChecks({
     group,

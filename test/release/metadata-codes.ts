@@ -52,6 +52,8 @@ export const metaCommands: { readonly [K in MetaCommand['kind']]: CommandOf<K> }
   },
   requestRepair: { kind: 'requestRepair', shard: 1, fromNode: 2, nowMs },
   requestCheck: { kind: 'requestCheck', shard: 1, nowMs },
+  beginRenewal: { kind: 'beginRenewal', node: 2 },
+  endRenewal: { kind: 'endRenewal', node: 2, isRenewed: true, nowMs },
   recoverGroup: {
     kind: 'recoverGroup',
     group: 1,

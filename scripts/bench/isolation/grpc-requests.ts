@@ -443,6 +443,8 @@ export const requestsByRpc: Readonly<Record<RpcKey, readonly HeavyRequest[] | st
   unblockRedisClient: 'It concerns one connection.',
   sendInvalidations: 'It carries at most 48 KiB.',
   stepMigration: 'It carries one chunk of a migration, which `--only large` measures.',
+  renewState: 'It restarts the node, which `--only renewal` measures.',
+  recountSlot: 'It reads one slot in pages, and only a repair by an operator sends it.',
   replicaSlots: 'It returns at most 512 slot states from memory.',
   watchTopology: topologyOnly,
   status: topologyOnly,

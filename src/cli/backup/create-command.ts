@@ -10,7 +10,10 @@ import { configurationSchema, type Configuration } from '../../backup/configurat
 import type { BackupRepository } from '../../backup/repository.js';
 import type { Cut } from '../../backup/slot-source.js';
 import { decodeClusterLevel, hasFeature } from '../../config/level.js';
-import { retryClusterSnapshot } from '../../backup/cut.js';
+import { retryCut, takeClusterSnapshot, TransientCutFailure } from '../../backup/cut.js';
+import { listShardsBeyondRepair } from '../../overview/verification.js';
+import { fetchClusterOverview } from '../cluster/cluster-overview.js';
+import { DamagedSource } from '../../backup/open-snapshots.js';
 import { writeMetricsFile } from '../../backup/metrics-file.js';
 import { progressBarOptions, openRepository, summarizeBackup } from './repository-commands.js';
 import { writeBackup, type WriteOptions, type WrittenBackup } from '../../backup/write-backup.js';
@@ -61,15 +64,17 @@ export async function takeBackup(
   options: TakeOptions,
 ): Promise<WrittenBackup> {
   const { perShard = false, retryForMs, signal } = options;
-  const cut = await retryClusterSnapshot(createClusterAccess(client), {
-    perShard,
-    retryForMs,
-    pause: (ms, { message }) => {
-      console.error(`warning: ${message}; retrying in ${Math.ceil(ms / 1000)} s`);
-      return sleep(ms, undefined, { signal });
-    },
+  const cluster = createClusterAccess(client);
+  const pause = (ms: number, { message }: Error): Promise<void> => {
+    console.error(`warning: ${message}; retrying in ${Math.ceil(ms / 1000)} s`);
+    return sleep(ms, undefined, { signal });
+  };
+  return retryCut(cluster, { retryForMs, pause }, async () => {
+    const cut = await takeClusterSnapshot(cluster, perShard);
+    return backUpCut(client, repository, cut, options).catch((error: unknown) => {
+      throw error instanceof DamagedSource ? new TransientCutFailure(error.message) : error;
+    });
   });
-  return backUpCut(client, repository, cut, options);
 }
 
 /** Writes the backup of a cut, closes the cut, and prints the result. */
@@ -95,7 +100,17 @@ export async function backUpCut(
     await cut.close();
   }
   await printBackup(written, cut.heldMs, options);
+  await warnOfDamage(client);
   return written;
+}
+
+/** A shard without an intact replica is copied with its damage (D759). The backup is stored by now, so this never fails it. */
+async function warnOfDamage(client: QuorateClient): Promise<void> {
+  const overview = await fetchClusterOverview(client).catch(() => undefined);
+  for (const { groupId } of overview ? listShardsBeyondRepair(overview) : [])
+    console.error(
+      `warning: shard ${groupId} has no intact replica, so this backup may hold damaged records: see quorate cluster status`,
+    );
 }
 
 export async function fetchConfiguration(

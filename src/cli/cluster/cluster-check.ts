@@ -1,17 +1,13 @@
 /**
  * Implements `quorate cluster check`, which verifies that all replicas of every Raft group are
- * identical. Each group logs a command that makes its replicas hash their state at the same log
+ * identical and intact. Each group logs a command that makes its replicas hash their state at the same log
  * index, so the hashes are comparable while writes continue. With `--deep`, deep-check.ts follows.
  */
 import { createHash } from 'node:crypto';
 import type { QuorateClient } from '../../client/index.js';
 import { decodeClusterLevel, hasFeature } from '../../config/level.js';
-import { compareHashTrees, waitForStateHash } from '../../overview/replica-comparison.js';
-import { describeLocation } from '../../overview/verification.js';
-import { processClock } from '../../runtime/clock.js';
 import { rpc } from '../../wire/rpc.js';
 import { sumBy } from '../../runtime/collections.js';
-import { KvError } from '../../runtime/errors.js';
 import { fetchClusterOverview } from './cluster-overview.js';
 import {
   DeepCheck,
@@ -20,43 +16,14 @@ import {
   requireDeepCheckSupport,
   type DeepCheckResult,
 } from './deep-check.js';
-import type { GroupOverview, NodeStatus, ClusterOverview } from '../../overview/overview.js';
+import { ReplicaCheck, type GroupResult } from './replica-check.js';
+import type { ClusterOverview } from '../../overview/overview.js';
 import { listLockProblems, unservedSlotsRemedy } from '../../overview/problems.js';
-import { runWorkers } from '../../runtime/parallel.js';
 import type { ClientFlags } from '../options.js';
-import { countNoun, ExitCode, formatBytes, formatCount, printJson } from '../output.js';
+import { countNoun, ExitCode, formatCount, printJson } from '../output.js';
 import { paint } from '../terminal.js';
 
-/**
- * The number of groups that are hashed concurrently. Hashing makes every replica of a group read
- * all its data.
- */
-const concurrentGroupsMax = 4;
 const progressEveryMs = 500;
-const noProgressMessage =
-  'did not reach the index in time, or stopped hashing: raise --within, or check its lag';
-/**
- * The maximum attempts per group. A replica that skips the log index by installing a snapshot has
- * no hash for it, so the check is retried.
- */
-const attemptsPerGroupMax = 3;
-
-interface ReplicaResult {
-  readonly node: number;
-  /** The replica's state hash. It is empty if `error` is set. */
-  readonly hash: string;
-  readonly keys: number;
-  readonly error: string;
-}
-
-interface GroupResult {
-  readonly id: number;
-  readonly name: string;
-  /** The log index of the hashes, or 0 if no leader accepted the command. */
-  readonly index: number;
-  readonly error: string;
-  readonly replicas: readonly ReplicaResult[];
-}
 
 export interface CheckFlags extends ClientFlags {
   /** The value of `--within`: how long to wait for a replica that makes no progress. */
@@ -72,7 +39,13 @@ export async function runClusterCheck(
 ): Promise<void> {
   const overview = await fetchClusterOverview(client);
   if (flags.deep === true) requireDeepCheckSupport(overview.nodes);
-  const check = new ReplicaCheck(client, overview, withinMs);
+  const hasTrees = hasFeature(decodeClusterLevel(overview.topology.level), 'verification');
+  const check = new ReplicaCheck(
+    client,
+    overview,
+    withinMs,
+    hasTrees ? (address, request) => client.at(address, rpc.checkReplica, request, {}) : undefined,
+  );
   const results = await showProgress(check, check.checkAllGroups());
   const deep =
     flags.deep === true ? await runDeepCheck(client, flags, withinMs, results) : undefined;
@@ -90,7 +63,7 @@ export async function runClusterCheck(
   const warnings = [
     ...findings.filter(({ state }) => state === 'repaired').map(describeFinding),
     ...overview.groups.flatMap(listLockProblems).map(({ text }) => text),
-    ...(await locateDifferences(client, overview, results, withinMs)),
+    ...results.flatMap(describeRepair),
     ...findRedisPortWarnings(overview),
     ...findPlainPortWarnings(overview),
   ];
@@ -121,38 +94,8 @@ export async function runClusterCheck(
   if (deep !== undefined) console.log(formatDeepSummary(deep));
 }
 
-/** Compares the hash trees of the shards that differ, and names their slots and keys. */
-async function locateDifferences(
-  client: QuorateClient,
-  { topology }: ClusterOverview,
-  results: readonly GroupResult[],
-  stallMsMax: number,
-): Promise<readonly string[]> {
-  if (!hasFeature(decodeClusterLevel(topology.level), 'verification')) return [];
-  const addresses = new Map(topology.nodes.map((node) => [node.nodeId, node.clientAddress]));
-  const lines: string[] = [];
-  for (const { id, name, replicas } of results.filter(
-    (each) => each.id > 0 && hasDivergentReplicas(each),
-  ))
-    try {
-      const { index: atIndex } = await client.takeHash({ groupId: id, asTree: true });
-      const comparison = await compareHashTrees({
-        clock: processClock,
-        stallMsMax,
-        shardId: id,
-        atIndex,
-        nodes: replicas.filter(({ hash }) => hash !== '').map(({ node }) => node),
-        checkReplica: (node, request) =>
-          client.at(addresses.get(node) ?? '', rpc.checkReplica, request, {}),
-        pace: () => Promise.resolve(),
-      });
-      lines.push(
-        `${name}: ${[...describeLocation(comparison), `run quorate shard repair ${id}`].join('; ')}`,
-      );
-    } catch (error) {
-      lines.push(`${name}: the differing keys were not found: ${describeError(error)}`);
-    }
-  return lines;
+function describeRepair({ id, name, location }: GroupResult): readonly string[] {
+  return location ? [`${name}: ${[...location, `run quorate shard repair ${id}`].join('; ')}`] : [];
 }
 
 /**
@@ -257,106 +200,20 @@ function findRedisPortWarnings({ nodes }: ClusterOverview): readonly string[] {
   );
 }
 
-export class ReplicaCheck {
-  private readonly client: Pick<QuorateClient, 'takeHash' | 'replicaHash'>;
-  private readonly overview: Pick<ClusterOverview, 'groups' | 'nodes'>;
-  private readonly stallTimeoutMs: number;
-  private readonly results: GroupResult[] = [];
-  private hashedBytes = 0;
-
-  /**
-   * `withinMs` limits only the time during which a replica neither applies entries nor hashes
-   * data.
-   */
-  constructor(
-    client: ReplicaCheck['client'],
-    overview: ReplicaCheck['overview'],
-    withinMs: number,
-  ) {
-    this.client = client;
-    this.overview = overview;
-    this.stallTimeoutMs = withinMs;
-  }
-
-  get progressText(): string {
-    const groups = `${this.results.length} of ${countNoun(this.overview.groups.length, 'group')}`;
-    return `${groups} checked, ${formatBytes(this.hashedBytes)} hashed`;
-  }
-
-  async checkAllGroups(): Promise<readonly GroupResult[]> {
-    const { results } = this;
-    await runWorkers(concurrentGroupsMax, this.overview.groups, async (ownGroups) => {
-      for (const group of ownGroups) results.push(await this.checkGroup(group));
-    });
-    return results.sort((a, b) => a.id - b.id);
-  }
-
-  private async checkGroup(group: GroupOverview): Promise<GroupResult> {
-    const { id, name } = group;
-    let result: GroupResult = { id, name, index: 0, error: '', replicas: [] };
-    for (let round = 0; round < attemptsPerGroupMax; round++) {
-      try {
-        const { index } = await this.client.takeHash({ groupId: id });
-        const { voters = group.nodes, readers = [] } = group.leader?.status ?? {};
-        // A read replica that is absent or being rebuilt does not make the check incomplete.
-        const members = [
-          ...voters,
-          ...readers.filter((node) => group.replicas.get(node)?.restoring === false),
-        ];
-        const replicas = await Promise.all(
-          members.map((node) => this.waitForReplicaHash(id, index, node)),
-        );
-        result = { id, name, index, error: '', replicas };
-      } catch (error) {
-        const why = group.leader === undefined ? 'no leader: ' : '';
-        return { ...result, error: `${why}${describeError(error)}` };
-      }
-      const shouldRetry = result.replicas.some(
-        ({ node, error }) => error !== '' && this.findNode(node)?.reply !== undefined,
-      );
-      if (!shouldRetry || result.replicas.some(({ error }) => error === noProgressMessage)) break;
-    }
-    return result;
-  }
-
-  private findNode(id: number): NodeStatus | undefined {
-    return this.overview.nodes.find(({ node }) => node.nodeId === id);
-  }
-
-  private async waitForReplicaHash(
-    groupId: number,
-    atIndex: number,
-    node: number,
-  ): Promise<ReplicaResult> {
-    const none = { node, hash: '', keys: 0 };
-    const found = this.findNode(node);
-    if (found?.reply === undefined)
-      return { ...none, error: found?.error ?? 'was removed from the cluster' };
-    try {
-      const reply = await waitForStateHash(
-        { clock: processClock, stallMsMax: this.stallTimeoutMs },
-        () => this.client.replicaHash(found.node.clientAddress, { groupId, atIndex }),
-        (bytes) => (this.hashedBytes += bytes),
-      );
-      if (reply === undefined) return { ...none, error: noProgressMessage };
-      return { node, hash: reply.hash, keys: reply.keys, error: '' };
-    } catch (error) {
-      return { ...none, error: describeError(error) };
-    }
-  }
-}
-
 function listProblems({ name, index, error, replicas }: GroupResult): readonly string[] {
   if (error !== '') return [`${name} could not be checked: ${error}`];
   const missing = replicas
     .filter((replica) => replica.error !== '')
     .map((replica) => `${name} on node ${replica.node} was not compared: ${replica.error}`);
+  const damaged = replicas.flatMap(({ node, damage }) =>
+    damage === undefined ? [] : [`${name} on node ${node} is DAMAGED: ${damage}`],
+  );
   const hashed = replicas.filter(({ hash }) => hash !== '');
-  if (new Set(hashed.map(({ hash }) => hash)).size <= 1) return missing;
+  if (new Set(hashed.map(({ hash }) => hash)).size <= 1) return [...damaged, ...missing];
   const each = hashed.map(
     ({ node, hash, keys }) => `node ${node} ${shortenHash(hash)} (${formatCount(keys)} keys)`,
   );
-  return [`${name} DIFFERS at index ${index}: ${each.join(', ')}`, ...missing];
+  return [`${name} DIFFERS at index ${index}: ${each.join(', ')}`, ...damaged, ...missing];
 }
 
 /** Formats the one-line summary that ends the output. */
@@ -384,6 +241,13 @@ function formatSummary(
     return paint.red(
       `DIFFERENT: ${differing.join(', ')}, of ${countNoun(shards.length, 'shard')} ${at}`,
     );
+  const damaged = shards.filter((shard) =>
+    shard.replicas.some(({ damage }) => damage !== undefined),
+  );
+  if (damaged.length > 0)
+    return paint.red(
+      `DAMAGED: ${damaged.map(({ name }) => name).join(', ')}, of ${countNoun(shards.length, 'shard')} ${at}`,
+    );
   const counts = `${countNoun(shards.length, 'shard')}, ${compared} of ${all} replicas`;
   if (!isComplete) return paint.red(`incomplete: ${counts} compared and equal ${at}`);
   return (
@@ -405,8 +269,4 @@ function combineHashes(results: readonly GroupResult[]): string {
 
 function shortenHash(hash: string): string {
   return hash.slice(0, 16);
-}
-
-function describeError(error: unknown): string {
-  return error instanceof KvError ? `${error.message} [${error.code}]` : String(error);
 }

@@ -11,6 +11,7 @@ import { submitMetadataChange, applyMetadataChange } from './metadata-change.js'
 import { countReaderShards, isReadReplica } from '../../overview/readers.js';
 import { followOperation, isDrained } from './metadata-change.js';
 import { registerNodeAddCommand } from './node-add.js';
+import { registerRenewCommand } from './node-renew.js';
 import { registerDecommissionCommand } from './node-decommission.js';
 import {
   parseInteger,
@@ -47,6 +48,7 @@ Examples:
   addListAndShowCommands(node);
   registerNodeAddCommand(node);
   addDrainCommands(node);
+  registerRenewCommand(node);
   addRemoveCommand(node);
   registerDecommissionCommand(node);
   addWeightAndLabelCommands(node);

@@ -8,7 +8,11 @@ import { RepairAction } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
 import { ClusterFeatures, decodeClusterLevel } from '../../config/level.js';
 import type { ClusterOverview } from '../../overview/overview.js';
-import { findVerificationStatus, listVerificationProblems } from '../../overview/verification.js';
+import {
+  findVerificationStatus,
+  listShardsBeyondRepair,
+  listVerificationProblems,
+} from '../../overview/verification.js';
 import { invalid, unavailableError } from '../../runtime/errors.js';
 import { rpc } from '../../wire/rpc.js';
 import { fetchClusterOverview, requireShard } from '../cluster/cluster-overview.js';
@@ -37,7 +41,12 @@ export function addRepairCommand(shard: Command): void {
         'from',
       ),
     )
-    .addHelpText('after', '\nWithout --from, an intact majority of the voters must agree.')
+    .addHelpText(
+      'after',
+      `
+Without --from, an intact majority of the voters must agree. If no voter is intact, --from accepts the
+damaged records of that replica as they are, which cannot be undone.`,
+    )
     .action((id: string, flags: RepairFlags) =>
       withClient(flags, (client) =>
         repairShard(client, parseInteger('shard', id, 1, idMax), flags),
@@ -66,6 +75,10 @@ async function repairShard(
   if (outage !== undefined)
     throw unavailableError(
       `${outage}: a repair needs all voters running, and one in service; remove one that is lost for good with quorate shard remove-replica`,
+    );
+  if (fromNode !== 0 && listShardsBeyondRepair(before).some(({ groupId }) => groupId === shard))
+    console.error(
+      `no voter of shard ${shard} is intact: accepting the records of node ${fromNode} as they are`,
     );
   await client.changeCluster({ kind: 'requestRepair', shard, fromNode });
   const problems = listVerificationProblems(await waitForRepair(client, shard)).filter(

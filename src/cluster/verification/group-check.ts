@@ -4,6 +4,7 @@
  * fails halfway, the next one simply checks the group again.
  */
 import { RepairAction, type HashTreeRoot } from '../../../proto/messages.js';
+import { hasFeature } from '../../config/level.js';
 import { findRepairRequest, hasOpenDifference } from '../../meta/commands/check-commands.js';
 import {
   storedKeyBytesMax,
@@ -16,6 +17,7 @@ import { metadataGroup } from '../../meta/topology/topology.js';
 import type { Log } from '../../observe/log.js';
 import type { ClusterOverview, GroupOverview } from '../../overview/overview.js';
 import {
+  checksumReason,
   compareHashTrees,
   waitForStateHash,
   type Comparison,
@@ -26,7 +28,13 @@ import { messageOf } from '../../runtime/errors.js';
 import type { RpcReply, RpcRequest } from '../../wire/rpc.js';
 import type { ClusterView } from '../cluster-view.js';
 import type { MetadataService } from '../metadata-service.js';
-import { decideVerdict, forbidsMoves, type DamageVerdict, type Evidence } from './verdict.js';
+import {
+  decideVerdict,
+  forbidsMoves,
+  mayAcceptSource,
+  type DamageVerdict,
+  type Evidence,
+} from './verdict.js';
 
 /**
  * How long a repair is remembered. If replicas differ again within this time, a bug is likely. The
@@ -36,7 +44,7 @@ export const repairMemoryMs = 86_400_000;
 const stallMsMax = 20_000;
 
 export type ReplicaRpc = 'checkReplica' | 'replicaHash' | 'repairReplica';
-type LeaderRpc = 'takeHash' | 'startCollectionCheck' | 'pollCollectionCheck';
+type LeaderRpc = 'takeHash' | 'recountSlot' | 'startCollectionCheck' | 'pollCollectionCheck';
 
 export interface CheckServices {
   readonly clock: Clock;
@@ -72,7 +80,9 @@ export function describeVoters({ leader, replicas }: GroupOverview): string {
   return voters
     .map((node) => {
       const replica = replicas.get(node);
-      return `${node} ${replica?.replicaId} ${replica?.restoring} ${Boolean(replica?.quarantine)}`;
+      // A replica that the check itself finds unreadable leaves service at once, which changes no verdict.
+      const isQuarantined = Boolean(replica?.quarantine) && !replica?.readFailure;
+      return `${node} ${replica?.replicaId} ${replica?.restoring} ${isQuarantined}`;
     })
     .join();
 }
@@ -91,7 +101,7 @@ export class GroupCheck {
   /** Rejects if the check must be repeated, for example because a voter has no result. */
   async run(): Promise<void> {
     const { record } = this.job;
-    const comparison = await this.compare();
+    const comparison = await this.acceptSource(await this.compare());
     const silent = this.voters.find((node) => !comparison.roots.has(node));
     const requestMs = silent === undefined ? (record.request?.atMs ?? 0) : 0;
     let verdict = decideVerdict(this.collectEvidence(comparison, false));
@@ -104,6 +114,33 @@ export class GroupCheck {
     throw new Error(`node ${silent} has no result: ${reason}`);
   }
 
+  /**
+   * Recounts the damaged slots of the replica that an operator has named, and returns a new comparison.
+   * A comparison names only some slots, so this repeats until it names no further one.
+   */
+  private async acceptSource(first: Comparison): Promise<Comparison> {
+    const { group, record, pace } = this.job;
+    const { view, callLeader, log } = this.services;
+    const source = findRepairRequest(record)?.fromNode ?? 0;
+    if (
+      !hasFeature(view.topology.level, 'recount') ||
+      !mayAcceptSource(this.collectEvidence(first, false))
+    )
+      return first;
+    const recounted = new Set<number>();
+    for (let comparison = first; ; comparison = await this.compare()) {
+      const slots =
+        comparison.roots.get(source)?.damagedSlots.filter((slot) => !recounted.has(slot)) ?? [];
+      if (slots.length === 0) return comparison;
+      log('warn', { group: group.id, node: source, slots }, 'accepting damaged records');
+      for (const slot of slots) {
+        await pace(0);
+        await callLeader('recountSlot', { shardId: group.id, slot });
+        recounted.add(slot);
+      }
+    }
+  }
+
   private async compare(): Promise<Comparison> {
     const { clock, callLeader, callNode } = this.services;
     const { group, pace } = this.job;
@@ -112,9 +149,11 @@ export class GroupCheck {
     const others = [...learners, ...readers].filter(
       (node) => !group.replicas.get(node)?.quarantine?.rebuildRequested,
     );
-    const nodes = [...this.voters, ...others].filter(
-      (node) => group.replicas.get(node)?.restoring === false,
-    );
+    // A replica whose read has failed reports that, even if it was still waiting for its first snapshot.
+    const nodes = [...this.voters, ...others].filter((node) => {
+      const { restoring, readFailure } = group.replicas.get(node) ?? {};
+      return restoring === false || Boolean(readFailure);
+    });
     const asTree = group.id !== metadataGroup;
     const { index: atIndex } = await callLeader('takeHash', { groupId: group.id, asTree });
     if (!asTree) return this.compareMetadata(nodes, atIndex);
@@ -210,11 +249,23 @@ export class GroupCheck {
     for (const node of isShard ? verdict.quarantine : [])
       if (!group.replicas.get(node)?.quarantine)
         await this.order(node, RepairAction.REPAIR_QUARANTINE, comparison);
-    if (forbidsMoves(difference.state) && verdict.quarantine.length > 0)
+    if (
+      forbidsMoves(difference.state) &&
+      verdict.quarantine.some((node) => this.mayHaveBeenCopied(node, comparison))
+    )
       await this.quarantineNewCopies(comparison);
     await this.store(difference, record.collections, requestMs);
     for (const node of isShard ? verdict.rebuild : [])
       await this.order(node, RepairAction.REPAIR_REBUILD, comparison);
+  }
+
+  /** No copy has a mismatch that its audit finds (D759), and an earlier check may have dealt with the copies. */
+  private mayHaveBeenCopied(node: number, { roots }: Comparison): boolean {
+    const { group, record } = this.job;
+    const isAudited = hasFeature(this.services.view.topology.level, 'auditedCopies');
+    if (isAudited && roots.get(node)?.damage === checksumReason) return false;
+    const wasDisputed = record.difference !== undefined && forbidsMoves(record.difference.state);
+    return !(wasDisputed && group.replicas.get(node)?.quarantine);
   }
 
   /**
@@ -241,7 +292,11 @@ export class GroupCheck {
       state,
       damagedNodes,
       intactNodes,
-      reason: describeDamage(damagedNodes[0] ?? 0, comparison),
+      // Wrong records matter more than a bad block, because clients may have seen them.
+      reason: describeDamage(
+        damagedNodes.find((node) => comparison.roots.get(node)?.hash) ?? damagedNodes[0] ?? 0,
+        comparison,
+      ),
       wasLeader: known?.wasLeader === true || damagedNodes.some(hasLed),
       slots: comparison.slots,
       keys: [...keys].slice(0, storedKeysMax),

@@ -43,6 +43,9 @@ export type Verdict = { readonly kind: 'equal' } | { readonly kind: 'incomplete'
 const listNodes = (replicas: readonly CheckedReplica[]): readonly number[] =>
   replicas.map(({ node }) => node);
 
+/** A replica with a bad block has no hash. It leaves service by itself, and its node renews its state. */
+const isReadable = ({ root }: CheckedReplica): boolean => root?.hash !== '';
+
 export function decideVerdict(evidence: Evidence): Verdict {
   const { replicas, request } = evidence;
   const answered = replicas.filter(({ root }) => root !== undefined);
@@ -59,7 +62,7 @@ export function decideVerdict(evidence: Evidence): Verdict {
     damagedNodes: listNodes(broken),
     intactNodes: listNodes(intactVoters),
     // Without an intact voter, a quarantine would stop the whole shard, and nothing could end it (D632).
-    quarantine: intactVoters.length > 0 ? listNodes(broken) : [],
+    quarantine: intactVoters.length > 0 ? listNodes(broken.filter(isReadable)) : [],
     rebuild: [],
   });
   if (intactVoters.length === 0) return hold(isComplete ? 'noIntactReplica' : 'noMajority');
@@ -69,6 +72,8 @@ export function decideVerdict(evidence: Evidence): Verdict {
   const right = versions.find((equal) =>
     hasSource ? equal.some(isSource) : 2 * equal.length > voterCount,
   );
+  if (right === undefined && versions.length === 1 && !hasSource && !broken.some(isReadable))
+    return hold('unreadable');
   // While no intact voter contradicts another, a missing one may be replaced as usual.
   if (right === undefined && !isComplete && versions.length === 1) return hold('awaitsVoters');
   if (right === undefined) return hold(hasSource ? 'unfitSource' : 'noMajority');
@@ -76,13 +81,25 @@ export function decideVerdict(evidence: Evidence): Verdict {
     (each) => broken.includes(each) || each.root?.hash !== right[0]?.root?.hash,
   );
   // A rebuild would leave a bad block in its file, and write the new copy to the same failing disk.
-  const rebuildable = wrong.filter(({ root }) => root?.hash !== '');
+  const rebuildable = wrong.filter(isReadable);
   const state =
     rebuildable.length === 0 ? 'unreadable' : chooseRepairState(evidence, wrong, isComplete);
   const named = { ...hold(state), damagedNodes: listNodes(wrong), intactNodes: listNodes(right) };
   if (state === 'mixedVersions' || state === 'repeated') return named;
   const rebuild = state === 'rebuilding' ? listNodes(rebuildable) : [];
-  return { ...named, quarantine: listNodes(wrong), rebuild };
+  return { ...named, quarantine: listNodes(rebuildable), rebuild };
+}
+
+/**
+ * Returns true if an operator has named a damaged replica, and may have it accepted (D760). That needs a
+ * result from every voter, and none of them may match its checksums.
+ */
+export function mayAcceptSource({ replicas, request }: Evidence): boolean {
+  const voters = replicas.filter(({ isVoter }) => isVoter);
+  return (
+    voters.every(({ root }) => root !== undefined && root.damage !== '') &&
+    voters.some((each) => each.node === request?.fromNode && isReadable(each))
+  );
 }
 
 function chooseRepairState(

@@ -14,6 +14,7 @@ import type { CheckRecord } from '../../meta/commands/check-schema.js';
 import { getAutopilotMode, getSetting } from '../../meta/topology/settings.js';
 import { metadataGroup } from '../../meta/topology/topology.js';
 import { nameGroups, type ClusterOverview, type GroupOverview } from '../../overview/overview.js';
+import { findRebuildingNode } from '../../overview/verification.js';
 import { MiB } from '../../runtime/bytes.js';
 import { sumBy } from '../../runtime/collections.js';
 import { messageOf } from '../../runtime/errors.js';
@@ -120,6 +121,7 @@ export class Verifier {
       uncheckedGroups: groups.filter((id) => this.getRecord(id).checkedMs === 0).length,
       obstacle: this.tenure?.obstacle || (failure ?? ''),
       requestedShards: groups.filter((id) => this.getRecord(id).request !== undefined),
+      renewingNode: metadata.checks.renewingNode ?? 0,
       findings: groups.flatMap((id) =>
         listFindings(id, this.getRecord(id), clock.wallMs(), mayRead),
       ),
@@ -201,7 +203,13 @@ export class Verifier {
     const due = this.listDueGroups();
     const [oldest] = due;
     tenure.obstacle = oldest === undefined ? '' : this.findObstacle(overview, oldest);
-    const ready = overview.groups.filter((group) => this.isReady(tenure, group));
+    // A check may start a rebuild, and only one node is repaired at a time (D763).
+    const rebuilding = findRebuildingNode(overview.groups);
+    if (oldest !== undefined && rebuilding !== undefined)
+      tenure.obstacle ||= `node ${rebuilding} is being repaired`;
+    const mayStart = ({ id }: GroupOverview): boolean =>
+      rebuilding === undefined || findRepairRequest(this.getRecord(id)) !== undefined;
+    const ready = overview.groups.filter((group) => mayStart(group) && this.isReady(tenure, group));
     const scheduled = new Map(ready.map((group) => [group.id, group]));
     const next = tenure.obstacle === '' ? due.find((id) => scheduled.has(id)) : undefined;
     const repairs = ready
@@ -217,14 +225,19 @@ export class Verifier {
 
   private needsRepair({ id, replicas }: GroupOverview): boolean {
     const record = this.getRecord(id);
-    const hasQuarantine = [...replicas.values()].some(({ quarantine }) => quarantine);
+    // A replica that needs a check after a failed read has requested one.
+    const hasQuarantine = [...replicas.values()].some(
+      ({ quarantine, readFailure }) => quarantine && !readFailure,
+    );
     return hasQuarantine || record.request !== undefined || hasOpenDifference(record);
   }
 
   private isReady({ delays }: Tenure, group: GroupOverview): boolean {
-    const isRebuilding = group.leader?.status.voters.some(
-      (node) => group.replicas.get(node)?.quarantine?.rebuildRequested,
-    );
+    const isRebuilding = group.leader?.status.voters.some((node) => {
+      const { quarantine, readFailure } = group.replicas.get(node) ?? {};
+      // An unreadable metadata replica has no result, so its group waits for the renewal.
+      return readFailure ? group.id === metadataGroup : quarantine?.rebuildRequested;
+    });
     if (isRebuilding && findRepairRequest(this.getRecord(group.id)) === undefined) return false;
     const delay = delays.get(group.id);
     if (delay?.situation !== this.describeSituation(group)) return true;
@@ -238,7 +251,10 @@ export class Verifier {
     // A damaged read replica matters too: it may return, or finish its rebuild.
     const damaged = [...group.replicas]
       .filter(([node, { quarantine }]) => quarantine || difference?.damagedNodes.includes(node))
-      .map(([node, { quarantine }]) => `${node} ${Boolean(quarantine)}`);
+      .map(
+        ([node, { quarantine, readFailure }]) =>
+          `${node} ${Boolean(readFailure) || Boolean(quarantine)}`,
+      );
     return [describeVoters(group), damaged, mode, this.everyMs, request?.atMs, repairedMs].join();
   }
 
@@ -249,7 +265,7 @@ export class Verifier {
       if (leader === undefined) return `${nameGroups([id])} has no leader`;
       for (const node of leader.status.voters) {
         const replica = replicas.get(node);
-        if (replica === undefined || replica.restoring || replica.quarantine)
+        if (replica === undefined || replica.restoring)
           return `the replica of ${nameGroups([id])} on node ${node} is not in service`;
       }
     }
@@ -298,7 +314,11 @@ export class Verifier {
     const neededRate = (passesPerInterval * storedBytes * 1000) / (this.everyMs || Infinity);
     const perSecond = Math.max(bytesPerSecondMin, neededRate);
     const bucket = new TokenBucket(clock, { perSecond, burst: MiB });
-    const isRepair = findRepairRequest(this.getRecord(group.id)) !== undefined;
+    // A renewal waits for this check, and its node is out of service meanwhile.
+    const isRepair =
+      findRepairRequest(this.getRecord(group.id)) !== undefined ||
+      (this.getRecord(group.id).request !== undefined &&
+        [...group.replicas.values()].some(({ readFailure }) => readFailure));
     const isScheduled = !this.needsRepair(group);
     const hadRequests = this.hasRequests();
     return async (bytes) => {

@@ -236,10 +236,6 @@ function applyTopologyCommand(
     case 'pinFilled':
     case 'pinGone':
       return applyPinCommand(topology, command);
-    case 'recordCheck':
-    case 'requestRepair':
-    case 'requestCheck':
-      return validateCheckCommand(topology, command);
     case 'recordBackup':
       return applyRecordBackup(topology, command);
     case 'updateStandby':
@@ -247,6 +243,8 @@ function applyTopologyCommand(
       return applyStandbyCommand(topology, command);
     case 'setLevel':
       return applySetLevel(topology, command.level);
+    default:
+      return validateCheckCommand(topology, command);
   }
 }
 

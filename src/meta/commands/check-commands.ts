@@ -18,6 +18,8 @@ export interface CheckResults {
   readonly differences: number;
   /** The last time at which a check found or resolved damage in a shard, in Unix milliseconds, or 0. */
   readonly lastDamageMs: number;
+  /** The node that has the turn to renew its state, if one has. */
+  readonly renewingNode?: number;
   /** Holds the last result of each group. A removed shard keeps its entry until the next command. */
   readonly records: ReadonlyMap<number, CheckRecord>;
 }
@@ -47,8 +49,9 @@ export function findRepairRequest({ request }: CheckRecord): CheckRecord['reques
 
 /** Rejects a command for an unknown shard or replica. A valid one leaves the topology unchanged. */
 export function validateCheckCommand(topology: Topology, command: CheckCommand): CommandEffect {
-  if (command.kind === 'recordCheck' && command.group === metadataGroup) return unchanged();
+  if (command.kind === 'beginRenewal' || command.kind === 'endRenewal') return unchanged();
   const id = command.kind === 'recordCheck' ? command.group : command.shard;
+  if (id === metadataGroup && command.kind !== 'requestRepair') return unchanged();
   const nodes = findShard(topology, id)?.replicas.map(({ node }): number => node);
   if (nodes === undefined)
     return rejected('unknownShard', `there is no shard ${id}: see quorate shard list`);
@@ -73,11 +76,23 @@ export function applyCheckCommand(
     records.set(shard, { ...(records.get(shard) ?? uncheckedRecord), request: { atMs, fromNode } });
     return { ...results, records };
   }
+  const requestCheck = (group: number, atMs: number): void => {
+    const record = records.get(group) ?? uncheckedRecord;
+    const automatic = { atMs, fromNode: 0, isAutomatic: true } as const;
+    records.set(group, { ...record, request: findRepairRequest(record) ?? automatic });
+  };
   if (command.kind === 'requestCheck') {
-    const record = records.get(command.shard) ?? uncheckedRecord;
-    const automatic = { atMs: command.nowMs, fromNode: 0, isAutomatic: true } as const;
-    records.set(command.shard, { ...record, request: findRepairRequest(record) ?? automatic });
+    requestCheck(command.shard, command.nowMs);
     return { ...results, records };
+  }
+  // The node learns from the status whether it has got the turn.
+  if (command.kind === 'beginRenewal')
+    return { ...results, renewingNode: results.renewingNode ?? command.node };
+  if (command.kind === 'endRenewal') {
+    const { renewingNode, ...rest } = results;
+    for (const group of command.isRenewed ? listGroupsOnNode(topology, command.node) : [])
+      requestCheck(group, command.nowMs);
+    return { ...(renewingNode === command.node ? rest : results), records };
   }
   const { group, difference, collections, requestMs, nowMs } = command;
   const before = records.get(group) ?? uncheckedRecord;
@@ -92,11 +107,21 @@ export function applyCheckCommand(
   const isNew = hasOpenDifference(command) && !hasOpenDifference(before);
   const damageMs = group === metadataGroup ? 0 : (difference?.sinceMs ?? 0);
   return {
+    ...results,
     checks: results.checks + 1,
     differences: results.differences + Number(isNew),
     lastDamageMs: Math.max(results.lastDamageMs, damageMs),
     records,
   };
+}
+
+function listGroupsOnNode({ metadata, shards }: Topology, node: number): readonly number[] {
+  const groups = [{ id: metadataGroup, replicas: metadata, readers: [] }, ...shards];
+  return groups
+    .filter(({ replicas, readers = [] }) =>
+      [...replicas, ...readers].some((each) => each.node === node),
+    )
+    .map(({ id }) => id);
 }
 
 /** Lists the stored records that have changed. The text of a deleted record is undefined. */
@@ -105,8 +130,8 @@ export function* diffCheckRecords(
   after: CheckResults,
 ): Generator<readonly [name: string, text: string | undefined]> {
   if (before === after) return;
-  const { checks, differences, lastDamageMs } = after;
-  yield [totalsKey, JSON.stringify({ checks, differences, lastDamageMs })];
+  const { checks, differences, lastDamageMs, renewingNode } = after;
+  yield [totalsKey, JSON.stringify({ checks, differences, lastDamageMs, renewingNode })];
   for (const group of new Set([...before.records.keys(), ...after.records.keys()])) {
     const record = after.records.get(group);
     // Parsing puts the fields into a fixed order, so a restarted replica stores the same bytes (R41).
@@ -120,7 +145,7 @@ export function* diffCheckRecords(
 
 export function decodeCheckResults(stored: readonly (readonly [string, string])[]): CheckResults {
   const records = new Map<number, CheckRecord>();
-  let totals = { checks: 0, differences: 0, lastDamageMs: 0 };
+  let totals: Omit<CheckResults, 'records'> = { checks: 0, differences: 0, lastDamageMs: 0 };
   for (const [name, text] of stored) {
     const json: unknown = JSON.parse(text);
     if (name === totalsKey) totals = checkTotalsSchema.parse(json);

@@ -71,6 +71,7 @@ export const checkTotalsSchema = z.strictObject({
   checks: countSchema,
   differences: countSchema,
   lastDamageMs: countSchema,
+  renewingNode: countSchema.exactOptional(),
 });
 
 export const checkCommandSchemas = [
@@ -93,6 +94,15 @@ export const checkCommandSchemas = [
   }),
   /** Asks the controller to check a shard now. The result is treated like that of a scheduled check. */
   z.strictObject({ kind: z.literal('requestCheck'), shard: countSchema, nowMs: countSchema }),
+  /** Gives a node the turn to renew its state, unless another node has it. */
+  z.strictObject({ kind: z.literal('beginRenewal'), node: countSchema }),
+  /** Ends a node's turn. If the node has renewed its state, all its groups are then checked. */
+  z.strictObject({
+    kind: z.literal('endRenewal'),
+    node: countSchema,
+    isRenewed: z.boolean(),
+    nowMs: countSchema,
+  }),
 ] as const;
 
 export type CheckCommand = z.output<(typeof checkCommandSchemas)[number]>;
@@ -100,5 +110,7 @@ export type CheckRecord = z.output<typeof checkRecordSchema>;
 export type Difference = z.output<typeof differenceSchema>;
 
 export function isCheckCommand(command: { readonly kind: string }): command is CheckCommand {
-  return ['recordCheck', 'requestRepair', 'requestCheck'].includes(command.kind);
+  return ['recordCheck', 'requestRepair', 'requestCheck', 'beginRenewal', 'endRenewal'].includes(
+    command.kind,
+  );
 }

@@ -27,7 +27,8 @@ import { messageOf } from '../../runtime/errors.js';
  * requires the cluster level with the same number. Version 5 added `replaceNode`, and `admin` in `init`.
  * Version 6 added `recordBackup`, `manualChange`, `automaticChange`, more settings, and the fields
  * with which the proposer chooses the nodes and slots of new shards. Version 7 added the verification
- * of replicas, leader priorities, read replicas and standby clusters. Version 8 added `requestCheck`.
+ * of replicas, leader priorities, read replicas and standby clusters. Version 8 added `requestCheck`
+ * and the turns of renewals.
  */
 export const commandVersion = 8;
 
@@ -596,7 +597,7 @@ export function encodeMetaCommand(command: MetaCommand, ifVersion?: number): Uin
 
 /** Returns the lowest format version that can express the command. */
 export function requiredCommandVersion(command: MetaCommand): number {
-  if (command.kind === 'requestCheck') return 8;
+  if (['requestCheck', 'beginRenewal', 'endRenewal'].includes(command.kind)) return 8;
   if (requiresVersion7(command)) return 7;
   if (requiresVersion6(command)) return 6;
   if (requiresVersion5(command)) return 5;

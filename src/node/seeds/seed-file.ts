@@ -2,9 +2,9 @@
  * Manages founders.json, the durable state of the bootstrap protocol. It is separate from
  * identity.json, because release 0.2.0 rejects unknown fields there.
  */
-import { existsSync, readFileSync } from 'node:fs';
+import { existsSync } from 'node:fs';
 import { join } from 'node:path';
-import { writeFileDurably } from '../../config/durable-file.js';
+import { readCheckedJson, writeCheckedJson } from '../../config/durable-file.js';
 import { IdentityMismatch } from '../../config/identity.js';
 import { messageOf } from '../../runtime/errors.js';
 import { emptySeedRecord, seedRecordSchema, type SeedRecord } from './report.js';
@@ -16,7 +16,7 @@ export function readSeedRecord(directory: string): SeedRecord {
   const path = join(directory, fileName);
   if (!existsSync(path)) return emptySeedRecord;
   try {
-    return seedRecordSchema.parse(JSON.parse(readFileSync(path, 'utf8')));
+    return seedRecordSchema.parse(JSON.parse(readCheckedJson(path)));
   } catch (error) {
     throw new IdentityMismatch(
       `${path} is damaged or unreadable: ${messageOf(error)}\nCheck its owner and permissions. If it is damaged, ` +
@@ -27,5 +27,5 @@ export function readSeedRecord(directory: string): SeedRecord {
 }
 
 export function writeSeedRecord(directory: string, record: SeedRecord): void {
-  writeFileDurably(join(directory, fileName), `${JSON.stringify(record, undefined, 2)}\n`);
+  writeCheckedJson(join(directory, fileName), JSON.stringify(record, undefined, 2));
 }

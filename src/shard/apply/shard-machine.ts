@@ -7,6 +7,7 @@
  */
 import type { Entry, LogIndex } from '../../../raft/index.js';
 import {
+  isStateDamaged,
   KeyKind,
   readAppliedMarker,
   stateMachineKey,
@@ -15,7 +16,10 @@ import {
   type Engine,
   type EngineBatch,
   type KeyRange,
+  type SnapshotStream,
 } from '../../../storage/index.js';
+import { applyRecount } from './commands/apply-recount.js';
+import type { SlotTotals } from './codecs/slot-totals.js';
 import { ByteReader, ByteWriter } from '../../runtime/bytes.js';
 import type {
   Applied,
@@ -34,16 +38,13 @@ import {
   isFlushCommand,
   isHashCommand,
   isPieceCommand,
+  isRecountCommand,
   isVerifyCommand,
 } from './codecs/command-header.js';
 import { applyFlush } from './commands/apply-flush.js';
 import { CommandApplier } from './commands/command-applier.js';
-import {
-  decodeCommand,
-  decodeSlotSpans,
-  encodeSlotSpans,
-  type Command,
-} from './codecs/command-codec.js';
+import { decodeCommand, type Command } from './codecs/command-codec.js';
+import { decodeSlotSpans, encodeSlotSpans } from './codecs/slot-span-codec.js';
 import type { CommandResult } from './command.js';
 import { StoredCheckpoints } from './leases/stored-checkpoints.js';
 import { ExpiringKeys } from './state/expiring-keys.js';
@@ -164,7 +165,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   onSlotsMoved: () => void = () => undefined;
   /** Called after a batch that deleted the streams at these keys, or with 'any' after a flush. */
   onStreamsDropped: (keys: readonly Uint8Array[] | 'any') => void = () => undefined;
-  /** Called after a batch in which the totals of these slots have contradicted a step. */
+  /** Called when the totals of these slots have contradicted a step, or their records in a copy. */
   onMismatch: (slots: readonly Slot[]) => void = () => undefined;
   /** Called before this leader hands its leadership over. */
   beforeTransfer: () => void = () => undefined;
@@ -195,6 +196,8 @@ export class ShardMachine implements StateMachine<CommandResult> {
   private lastCommandIndex: LogIndex = 0;
   /** The number of times the state was loaded: once at startup and once per installed snapshot. */
   loadCount = 0;
+  hasUnfinishedBatch = false;
+  openSnapshotStream: (() => Promise<SnapshotStream>) | undefined;
   /** True while the engine may hold only a part of a flush. */
   isFlushing = false;
   /** The stored size of all slots' records, excluding indexes. */
@@ -373,7 +376,11 @@ export class ShardMachine implements StateMachine<CommandResult> {
         this.prefix,
         { slot, instance },
         { countMax: 1 },
-      );
+      ).catch((error: unknown) => {
+        if (!isStateDamaged(error)) throw error;
+        // One bad block must not cost the whole shard (D757). The first sweep reads the slot again.
+        return [{ dueMs: 0 }];
+      });
       if (first !== undefined) this.dueTimes.lowerTo(slot, first.dueMs);
       await pause();
     }
@@ -406,6 +413,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     const needed = new PrefetchPlanner(this.live, this.locks, commands);
     const overlay = new Overlay({ engine, prefix, nextTick, keptBytesMax, plan: needed });
     let isLoaded = await prefetchRecords(overlay, needed.listRecords(commands), nextTick);
+    this.hasUnfinishedBatch = true;
     const state = new WorkingState({
       prefix,
       overlay,
@@ -445,6 +453,8 @@ export class ShardMachine implements StateMachine<CommandResult> {
         if (commands.length > 1) throw new Error('a flush shares its batch with other commands');
         results[n] = await this.flush(state, command, nextTick);
       }
+      if (command.kind === 'recount')
+        await applyRecount({ engine, state, pause: nextTick }, command.slot);
       if (command.kind === 'step' && command.step.kind === 'packedChunk') {
         await awaitTask(importPackedChunk(engine, state, command.step));
         // Records that were prefetched as absent may exist now, so later commands load anew (D85).
@@ -460,6 +470,21 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.writeMachineRecords(state, commands.length > 0);
     this.unwrittenState = state;
     return { results, clears: state.listRangesToClear() };
+  }
+
+  canRead(data: Uint8Array): boolean {
+    const commands = [decodeCommand(data)];
+    const snapshot = this.engine.openSnapshot(this.range);
+    try {
+      for (const id of new PrefetchPlanner(this.live, this.locks, commands).listRecords(commands))
+        snapshot.get(slotKey(this.prefix, id, id.kind, id.key));
+      return true;
+    } catch (error) {
+      if (!isStateDamaged(error)) throw error;
+      return false;
+    } finally {
+      snapshot.close();
+    }
   }
 
   /** Loads the piece that a command applies. It yields first, since a follower may have many to apply. */
@@ -512,6 +537,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
 
   /** Called once the batch is in the engine. Publishes its state together with its data (D23). */
   onWritten(appliedIndex = this.lastCommandIndex): void {
+    this.hasUnfinishedBatch = false;
     if (this.unwrittenState === undefined) return;
     const { logTimeMs, keys, hasLevel4Records, hasJournal, initialSlots, changed, dueTimes } =
       this.unwrittenState;
@@ -573,6 +599,16 @@ export class ShardMachine implements StateMachine<CommandResult> {
       this.pinsByHashSlot.set(home, [...this.listPins(home), slot]);
   }
 
+  /** Lists the totals of the slots that have a stored state. Any other slot has never been written. */
+  listSlotTotals(): readonly SlotTotals[] {
+    return Array.from(this.storedSlots(), ([slot, { instance, keys, checksum }]) => ({
+      slot,
+      instance,
+      keys,
+      checksum,
+    }));
+  }
+
   isHashRequest(command: Uint8Array): boolean {
     return isHashCommand(command) || isVerifyCommand(command);
   }
@@ -582,7 +618,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   }
 
   needsOwnBatch(command: Uint8Array): boolean {
-    return isFlushCommand(command) || isPieceCommand(command);
+    return isFlushCommand(command) || isPieceCommand(command) || isRecountCommand(command);
   }
 
   onLeadership(leadership: Leadership): void {

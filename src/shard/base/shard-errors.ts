@@ -9,6 +9,7 @@ import {
   type KvError,
 } from '../../runtime/errors.js';
 import type { ProposeOutcome, ReadOutcome } from '../../group/group.js';
+import { unreadableError } from '../../group/read-failures.js';
 import { isPin } from '../../slots/pins.js';
 import type { Slot } from '../../slots/slot.js';
 import type { CommandResult, Session } from '../apply/command.js';
@@ -110,6 +111,8 @@ export function writeError(
         'too many writes are under way on this node: nothing was applied, try again later',
         { retryAfterMs },
       );
+    case 'unreadable':
+      return unreadableError();
     case 'tooLarge':
       return tooLargeError('the write is larger than the limit of a log entry: send less at once');
     default:

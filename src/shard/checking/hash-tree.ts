@@ -27,9 +27,10 @@ import {
 } from '../../../storage/index.js';
 import { reportedSlotsMax, TreeDepth } from '../../overview/replica-comparison.js';
 import { copyBytes, KiB, MiB, noBytes, toMapKey } from '../../runtime/bytes.js';
-import { addToGroup } from '../../runtime/collections.js';
+import { addToGroup, sumBy } from '../../runtime/collections.js';
 import { pinSlotMax } from '../../slots/slot.js';
 import { addChecksum, computeRecordChecksum } from '../apply/codecs/content-checksum.js';
+import type { SlotTotals } from '../apply/codecs/slot-totals.js';
 import { decodeValue, getCollectionId } from '../apply/codecs/value-codec.js';
 import { collectionIdBytes } from '../values/element-codec.js';
 import { mixHash } from '../values/mix-hash.js';
@@ -39,7 +40,6 @@ import {
   hasAllEntries,
   RecordAudit,
   type MeteredRead,
-  type SlotTotals,
 } from './record-audit.js';
 
 /** Hashing pauses after it has read this many bytes, so that other tasks get the thread. */
@@ -167,7 +167,8 @@ class HashTree {
     audits: ReadonlyMap<number, RecordAudit>,
     hash: string,
   ): MeteredRead<HashTreeRoot> {
-    const root: HashTreeRoot = { hash, damage: '', damagedSlots: [], collections: 0 };
+    const keys = sumBy([...audits.values()], ({ found }) => found.keys);
+    const root: HashTreeRoot = { hash, damage: '', damagedSlots: [], collections: 0, keys };
     const indexChecksums = yield* this.sumKeyIndex();
     for (const [slot, audit] of audits) {
       yield slotBytes;

@@ -15,15 +15,16 @@ import {
   type RangeReader,
   type SlotInstance,
 } from '../../../storage/index.js';
+import { checksumReason } from '../../overview/replica-comparison.js';
 import { KiB, noBytes } from '../../runtime/bytes.js';
 import { addChecksum, computeRecordChecksum } from '../apply/codecs/content-checksum.js';
+import { addToTotals, type SlotTotals } from '../apply/codecs/slot-totals.js';
 import { decodeValue, isStringWithoutExpiry } from '../apply/codecs/value-codec.js';
 import {
   decodeExpiryKey,
   encodeExpiryKey,
   listValueExpiries,
 } from '../apply/state/expiry-index.js';
-import type { SlotState } from '../migration/slot-state.js';
 import { deriveScoreKey } from '../values/element-codec.js';
 
 /**
@@ -34,8 +35,6 @@ export type MeteredRead<T> = Generator<number, T, void>;
 
 /** A point lookup needs a seek, so it counts as this many bytes of a sequential read. */
 const lookupBytes = KiB;
-
-export type SlotTotals = SlotInstance & Pick<SlotState, 'keys' | 'checksum'>;
 
 export function addKeyToChecksum(checksum: number, key: Uint8Array): number {
   return addChecksum(checksum, computeRecordChecksum(0, key, noBytes));
@@ -48,7 +47,7 @@ export class RecordAudit {
   keysChecksum = 0;
   private readonly prefix: Uint8Array;
   private readonly stored: SlotTotals;
-  private readonly found = { keys: 0, checksum: 0 };
+  readonly found = { keys: 0, checksum: 0 };
   private readonly scores = { derived: 0, indexed: 0 };
   private readonly expiries = { derived: 0, indexed: 0 };
   private hasMalformedRecord = false;
@@ -71,8 +70,7 @@ export class RecordAudit {
   *findDamage(reader: RangeReader): MeteredRead<string> {
     const { found, stored, scores, expiries } = this;
     if (this.hasMalformedRecord) return 'a record cannot be decoded';
-    if (found.checksum !== stored.checksum || found.keys !== stored.keys)
-      return 'the records do not match their checksum';
+    if (found.checksum !== stored.checksum || found.keys !== stored.keys) return checksumReason;
     if (scores.derived !== scores.indexed) return 'the score index does not match the records';
     if (expiries.derived === expiries.indexed) return '';
     const isComplete = yield* hasAllEntries(reader, this.prefix, stored, (key, value) =>
@@ -83,13 +81,13 @@ export class RecordAudit {
 
   private addRecord({ key, value }: Pair): void {
     const { found, scores, expiries } = this;
-    const { instance, kind, userKey } = decodeSlotKey(key);
-    // The totals do not cover earlier copies of the slot, or the bookkeeping of a migration.
-    if (instance !== this.stored.instance || kind > KeyKind.garbage) return;
+    const record = decodeSlotKey(key);
+    const { instance, kind, userKey } = record;
+    // The totals do not cover earlier copies of the slot.
+    if (instance !== this.stored.instance) return;
+    addToTotals(found, record, value);
     if (kind === KeyKind.score) scores.indexed = addKeyToChecksum(scores.indexed, userKey);
-    else if (kind !== KeyKind.expiry)
-      found.checksum = addChecksum(found.checksum, computeRecordChecksum(kind, userKey, value));
-    else if (findExpiringKey(key) !== undefined)
+    else if (kind === KeyKind.expiry && findExpiringKey(key) !== undefined)
       expiries.indexed = addKeyToChecksum(expiries.indexed, key);
     const score = kind === KeyKind.element ? deriveScoreKey(userKey, value) : undefined;
     if (score !== undefined) scores.derived = addKeyToChecksum(scores.derived, score);
@@ -97,7 +95,6 @@ export class RecordAudit {
   }
 
   private addValue(key: Uint8Array, stored: Uint8Array): void {
-    this.found.keys++;
     this.keysChecksum = addKeyToChecksum(this.keysChecksum, key);
     if (isStringWithoutExpiry(stored)) return;
     if (decodeValue(stored).isExpanded === true) this.collections++;

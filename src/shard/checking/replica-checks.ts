@@ -5,10 +5,15 @@
  */
 import type { CheckReplicaReply, CheckReplicaRequest } from '../../../proto/messages.js';
 import type { LogIndex } from '../../../raft/index.js';
-import { ScanCorrupt, type EngineScan } from '../../../storage/index.js';
+import { isStateDamaged, type EngineScan } from '../../../storage/index.js';
 import type { Group } from '../../group/group.js';
 import type { Log } from '../../observe/log.js';
-import { narrowedSlotsMax, parentsMax, TreeDepth } from '../../overview/replica-comparison.js';
+import {
+  badBlockReason,
+  narrowedSlotsMax,
+  parentsMax,
+  TreeDepth,
+} from '../../overview/replica-comparison.js';
 import type { Cancel, Clock } from '../../runtime/clock.js';
 import { asError, invalid, messageOf } from '../../runtime/errors.js';
 import { pinSlotMax } from '../../slots/slot.js';
@@ -32,7 +37,10 @@ interface OpenScan {
 }
 
 export interface ReplicaChecksOptions {
-  readonly group: Pick<Group<unknown>, 'id' | 'appliedIndex' | 'status'>;
+  readonly group: Pick<
+    Group<unknown>,
+    'id' | 'appliedIndex' | 'status' | 'readFailure' | 'isApplyHalted'
+  >;
   readonly machine: ShardMachine;
   readonly clock: Clock;
   readonly log: Log;
@@ -55,7 +63,8 @@ export class ReplicaChecks {
     checkQuery(request);
     if (request.close === true) this.closeScan(atIndex);
     const { appliedIndex } = group;
-    const { restoring } = group.status();
+    if (group.readFailure !== undefined) return { appliedIndex: atIndex, ...describeBadBlock() };
+    const restoring = group.status().restoring || group.isApplyHalted;
     if (request.close === true || (appliedIndex < atIndex && !restoring))
       return { appliedIndex, readBytes: 0, nodes: [] };
     const scan = this.scans.get(atIndex);
@@ -79,15 +88,10 @@ export class ReplicaChecks {
     const { machine, clock } = this.options;
     const { engine, prefix, keyIndex, loadCount } = machine;
     for (const old of [...this.scans.keys()].slice(0, 1 - openScansMax)) this.closeScan(old);
-    const slots = Array.from(machine.storedSlots(), ([slot, { instance, keys, checksum }]) => ({
-      slot,
-      instance,
-      keys,
-      checksum,
-    }));
+    const slots = machine.listSlotTotals();
     const indexPrefix = keyIndex.phase === 'complete' ? keyIndex.prefix : undefined;
     const range = { start: machine.range.start, end: keyIndex.range.end };
-    const opening = engine.openScan(range, { toleratesCorruption: true });
+    const opening = engine.openScan(range);
     this.scans.set(index, {
       opening,
       loadCount,
@@ -111,13 +115,8 @@ export class ReplicaChecks {
     } catch (error) {
       if (scan.failure === undefined) this.logFailure(error);
       scan.failure ??= asError(error);
-      if (!(scan.failure instanceof ScanCorrupt)) throw scan.failure;
-      const damage = 'a file has a bad block';
-      return {
-        readBytes: 0,
-        nodes: [],
-        root: { hash: '', damage, damagedSlots: [], collections: 0 },
-      };
+      if (!isStateDamaged(error)) throw error;
+      return describeBadBlock();
     }
   }
 
@@ -135,9 +134,14 @@ export class ReplicaChecks {
   private logFailure(error: unknown): void {
     if (this.isClosed) return;
     const { group, log } = this.options;
-    const level = error instanceof ScanCorrupt ? 'error' : 'warn';
-    log(level, { group: group.id, error: messageOf(error) }, 'a check could not read the replica');
+    log('warn', { group: group.id, error: messageOf(error) }, 'a check could not read the replica');
   }
+}
+
+/** The result of a replica that cannot be read has no hash. */
+function describeBadBlock(): Omit<CheckReplicaReply, 'appliedIndex'> {
+  const root = { hash: '', damage: badBlockReason, damagedSlots: [], collections: 0 };
+  return { readBytes: 0, nodes: [], root };
 }
 
 function checkQuery({ depth, slots, parents }: TreeQuery): void {

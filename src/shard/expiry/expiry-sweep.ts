@@ -7,7 +7,7 @@
  * In an idle shard, only these entries advance log time (rule D22). One timer is set for the
  * earliest expiry, and none if nothing can expire.
  */
-import { EngineClosed } from '../../../storage/index.js';
+import { EngineClosed, isStateDamaged } from '../../../storage/index.js';
 import type { Group, ProposeOutcome } from '../../group/group.js';
 import { toMapKey } from '../../runtime/bytes.js';
 import type { Cancel, Clock } from '../../runtime/clock.js';
@@ -232,14 +232,20 @@ export class ExpirySweep {
 
   /** Removes one batch, and resolves with whether the next one should follow at once. */
   private async expireBatch(slots: readonly Slot[], logTimeMs: number): Promise<boolean> {
-    const { clock, turns, onFatal } = this.options;
+    const { clock, turns, machine, onFatal } = this.options;
     const batch = new ExpiryBatch(this.batchLength);
     const pause = createAdaptiveTimeSlice(clock);
     for (const slot of slots) {
       // Each engine read may yield to the event loop, so leadership may be lost or the node may
       // stop meanwhile.
       if (batch.isFull || this.isStopped()) break;
-      await this.collectExpiredRecords(slot, batch, { logTimeMs, pause });
+      try {
+        await this.collectExpiredRecords(slot, batch, { logTimeMs, pause });
+      } catch (error) {
+        if (!isStateDamaged(error)) throw error;
+        // Later sweeps pass an unreadable slot by, so that the other slots keep expiring (D757).
+        machine.dueTimes.remove(slot);
+      }
       await pause();
     }
     this.oldestDueMs = batch.due
@@ -293,7 +299,15 @@ export class ExpirySweep {
       this.options.group.propose(encodeExpire(due, logTimeMs), resolve);
     });
     this.logRejection(outcome);
-    return outcome.kind === 'applied';
+    if (outcome.kind !== 'notApplied' || outcome.reason !== 'unreadable')
+      return outcome.kind === 'applied';
+    // Records in a bad block stay behind, and must not hold up the others (D757).
+    const { machine } = this.options;
+    const readable = due.filter((each) => machine.canRead(encodeExpire([each], logTimeMs)));
+    return (
+      readable.length < due.length &&
+      (readable.length === 0 || this.proposeRemoval(readable, logTimeMs))
+    );
   }
 
   private isStopped(): boolean {

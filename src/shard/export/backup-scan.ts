@@ -1,8 +1,9 @@
 /** The engine task that encodes a shard's records for a backup. It runs in a worker thread. */
 import type { Pair, RangeReader, ScanTask } from '../../../storage/engine.js';
-import { KeyKind, kindRange, type SlotInstance } from '../../../storage/keys.js';
+import { decodeSlotKey, KeyKind, kindRange, type SlotInstance } from '../../../storage/keys.js';
 import { transferWithResult } from '../../../storage/reply-transfers.js';
-import { ByteWriter, KiB, MiB, noBytes } from '../../runtime/bytes.js';
+import { ByteWriter, KiB, MiB, noBytes, toMapKey } from '../../runtime/bytes.js';
+import { addToTotals, type SlotTotals, type Totals } from '../apply/codecs/slot-totals.js';
 import { encodeChangeList } from './backup-records.js';
 import { encodeRecord, type MigrationRecord } from '../migration/migration-step.js';
 import {
@@ -12,8 +13,8 @@ import {
   toMigrationRecord,
 } from './slot-export.js';
 
-/** The record kinds in a backup. Sessions are omitted, because they do not outlive the cluster. */
-const backupKinds = [KeyKind.value, KeyKind.element, KeyKind.garbage] as const;
+/** A backup omits sessions, which do not outlive the cluster. They are read only for the slot's checksum. */
+const readKinds = [KeyKind.value, KeyKind.session, KeyKind.element, KeyKind.garbage] as const;
 /** A slot is split into parts of about this size, and a read adds slots until it has this size. */
 const partBytes = MiB;
 
@@ -31,7 +32,7 @@ export interface BackupPart {
 export interface PartsRequest {
   /** The prefix of all engine keys of the replica. */
   readonly prefix: Uint8Array;
-  readonly instances: readonly SlotInstance[];
+  readonly instances: readonly SlotTotals[];
   /** The cursor in the first slot, or empty to start at its first record. */
   readonly after: Uint8Array;
   /** For change lists, the change number of each slot in the earlier backup. */
@@ -43,6 +44,8 @@ interface PackedParts {
   readonly bytes: Uint8Array;
   /** The size of the records that were read, including those that a change list omits. */
   readonly readBytes: number;
+  /** The slots that have ended here, and whose records contradict their totals (D759). */
+  readonly damagedSlots: readonly number[];
   readonly parts: readonly (readonly [
     slot: number,
     cursorStart: number,
@@ -54,32 +57,66 @@ interface PackedParts {
 export const readBackupParts: ScanTask<PartsRequest, PackedParts> = {
   module: import.meta.url,
   name: 'readBackupParts',
-  start: (reader) => (request) => {
-    const packed = packParts(reader, request);
-    const result = request.since === undefined ? packed : toChangeLists(packed, request);
-    transferWithResult(result.bytes);
-    return result;
+  start: (reader) => {
+    const sums = new PartialSums();
+    return (request) => {
+      const packed = packParts(reader, request, sums);
+      const result = request.since === undefined ? packed : toChangeLists(packed, request);
+      transferWithResult(result.bytes);
+      return result;
+    };
   },
 };
 
-function packParts(reader: RangeReader, { prefix, instances, after }: PartsRequest): PackedParts {
+/** Remembers the totals of a slot's records up to each cursor, because a client may repeat a read. */
+class PartialSums {
+  private readonly sums = new Map<string, Readonly<Totals>>();
+
+  /** Returns undefined for a cursor that this scan has not given out. */
+  resume(slot: number, cursor: Uint8Array): Totals | undefined {
+    const sum =
+      cursor.length === 0 ? { keys: 0, checksum: 0 } : this.sums.get(`${slot} ${toMapKey(cursor)}`);
+    return sum && { ...sum };
+  }
+
+  save(slot: number, cursor: Uint8Array, sum: Totals): void {
+    this.sums.set(`${slot} ${toMapKey(cursor)}`, sum);
+  }
+}
+
+function packParts(
+  reader: RangeReader,
+  { prefix, instances, after }: PartsRequest,
+  sums: PartialSums,
+): PackedParts {
   const writer = new ByteWriter(partBytes + 64 * KiB);
   const parts: PackedParts['parts'][number][] = [];
-  for (const slotInstance of instances) {
+  const damagedSlots: number[] = [];
+  for (const stored of instances) {
+    const { slot } = stored;
     const cursor = parts.length === 0 ? after : noBytes;
     const sizeMax = writer.size + partBytes;
+    const sum = sums.resume(slot, cursor);
     let last: MigrationRecord | undefined;
-    for (const pair of readSlot(reader, prefix, slotInstance, cursor)) {
+    for (const pair of readSlot(reader, prefix, stored, cursor)) {
+      const record = decodeSlotKey(pair.key);
+      if (sum !== undefined) addToTotals(sum, record, pair.value);
+      if (record.kind === KeyKind.session) continue;
       last = toMigrationRecord(pair);
       encodeRecord(writer, last);
       if (writer.size >= sizeMax) break;
     }
     const cursorStart = writer.size;
-    writer.raw(last === undefined ? cursor : encodeRecordCursor(last));
-    parts.push([slotInstance.slot, cursorStart, writer.size, cursorStart < sizeMax]);
+    const next = last === undefined ? cursor : encodeRecordCursor(last);
+    const isEnd = cursorStart < sizeMax;
+    writer.raw(next);
+    parts.push([slot, cursorStart, writer.size, isEnd]);
+    if (sum !== undefined && !isEnd) sums.save(slot, next, sum);
+    else if (sum !== undefined && (sum.keys !== stored.keys || sum.checksum !== stored.checksum))
+      damagedSlots.push(slot);
     if (writer.size >= partBytes) break;
   }
-  return { bytes: writer.view(), readBytes: writer.size, parts };
+  return { bytes: writer.view(), readBytes: writer.size, parts, damagedSlots };
 }
 
 function toChangeLists(packed: PackedParts, { after, since }: PartsRequest): PackedParts {
@@ -100,7 +137,7 @@ function* readSlot(
   slotInstance: SlotInstance,
   cursor: Uint8Array,
 ): Generator<Pair, void, void> {
-  const all = backupKinds.map((kind) => kindRange(prefix, slotInstance, kind));
+  const all = readKinds.map((kind) => kindRange(prefix, slotInstance, kind));
   const ranges =
     cursor.length === 0 ? all : clipRanges(getKeyAfterCursor(prefix, slotInstance, cursor), all);
   for (const range of ranges) yield* reader.read(range);

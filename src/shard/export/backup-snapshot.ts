@@ -11,7 +11,7 @@ import type { ReadJournalReply } from '../../../proto/messages.js';
 import type { LogIndex, Term } from '../../../raft/index.js';
 import type { EngineScan } from '../../../storage/index.js';
 import { MiB } from '../../runtime/bytes.js';
-import { invalid, unavailableError, type KvError } from '../../runtime/errors.js';
+import { notAppliedError, unavailableError, type KvError } from '../../runtime/errors.js';
 import type { Group } from '../../group/group.js';
 import type { WriteBarrier } from '../../group/write-barrier.js';
 import type { Clock } from '../../runtime/clock.js';
@@ -38,6 +38,8 @@ export interface BackupSource {
   readonly machine: ShardMachine;
   readonly clock: Pick<Clock, 'after' | 'monotonicMs'>;
   readonly reservations: Pick<Reservations, 'exclude'>;
+  /** Called for slots that contradict their checksums. The backup goes on unless this rejects. */
+  readonly handleMismatch: (slots: readonly number[]) => Promise<void>;
 }
 
 /**
@@ -100,9 +102,12 @@ export class BackupSnapshot {
   heldMs: number;
   private readonly term: Term;
   private readonly quarantineCount: number;
+  private readonly handleMismatch: BackupSource['handleMismatch'];
 
   /** Requires an active barrier on the leader, with the whole log applied to the engine. */
-  private constructor({ group, machine, clock }: BackupSource, hold: Hold, scan: EngineScan) {
+  private constructor(source: BackupSource, hold: Hold, scan: EngineScan) {
+    const { group, machine, clock } = source;
+    this.handleMismatch = source.handleMismatch;
     this.group = group;
     this.hold = hold;
     this.clock = clock;
@@ -169,8 +174,8 @@ export class BackupSnapshot {
     since?: readonly number[],
   ): Promise<{ readonly parts: BackupPart[]; readonly readBytes: number }> {
     const instances = slots.slice(0, slotsPerReadMax).map((slot) => {
-      const { instance } = this.states.get(slot) ?? absentSlotState;
-      return { slot, instance };
+      const { instance, keys, checksum } = this.states.get(slot) ?? absentSlotState;
+      return { slot, instance, keys, checksum };
     });
     const request = {
       prefix: this.prefix,
@@ -178,7 +183,10 @@ export class BackupSnapshot {
       after,
       since: since?.slice(0, slotsPerReadMax),
     };
+    // A scan must not be read further once it has met a bad block.
+    this.requireUndamaged();
     const packed = await this.scan.run(readBackupParts, request);
+    if (packed.damagedSlots.length > 0) await this.handleMismatch(packed.damagedSlots);
     this.requireUndamaged();
     return { parts: splitBackupParts(packed), readBytes: packed.readBytes };
   }
@@ -200,7 +208,8 @@ export class BackupSnapshot {
 
   private requireUndamaged(): void {
     if (this.group.quarantineCount !== this.quarantineCount)
-      throw invalid(
+      throw notAppliedError(
+        'KV_DAMAGED',
         `this replica of shard ${this.group.id} was found to be damaged: start the backup again`,
       );
   }

@@ -5,6 +5,7 @@
  * before the next entry is applied, so that replicas stay byte-identical.
  */
 import {
+  isStateDamaged,
   instanceRange,
   KeyKind,
   kindRange,
@@ -53,7 +54,14 @@ export async function clearOrphanedData(
     // A few gaps do not justify the start of a worker thread.
     const bytes = known.length < gapsPerTask ? 0 : gaps.length * gapReadBytes;
     const options = { range, writtenRanges: [], bytes };
-    for (const gap of await engine.runTask(selectOccupiedRanges, gaps, options)) {
+    const occupied = await engine
+      .runTask(selectOccupiedRanges, gaps, options)
+      .catch((error: unknown) => {
+        if (!isStateDamaged(error)) throw error;
+        // No gap has live data, so those that cannot be read can be cleared unseen.
+        return gaps;
+      });
+    for (const gap of occupied) {
       await engine.clear(gap);
       await pause();
     }

@@ -5,7 +5,8 @@
  * Invariant: slot ownership, locks and the read lease are checked again after the lookup. For example,
  * if a slot migrates away during a get, the client receives a routing error, not "key not found".
  */
-import { EngineClosed } from '../../../storage/index.js';
+import { EngineClosed, isStateDamaged } from '../../../storage/index.js';
+import { toKvError } from '../../wire/status.js';
 import { asError, type KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
 import { Semaphore } from '../../runtime/semaphore.js';
@@ -106,7 +107,7 @@ interface KeyLookup {
    * from one point in time. It is 0 before that read, and if a FLUSHALL was being applied during it.
    */
   fetch: number;
-  /** Set while the key waits for a transaction's lock. It becomes an error if the wait fails, or if the key is omitted. */
+  /** Set while the key waits for a transaction's lock. It is an error if the wait fails, or if the key is omitted or unreadable. */
   lock: 'waiting' | KvError | undefined;
 }
 
@@ -274,6 +275,7 @@ export class ShardReads {
       void this.resumeAfterLocks(read, loadCount);
     } catch (error) {
       if (error instanceof EngineClosed) failRead(read, readError('closed'));
+      else if (isStateDamaged(error)) failRead(read, toKvError(error));
       else dependencies.onFatal(asError(error));
     }
   }
@@ -315,8 +317,16 @@ export class ShardReads {
     const lookups = hadLocks ? due.filter((lookup) => !this.setAsideIfLocked(lookup)) : due;
     const keys = lookups.map(({ slot, key, state }) => machine.valueKey(slot, key, state));
     this.keysAwaitingEngine += keys.length;
-    const stored = await machine.engine.getManyWithinBytes(keys, bytesPerTick);
-    this.keysAwaitingEngine -= keys.length;
+    let stored;
+    try {
+      stored = await machine.engine.getManyWithinBytes(keys, bytesPerTick);
+    } catch (error) {
+      if (!isStateDamaged(error)) throw error;
+      await this.isolateUnreadable(lookups, toKvError(error));
+      return true;
+    } finally {
+      this.keysAwaitingEngine -= keys.length;
+    }
     // If a slot was locked meanwhile, log time may have passed an expiry that the transaction removes.
     const hasLocks = machine.locks.size > 0;
     const fetch = machine.isFlushing ? 0 : ++this.fetches;
@@ -331,6 +341,13 @@ export class ShardReads {
       chargeBudget(lookup, value?.length ?? 0);
     }
     return hadLocks || hasLocks;
+  }
+
+  /** Fetches the keys of a failed lookup one by one, so that only those in a bad block fail (D757). */
+  private async isolateUnreadable(lookups: readonly KeyLookup[], error: KvError): Promise<void> {
+    for (const lookup of lookups)
+      if (lookups.length === 1 || error.code !== 'KV_DAMAGED') lookup.lock = error;
+      else if (needsFetch(lookup)) await this.fetchValues([lookup]);
   }
 
   private setAsideIfLocked(lookup: KeyLookup): boolean {

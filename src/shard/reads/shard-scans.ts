@@ -4,7 +4,14 @@
  * Invariant: within a page, each slot is read from one engine snapshot. For example, a page never
  * shows half of a transaction, but two slots may reflect different points in time.
  */
-import { decodeSlotKey, EngineClosed, KeyKind, kindRange } from '../../../storage/index.js';
+import {
+  decodeSlotKey,
+  EngineClosed,
+  isStateDamaged,
+  KeyKind,
+  kindRange,
+} from '../../../storage/index.js';
+import { toKvError } from '../../wire/status.js';
 import { KiB, pickHigherKey, pickLowerKey } from '../../runtime/bytes.js';
 import { asError, KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
@@ -141,6 +148,7 @@ export class ShardScans {
         (failure: unknown) => {
           // The node stopped while the scan was paused.
           if (failure instanceof EngineClosed) done(readError('closed'), undefined);
+          else if (isStateDamaged(failure)) done(toKvError(failure), undefined);
           else this.dependencies.onFatal(asError(failure));
         },
       );

@@ -89,6 +89,13 @@ export class ShardWrites {
       return;
     }
     if (this.turns.hasBlockedSlots && this.deferIfBlocked({ writes, call, done })) return;
+    // A damaged leader refuses an entry that it could not apply, so each write gets its own (D757).
+    const isDamaged = this.options.group.readFailure !== undefined;
+    if (isDamaged && writes.length > 1) {
+      const groups = writes.map((_, n) => [n]);
+      for (const each of splitWrites({ writes, call, done }, groups)) this.resume(each, undefined);
+      return;
+    }
     if (this.options.group.isBacklogged && !writes.every(isRenewal)) {
       done(writeError({ kind: 'notApplied', reason: 'overloaded' }), undefined);
       return;
@@ -122,6 +129,7 @@ export class ShardWrites {
       if (outcome.kind === 'notApplied') call.markNotApplied();
       done(writeError(outcome), undefined);
     });
+    if (isDamaged) this.writeBatcher.flush();
     this.turns.onWriteProposed();
   }
 

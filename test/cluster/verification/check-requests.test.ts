@@ -48,6 +48,21 @@ describe('the check that a node requests', () => {
     expect([...cluster.quarantines]).to.deep.equal([['1@3', { rebuildRequested: false }]]);
   });
 
+  it('D763: follows a renewal, whose turn only one node has at a time', async () => {
+    await start(8, 0);
+    const end = (node: number, isRenewed: boolean): Promise<unknown> =>
+      cluster.run({ kind: 'endRenewal', node, isRenewed, nowMs: cluster.clock.wallMs() });
+    for (const node of [2, 3]) await cluster.run({ kind: 'beginRenewal', node });
+    await end(3, false);
+    const restarted = cluster.createMachine();
+    await restarted.load();
+    expect(restarted.checks.renewingNode).to.equal(2);
+    await end(2, true);
+    expect(cluster.checks.renewingNode).to.equal(undefined);
+    await cluster.pass();
+    expect(cluster.checkedGroups).to.have.members([0, 1, 2]);
+  });
+
   it('does not replace the pending request of an operator', async () => {
     await start(8, 0);
     await cluster.run({ kind: 'requestRepair', shard: 1, fromNode: 2, nowMs: 5 });

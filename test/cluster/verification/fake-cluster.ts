@@ -11,6 +11,7 @@ import { buildOperatorReply } from '../../../src/api/services/admin-service.js';
 import type { MetadataService } from '../../../src/cluster/metadata-service.js';
 import { Verifier } from '../../../src/cluster/verification/verifier.js';
 import type { CheckResults } from '../../../src/meta/commands/check-commands.js';
+import { checksumReason } from '../../../src/overview/replica-comparison.js';
 import {
   encodeMetaCommand,
   MetaMachine,
@@ -131,7 +132,7 @@ export class FakeCluster {
     }
     const { shardId = 0 } = request as Partial<CheckReplicaRequest>;
     const hash = this.differing.has(`${shardId}@${node}`) ? `wrong on ${node}` : 'right';
-    const damage = shardId === 1 && this.inconsistentNodes.includes(node) ? 'wrong checksum' : '';
+    const damage = shardId === 1 && this.inconsistentNodes.includes(node) ? checksumReason : '';
     const found = this.badBlocks.has(`${shardId}@${node}`)
       ? { hash: '', damage: 'a file has a bad block' }
       : { hash, damage };

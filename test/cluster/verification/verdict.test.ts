@@ -1,13 +1,17 @@
 import { expect } from 'chai';
 import { decide } from '../../../src/cluster/decisions.js';
-import { decideVerdict, type Evidence } from '../../../src/cluster/verification/verdict.js';
+import {
+  decideVerdict,
+  mayAcceptSource,
+  type Evidence,
+} from '../../../src/cluster/verification/verdict.js';
 import { down, replaceAfterMs, situationOf, spareCluster } from '../controller/decision-cases.js';
 
 /**
  * Each word describes the replica on the next node. A capital letter is its hash, `!` says that it contradicts
  * its checksums, `q` that it is quarantined, `r` that it does not vote, and `-` that it has no result.
  */
-function judge(text: string, more: Partial<Evidence> = {}): string {
+function collectEvidence(text: string, more: Partial<Evidence> = {}): Evidence {
   const replicas = text.split(' ').map((word, at) => ({
     node: at + 1,
     isVoter: !word.includes('r'),
@@ -22,7 +26,11 @@ function judge(text: string, more: Partial<Evidence> = {}): string {
     isAutopilotOn: true,
     request: undefined,
   };
-  const verdict = decideVerdict({ replicas, ...usual, ...more });
+  return { replicas, ...usual, ...more };
+}
+
+function judge(text: string, more?: Partial<Evidence>): string {
+  const verdict = decideVerdict(collectEvidence(text, more));
   if (verdict.kind !== 'different') return verdict.kind;
   return `${verdict.state}, stop [${verdict.quarantine.join()}], rebuild [${verdict.rebuild.join()}]`;
 }
@@ -81,7 +89,8 @@ describe('D631 D632: the verdict on the replicas of a shard', () => {
       'noIntactReplica, stop [], rebuild []',
     ],
     ['D632: keeps a single replica in service', '!', 'noIntactReplica, stop [], rebuild []'],
-    ['does not rebuild on a disk with a bad block', 'A ! A', 'unreadable, stop [2], rebuild []'],
+    ['D634: leaves a bad block to its node', 'A ! A', 'unreadable, stop [], rebuild []'],
+    ['D634: leaves two bad blocks to their nodes', 'A ! !', 'unreadable, stop [], rebuild []'],
     [
       'suspects a bug after a repair',
       'A A B!',
@@ -129,6 +138,16 @@ describe('D631 D632: the verdict on the replicas of a shard', () => {
     it(title, () => {
       expect(judge(replicas, more)).to.equal(expected);
     });
+
+  it('D760: accepts a damaged source only on request, if it is readable and no voter is intact', () => {
+    const accepts = (text: string, more?: Partial<Evidence>): boolean =>
+      mayAcceptSource(collectEvidence(text, more));
+    for (const text of ['A!', 'A! A! A!', 'A! B! ! Ar'])
+      expect(accepts(text, request(1)), text).to.equal(true);
+    for (const text of ['A! A! B', 'A! A! -', '! A! A!'])
+      expect(accepts(text, request(1)), text).to.equal(false);
+    expect(accepts('A! A! A!')).to.equal(false);
+  });
 
   it('D633: keeps the controller from replacing a lost replica of a disputed shard', () => {
     const input = situationOf({

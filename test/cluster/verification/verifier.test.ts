@@ -120,7 +120,7 @@ describe('the schedule of verification', () => {
     await damage('1@1');
     expect([...cluster.quarantines]).to.deep.equal([['1@1', { rebuildRequested: false }]]);
     expect(await cluster.describeProblems()).to.match(
-      /^replica_damaged: .*shard repair 1.*was the leader/,
+      /^replica_damaged: .*shard repair 1.*was a voter/,
     );
     const request = {
       kind: 'requestRepair',
@@ -160,6 +160,19 @@ describe('the schedule of verification', () => {
     await cluster.pass(2 * dayMs);
     expect([...cluster.quarantines.keys()]).to.deep.equal(['1@1', '1@2', '1@4']);
     expect(listRebuilds()).to.deep.equal([]);
+    // A snapshot from the intact replica ends the quarantine, and later checks leave that copy alone.
+    cluster.quarantines.delete('1@4');
+    await cluster.pass(2 * dayMs);
+    expect([...cluster.quarantines.keys()]).to.deep.equal(['1@1', '1@2']);
+  });
+
+  it('D759: quarantines no new copy for a mismatch that would have failed its snapshot', async () => {
+    await start(8);
+    await cluster.run(joinOf(4));
+    await cluster.run(replace(3, 4));
+    cluster.inconsistentNodes = [1, 2];
+    await cluster.pass(2 * dayMs);
+    expect([...cluster.quarantines.keys()]).to.deep.equal(['1@1', '1@2']);
   });
 
   it('discards a verdict if the members have changed during the scan', async () => {

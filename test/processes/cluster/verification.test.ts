@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { randomBytes } from 'node:crypto';
-import { existsSync, readdirSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
+import { existsSync, renameSync } from 'node:fs';
 import { join } from 'node:path';
 import {
   ReadLevel,
@@ -45,8 +45,8 @@ async function writeVictims({ client }: Fixture, shard: number, prefix = ''): Pr
 /** Stops a node, adds, changes and removes records in its files, and starts it again. */
 async function damage(fixture: Fixture, node: number, all: readonly Victims[]): Promise<void> {
   const { cluster } = fixture;
-  // The check makes every replica apply the writes of the keys.
-  await new QuorateCommand(cluster.endpoints).json('cluster check');
+  // The check makes every replica apply the writes of the keys. It fails if another node is damaged.
+  await new QuorateCommand(cluster.endpoints).run(['cluster', 'check']);
   const groups = (await cluster.status(node))?.groups ?? [];
   await cluster.terminate(node);
   const directory = join(cluster.node(node).directory, 'state');
@@ -70,21 +70,6 @@ async function damage(fixture: Fixture, node: number, all: readonly Victims[]): 
   await engine.close();
   cluster.startNode(node);
   await cluster.waitUntilReady(waitMsMax);
-}
-
-/** Flips a bit of `value` in the SST file that holds it. Random bytes are stored uncompressed. */
-function flipStoredBit(state: string, value: Buffer): void {
-  const tables = readdirSync(state).filter((name) => name.endsWith('.sst'));
-  const found = tables.flatMap((name) => {
-    const content = readFileSync(join(state, name));
-    const at = content.indexOf(value.subarray(1000, 1032));
-    return at === -1 ? [] : [{ name, content, at }];
-  });
-  expect(found.length, 'the SST files with the value').to.be.above(0);
-  for (const { name, content, at } of found) {
-    content.writeUInt8(content.readUInt8(at) ^ 1, at);
-    writeFileSync(join(state, name), content);
-  }
 }
 
 /** Reads the keys at a level that lets the node answer from its own replica. */
@@ -173,8 +158,12 @@ describe('the scheduled verification of replicas', function () {
       const backups = join(fixture.directory, 'backups');
       const backUp = argv`backup create ${backups} --since latest`;
       const printChanged = argv`backup cat ${backups} --prefix changed-`;
-      await quorate.json(backUp);
-      await quorate.expect(printChanged, 0, /"wrong"/);
+      await configure(fixture, 'autopilot', autopilotModes.indexOf('off'));
+      // The first attempt meets the damaged leader, and the check that it requests replaces that (D759).
+      const { err } = await quorate.run(backUp);
+      expect(err).to.match(/do not match their checksum: a check has been requested; retrying/);
+      await quorate.expect(printChanged, 0, /^(.*"right".*\n){2}/);
+      await configure(fixture, 'autopilot', autopilotModes.indexOf('on'));
       await configure(fixture, 'checkEveryMs', 500);
       await underLoad(fixture, async () => {
         for (const victims of all) {
@@ -189,9 +178,6 @@ describe('the scheduled verification of replicas', function () {
       expect(existsSync(join(cluster.node(3).directory, 'diagnosis-1.json'))).to.equal(true);
       await quorate.expect('cluster check', 0, /^ok: 3 shards, 9 replicas/);
       await quorate.expect('cluster status', 0, /shard 2: was repaired on node 3; slots/);
-      // The damaged slots have not been written since, so an increment would keep their wrong values.
-      await quorate.json(backUp);
-      await quorate.expect(printChanged, 0, /^(.*"right".*\n){2}/);
     }));
 
   it('repairs nothing if two of three replicas have the same damage, until an operator names the intact one', () =>
@@ -284,7 +270,7 @@ describe('the scheduled verification of replicas', function () {
       expect(after.differences).to.equal(before.differences);
     }));
 
-  it('D744: rebuilds a node with a bad block whose operator renames only `state`, as its error advises', () =>
+  it('D744: rebuilds a node whose operator renames only `state`, as release 0.5.0 advises', () =>
     withSharedCluster(async (fixture) => {
       const { cluster, client } = fixture;
       await configure(fixture, 'checkEveryMs', 0);
@@ -302,23 +288,9 @@ describe('the scheduled verification of replicas', function () {
       expect(groups.some(({ firstIndex }) => firstIndex > 1)).to.equal(true);
       await cluster.terminate(2);
       const state = join(cluster.node(2).directory, 'state');
-      // Opening the engine moves the records of its WAL into an SST file.
-      await (await RocksEngine.open({ directory: state, memoryBytesMax: 16 * 2 ** 20 })).close();
-      flipStoredBit(state, value);
-
-      // The node stops when a compaction or this read meets the block.
       const read = (): Promise<GetReply> =>
         client.at(cluster.node(2).clientAddress, rpc.get, { key, level: ReadLevel.AT_LEAST }, {});
-      cluster.allowExit(2, true);
-      cluster.startNode(2);
-      await cluster.waitFor('node 2 stops', waitMsMax, async () => {
-        await Promise.allSettled([read()]);
-        return !cluster.isRunning(2);
-      });
-      expect(cluster.logTail(2)).to.match(/Corruption.*rename only the directory `state`/);
-
       renameSync(state, `${state}.damaged`);
-      cluster.allowExit(2, false);
       cluster.startNode(2);
       await cluster.waitUntilReady(waitMsMax);
       await cluster.waitFor('the cluster is healthy', waitMsMax, async () => {
@@ -327,5 +299,35 @@ describe('the scheduled verification of replicas', function () {
       await quorate.expect('cluster check', 0, /^ok: /);
       expect(value.equals((await read()).kv?.value ?? bytes(''))).to.equal(true);
       expect(await listReplicas(), 'the node has kept its replicas').to.eql(replicas);
+    }));
+
+  it('D759 D760: copies damage that every replica has with a warning, and accepts it for an operator', () =>
+    withSharedCluster(async (fixture) => {
+      const { cluster, client } = fixture;
+      const quorate = new QuorateCommand(cluster.endpoints);
+      await configure(fixture, 'checkEveryMs', 0);
+      const victims = await writeVictims(fixture, 2, 'all');
+      for (const node of cluster.ids) await damage(fixture, node, [victims]);
+      await quorate.expect(
+        'cluster check',
+        3,
+        /shard 2 on node 1 is DAMAGED[^]*\nDAMAGED: shard 2/,
+      );
+      const backups = join(fixture.directory, 'damaged-backups');
+      const { code, err } = await quorate.run(argv`backup create ${backups}`);
+      expect([code, /shard 2 has no intact replica/.test(err)], err).to.eql([0, true]);
+      await quorate.expect(
+        'cluster status',
+        3,
+        /accept the data as it is with `quorate shard repair 2 --from NODE`/,
+      );
+      const accepted = await quorate.run(argv`shard repair 2 --from 3`);
+      expect(accepted.err).to.contain('accepting the records of node 3 as they are');
+      expect([accepted.code, /equal and intact/.test(accepted.out)]).to.eql([0, true]);
+      await quorate.expect('cluster check', 0, /^ok: /);
+      await quorate.expect('cluster status', 0, /./);
+      const moved = `migration start --slots ${slotOf(bytes(victims.keys[1]))} --to 3 --wait`;
+      await quorate.expect(moved, 0, /./);
+      expect(text((await client.get({ key: bytes(victims.keys[1]) })).kv?.value)).to.equal('wrong');
     }));
 });

@@ -62,6 +62,8 @@ const expected: Readonly<Record<string, RpcPermission>> = {
   'Admin/ReplicaSlots': 'node',
   'Admin/AdvanceRevisions': 'operate',
   'Admin/RepairReplica': 'operate',
+  'Admin/RenewState': 'operate',
+  'Admin/RecountSlot': 'node',
   'Admin/StartCollectionCheck': 'operate',
   'Admin/CheckReplica': 'operate',
   'Admin/PollCollectionCheck': 'operate',

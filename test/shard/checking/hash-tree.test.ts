@@ -10,7 +10,7 @@ import {
   encodeIndexEntry,
   KeyKind,
   kindRange,
-  ScanCorrupt,
+  StateDamaged,
   type Pair,
   type SlotInstance,
 } from '../../../storage/index.js';
@@ -37,6 +37,8 @@ describe('the hash tree of a replica', () => {
       id: groupId(1),
       appliedIndex: 2,
       status: () => ({ restoring: false }) as RaftStatus,
+      readFailure: undefined,
+      isApplyHalted: false,
     };
     checks = new ReplicaChecks({ group, machine, clock, log: () => undefined });
     stepBytes = [];
@@ -85,6 +87,16 @@ describe('the hash tree of a replica', () => {
     });
   }
 
+  async function sendSnapshot(): Promise<string> {
+    try {
+      for await (const chunk of (await machine.openSnapshotStream?.()) ?? [])
+        expect(chunk).to.be.instanceOf(Uint8Array);
+      return 'sent';
+    } catch (error) {
+      return String(error);
+    }
+  }
+
   const listDamage = ({ roots }: Comparison): string[] =>
     [...roots.values()].map(({ damage }) => damage);
 
@@ -96,7 +108,27 @@ describe('the hash tree of a replica', () => {
     ['a lost element', 'zset', 'checksum', () => remove('zset', KeyKind.element)],
     ['a lost score', 'zset', 'score index', () => remove('zset', KeyKind.score)],
     ['a lost expiry', 'ttl', 'expiry index', () => remove('ttl', KeyKind.expiry)],
-  ] as const)
+  ] as const) {
+    it(`D760: passes after a recount of the slot with ${what}`, async () => {
+      await damage();
+      await shard.served.shard.recount(slotOf(bytes(key)));
+      expect(listDamage(await compareAround(() => undefined))).to.deep.equal(['', '']);
+      expect(await shard.run('GET {s}76')).to.equal('v');
+      expect(await shard.run('ZRANGEBYSCORE zset 600 600')).to.deep.equal(['m600']);
+    });
+
+    if (reason === 'checksum')
+      it(`D759: fails a snapshot with ${what}, unless no replica is intact`, async () => {
+        const mismatches: number[] = [];
+        machine.onMismatch = (slots) => mismatches.push(...slots);
+        expect(await sendSnapshot()).to.equal('sent');
+        await damage();
+        expect(await sendSnapshot()).to.match(/do not match their checksum/);
+        shard.served.shard.copyAudit.isBeyondRepair = () => Promise.resolve(true);
+        expect(await sendSnapshot()).to.equal('sent');
+        expect(mismatches).to.deep.equal([locate(key).slot]);
+      });
+
     it(`D630: names the replica, the slot and the key of ${what}`, async () => {
       const found = await compareAround(damage);
       expect(listDamage(found)[0]).to.equal('');
@@ -104,6 +136,15 @@ describe('the hash tree of a replica', () => {
       expect(found).to.deep.include({ slots: [locate(key).slot], keys: [Buffer.from(key)] });
       expect(found.recordKeys).to.have.length(1);
     });
+  }
+
+  it('D760: stays the same after a recount of intact slots', async () => {
+    const found = await compareAround(async () => {
+      for (const key of ['s', 'ttl', 'zset']) await shard.served.shard.recount(slotOf(bytes(key)));
+    });
+    expect(listDamage(found)).to.deep.equal(['', '']);
+    expect(found.slots).to.deep.equal([]);
+  });
 
   it('D630: finds a key that a complete key index lacks, but not while the index is built', async () => {
     await write(indexEntry('ttl'), undefined);
@@ -144,7 +185,7 @@ describe('the hash tree of a replica', () => {
 
   it('D634: reports a bad block as damage without a hash', async () => {
     const found = await compareAround(() => {
-      machine.engine.openScan = () => Promise.reject(new ScanCorrupt('Corruption'));
+      machine.engine.openScan = () => Promise.reject(new StateDamaged('Corruption'));
     });
     expect(found.roots.get(2)).to.include({ hash: '', damage: 'a file has a bad block' });
   });

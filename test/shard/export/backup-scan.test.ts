@@ -21,7 +21,7 @@ import { Replica } from '../support/replica.js';
 describe('the job that reads a shard for a backup', function () {
   this.timeout(30_000);
 
-  it('returns each record once from a worker thread, and splits only a slot above 1 MiB', async () => {
+  it('D759: returns each record once from a worker thread, splits only a slot above 1 MiB, and checks each slot', async () => {
     const directory = mkdtempSync(join(tmpdir(), 'quorate-backup-scan-'));
     const engine = await RocksEngine.open({ directory, memoryBytesMax: 8 * MiB });
     try {
@@ -36,13 +36,18 @@ describe('the job that reads a shard for a backup', function () {
         slotOf(bytes('c')),
         slotOf(bytes('d')),
       ];
-      const scan = await engine.openScan(machine.range);
+      let scan = await engine.openScan(machine.range);
+      const damagedSlots: number[] = [];
       const readAll = async (since?: number[]): Promise<BackupPart[]> => {
         const found: BackupPart[] = [];
-        let instances = [a, empty, b, c].map((slot) => ({ slot, instance: 0 }));
+        let instances = [a, empty, b, c].map((slot) => ({ slot, ...machine.slotState(slot) }));
         for (let after: Uint8Array = bytes(''); instances.length > 0;) {
           const request = { prefix, instances, after, since };
-          const parts = splitBackupParts(await scan.run(readBackupParts, request));
+          // A client repeats a read whose reply was lost.
+          await scan.run(readBackupParts, request);
+          const packed = await scan.run(readBackupParts, request);
+          const parts = splitBackupParts(packed);
+          damagedSlots.push(...packed.damagedSlots);
           found.push(...parts);
           instances = instances.slice(parts.filter(({ end }) => end).length);
           after = parts.find(({ end }) => !end)?.next ?? bytes('');
@@ -71,6 +76,16 @@ describe('the job that reads a shard for a backup', function () {
       ]);
       expect(lists.map(({ totals }) => totals.keys)).to.deep.equal([1, 0, 11, 11, 3, 1]);
       expect(engine.statistics()['bulk-worker-threads']).to.equal(1);
+      expect(damagedSlots).to.deep.equal([]);
+
+      await scan.close();
+      const batch = engine.batch();
+      batch.delete(machine.valueKey(b, bytes('{b}0')));
+      batch.delete(machine.valueKey(c, bytes('c')));
+      await engine.write(batch, { sync: false });
+      scan = await engine.openScan(machine.range);
+      await readAll();
+      expect(damagedSlots).to.deep.equal([b, c]);
     } finally {
       await engine.close();
       rmSync(directory, { recursive: true, force: true });

@@ -122,8 +122,8 @@ function applyPart(
 /** Reads all slots as a full backup does. */
 async function readWhole({ scan, prefix, states }: JournalSource): Promise<Records> {
   const records: Records = new Map();
-  for (const [slot, { instance }] of states) {
-    const instances = [{ slot, instance }];
+  for (const [slot, { instance, keys, checksum }] of states) {
+    const instances = [{ slot, instance, keys, checksum }];
     for (let after: Uint8Array | undefined = noBytes; after !== undefined;) {
       const request: PartsRequest = { prefix, instances, after, since: undefined };
       for (const part of splitBackupParts(await scan.run(readBackupParts, request))) {

@@ -41,7 +41,8 @@ function findChange(snapshot: Snapshot, slot: Slot): number {
 async function* readBlocks(snapshot: Snapshot, home: Slot): AsyncGenerator<Uint8Array> {
   const { scan, prefix, states } = snapshot;
   for (const slot of listParts(snapshot, home)) {
-    const instances = [{ slot, instance: states.get(slot)?.instance ?? 0 }];
+    const { instance = 0, keys = 0, checksum = 0 } = states.get(slot) ?? {};
+    const instances = [{ slot, instance, keys, checksum }];
     for (let after: Uint8Array | undefined = noBytes; after !== undefined;) {
       const request: PartsRequest = { prefix, instances, after, since: undefined };
       for (const part of splitBackupParts(await scan.run(readBackupParts, request))) {

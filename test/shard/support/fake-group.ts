@@ -37,6 +37,8 @@ export class FakeGroup implements Group<CommandResult> {
   readonly id = groupId(1);
   isRestoring = false;
   isQuarantined = false;
+  readFailure: string | undefined;
+  readonly isApplyHalted = false;
   quarantineCount = 0;
   readonly quarantineMarker = undefined;
   /** If true, this replica is the learner of a read replica. */

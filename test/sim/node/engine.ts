@@ -5,6 +5,7 @@
 import {
   fullPageBytesMin,
   readPageInSteps,
+  type DamageHandler,
   type Engine,
   type EngineBatch,
   type EngineIterator,
@@ -38,6 +39,10 @@ export class LivedEngine implements Engine {
     this.inner = inner;
     this.life = life;
     this.delayMs = delayMs;
+  }
+
+  setDamageHandler(handler: DamageHandler): void {
+    this.inner.setDamageHandler(handler);
   }
 
   async getMany(keys: readonly Uint8Array[]): Promise<readonly (Uint8Array | undefined)[]> {

@@ -15,6 +15,7 @@ import { defaultValueThresholds } from '../../../src/shard/values/thresholds.js'
 import { SimulatedDisk, type DiskOperation } from '../../storage/raft-log/simulated-disk.js';
 import type { SimRandom } from '../random.js';
 import { drawShortReadBytes, LivedEngine } from './engine.js';
+import { SimStateFiles } from './state-files.js';
 import { Life } from './process-lifetime.js';
 import { clockRate, electionTicks, leasePercent, type NodePlan } from './plan.js';
 import type { Coverage } from '../coverage.js';
@@ -88,6 +89,7 @@ export class SimNode {
   wallOffsetMs: number;
   readonly disk: SimulatedDisk;
   engine: MemoryEngine;
+  readonly stateFiles: SimStateFiles;
   private topology: string | undefined;
   private readonly joins: readonly string[];
   private readonly rate: number;
@@ -118,9 +120,10 @@ export class SimNode {
     this.directoryId = directoryIdOf(place);
     const storageSeed = world.plan.seed ^ (place << 20);
     this.disk = new SimulatedDisk(undefined, storageSeed);
-    this.engine = new MemoryEngine(
-      new EngineVariation(storageSeed, drawShortReadBytes(world.plan.seed)),
-    );
+    const createEngine = (): MemoryEngine =>
+      new MemoryEngine(new EngineVariation(storageSeed, drawShortReadBytes(world.plan.seed)));
+    this.engine = createEngine();
+    this.stateFiles = new SimStateFiles(() => (this.engine = createEngine()));
     world.calls.know(addressOf(host), place);
   }
 
@@ -169,6 +172,12 @@ export class SimNode {
         this.id = id;
       },
       onFatal: stop,
+      // A kill is harsher than the graceful close of a real node. The nemesis starts the node again.
+      restart: (whileClosed) => {
+        if (life.isOver) return;
+        this.crash('kill');
+        void whileClosed();
+      },
       createPort: (port) => {
         if (!life.isOver) {
           this.port = port;
@@ -291,6 +300,7 @@ export class SimNode {
     const delayMs = (): number => (random.chance(0.5) ? random.tailed(0, applyMaxMs) : 0);
     return {
       openIdentity: () => this.identity(),
+      openStateFiles: () => this.stateFiles,
       openEngine: () =>
         Promise.resolve(
           new LivedEngine(this.engine, life, applyMaxMs === 0 ? (): number => 0 : delayMs),

@@ -10,7 +10,6 @@ import { EngineFailure, EngineLocked, MemoryEngine, RocksEngine } from '../../..
 import { bytes, engineContract, everything, get, list, put } from './engine-contract.js';
 
 const memoryBytesMax = 16 << 20;
-const badBlockAdvice = /rename only .*one node at a time.*intact voter.*restore a backup/;
 const extension = import.meta.filename.endsWith('.ts') ? 'ts' : 'js';
 
 function child(program: string, directory: string): ChildProcess {
@@ -158,47 +157,14 @@ describe('the storage engine on RocksDB', function () {
     await engine.close();
   });
 
-  it('stops the process on a corrupt file, and names the directory and the remedy', async () => {
+  it('answers no read from the bytes of a corrupt file', async () => {
     const path = directory();
     await filled(path);
     for (const file of files(path, '.sst')) damage(file, 2000);
     const { code, out, err } = await endOf(child('damaged-reader', path));
-    expect(out, 'nothing was answered from damaged bytes').to.equal('');
+    expect(out).to.equal('');
     expect(code).to.not.equal(0);
-    expect(err).to.contain(path);
-    expect(err).to.match(/EngineFailure|cannot be opened/);
-    expect(err).to.match(/orruption|checksum/);
-    expect(err).to.match(badBlockAdvice);
-  });
-
-  it('gives the same remedy if it cannot open because of a corrupt file', async () => {
-    const path = directory();
-    await (await open(path)).close();
-    writeFileSync(join(path, 'CURRENT'), 'MANIFEST');
-    expect(await open(path).catch(String))
-      .to.match(/cannot be opened/)
-      .and.match(badBlockAdvice);
-  });
-
-  it('rejects all calls after it has read corrupt data', async () => {
-    const path = directory();
-    await filled(path);
-    for (const file of files(path, '.sst')) damage(file, 5000);
-    const errors: unknown[] = [];
-    try {
-      const engine = await open(path);
-      const read = (): Promise<unknown> =>
-        engine.getMany(Array.from({ length: 5000 }, (_, i) => bytes(`k${i}`)));
-      for (const act of [read, () => put(engine, { a: '1' }), () => get(engine, 'a')]) {
-        await act().catch((error: unknown) => errors.push(error));
-      }
-      await engine.close();
-    } catch (error) {
-      errors.push(error);
-    }
-    expect(errors.length).to.be.oneOf([1, 3]);
-    for (const error of errors) expect(error).to.be.instanceOf(EngineFailure);
-    expect(String(errors[0])).to.contain(path);
+    expect(err).to.match(/StateDamaged.*(orruption|checksum)/);
   });
 
   it('fails to open a directory that another process has locked, with an error that names the directory and the fix', async () => {

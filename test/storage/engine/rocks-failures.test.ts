@@ -1,6 +1,6 @@
 /**
- * Tests that every kind of call stops the engine when RocksDB fails. A read that took an error for
- * the end of its range, or a lost write that nobody reported, would lose data silently.
+ * Tests that every kind of call reports an error of RocksDB. A read that took an error for the end of
+ * its range, or a lost write that nobody reported, would lose data silently.
  */
 import { expect } from 'chai';
 import { randomBytes } from 'node:crypto';
@@ -9,7 +9,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { mock } from 'node:test';
 import rocksdb, { type RocksBatch, type RocksIterator } from 'rocksdb';
-import { EngineFailure, RocksEngine } from '../../../storage/index.js';
+import { EngineFailure, RocksEngine, StateDamaged } from '../../../storage/index.js';
 import { createOpenError } from '../../../storage/rocks-errors.js';
 import { waitUntil } from '../../api/client-port.js';
 import { readSnapshotPairs } from '../../support/engine-pairs.js';
@@ -43,6 +43,7 @@ describe('an error of RocksDB', () => {
   let directory: string;
   let engine: RocksEngine;
   let failures: Error[];
+  let damages: StateDamaged[];
   /** The prototypes of the binding's classes, which it does not export. */
   let binding: { readonly batch: RocksBatch; readonly iterator: RocksIterator };
 
@@ -50,6 +51,18 @@ describe('an error of RocksDB', () => {
     failures = [];
     const onFailure = (error: Error): number => failures.push(error);
     engine = await RocksEngine.open({ directory: path, memoryBytesMax: 16 << 20, onFailure });
+    damages = [];
+    engine.setDamageHandler((damage) => {
+      damages.push(damage);
+      return damage;
+    });
+  }
+
+  function corruptTable(offset: number): void {
+    for (const table of readdirSync(directory).filter((file) => file.endsWith('.sst'))) {
+      const path = join(directory, table);
+      writeFileSync(path, readFileSync(path).fill(0x55, offset, offset + 100));
+    }
   }
 
   before(async () => {
@@ -98,15 +111,24 @@ describe('an error of RocksDB', () => {
     expect(failures).to.deep.equal([error]);
   }
 
+  /** Checks that the call fails, that the handler learns a key of it, and that the engine keeps working. */
+  async function expectDamage(call: Call, message: RegExp): Promise<void> {
+    const error = await attempt(call);
+    expect(error).to.be.instanceOf(StateDamaged).with.property('message').that.matches(message);
+    expect(damages).to.deep.equal([error]);
+    expect(damages[0]?.key).to.be.instanceOf(Uint8Array);
+    mock.restoreAll();
+    await put(engine, { a: '1' }, true);
+    expect(await get(engine, 'a')).to.equal('1');
+    expect(failures).to.deep.equal([]);
+  }
+
   for (const [name, read] of Object.entries(rangeReads)) {
     for (const [block, offset] of Object.entries({ first: 100, middle: 50_000, last: 100_000 }))
-      it(`stops the engine if ${name} meets a corrupt ${block} block`, async () => {
-        for (const table of readdirSync(directory).filter((file) => file.endsWith('.sst'))) {
-          const path = join(directory, table);
-          writeFileSync(path, readFileSync(path).fill(0x55, offset, offset + 100));
-        }
+      it(`D634: fails only the read if ${name} meets a corrupt ${block} block`, async () => {
+        corruptTable(offset);
         await open();
-        await expectStop(read, /Corruption/);
+        await expectDamage(read, /Corruption/);
       });
 
     it(`stops the engine if ${name} gets an empty page before the end`, async () => {
@@ -115,6 +137,45 @@ describe('an error of RocksDB', () => {
       await expectStop(read, /an empty page before its end/);
     });
   }
+
+  it('D634: never continues an iterator or a scan behind a bad block', async () => {
+    corruptTable(50_000);
+    await open();
+    const pages = engine.iterate({ ...everything, pageBytesMax: 2 ** 30 });
+    const scan = await engine.openScan(everything, { usesThread: true });
+    for (const read of [() => pages.next(), () => scan.run(listScan, all)])
+      for (let n = 0; n < 2; n++) expect(await attempt(read)).to.be.instanceOf(StateDamaged);
+  });
+
+  const failLookups = (message: string): unknown =>
+    mock.method(rocksdb.RocksLevel.prototype, '_getManySync', (): never => {
+      throw new Error(message);
+    });
+
+  it('D755: takes a read that the disk has failed for damage', async () => {
+    await open();
+    failLookups('IO error: While pread offset 0 len 4096: /state/000009.sst: Input/output error');
+    await expectDamage(() => get(engine, 'k100'), /Input\/output error/);
+  });
+
+  for (const cause of ['Too many open files', 'Permission denied'])
+    it(`D755: takes "${cause}" for no damage, although RocksDB calls it corruption`, async () => {
+      await open();
+      failLookups(`Corruption: IO error: While open a file for random read: 000009.sst: ${cause}`);
+      await expectStop(() => get(engine, 'k100'), new RegExp(cause));
+      expect(damages).to.deep.equal([]);
+    });
+
+  it('D634: reports damage without a key once a failed compaction makes RocksDB refuse writes', async () => {
+    await open();
+    mock.method(binding.batch, '_writeSync', (): never => {
+      throw new Error('Corruption: block checksum mismatch');
+    });
+    const error = await attempt(() => put(engine, { a: '1' }, true));
+    expect(error).to.be.instanceOf(StateDamaged).with.property('key', undefined);
+    expect(await attempt(() => get(engine, 'k100'))).to.equal(error);
+    expect([damages, failures]).to.deep.equal([[error], []]);
+  });
 
   it('stops the engine if a read returns no result, instead of reporting the key as absent', async () => {
     await open();

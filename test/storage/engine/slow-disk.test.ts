@@ -287,7 +287,7 @@ describe('the RocksDB engine on a slow disk', () => {
     await slowDown();
     const reading = read(['k0']).catch((error: unknown) => error);
     beforeLookup = () => {
-      throw new Error('Corruption: block checksum mismatch');
+      throw new Error('IO error: Too many open files');
     };
     const failure = await get(engine, 'k1').catch((error: unknown) => error);
     beforeLookup = () => undefined;

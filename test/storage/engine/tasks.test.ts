@@ -11,7 +11,7 @@ import {
   EngineFailure,
   MemoryEngine,
   RocksEngine,
-  ScanCorrupt,
+  StateDamaged,
   type Engine,
 } from '../../../storage/index.js';
 import { toBindingOptions } from '../../../storage/rocks-options.js';
@@ -269,7 +269,7 @@ describe('engine tasks and scans', function () {
     }
   });
 
-  it('breaks the engine when a worker thread reads a corrupt table', async () => {
+  it('D634: fails only the task whose worker thread reads a corrupt table', async () => {
     const options = createOptions();
     const writer = await openRocks(options);
     await fill(writer, 10_000);
@@ -282,13 +282,13 @@ describe('engine tasks and scans', function () {
     }
     const engine = await openRocks(options);
     const error = await catchError(engine.runTask(listTask, [all], large));
-    expect(error).to.be.instanceOf(EngineFailure);
-    expect(String(error)).to.match(/bulk work failed: .*(orruption|checksum)/);
-    expect(await catchError(put(engine, { a: '1' }))).to.equal(error);
+    expect(error).to.be.instanceOf(StateDamaged);
+    expect(String(error)).to.match(/orruption|checksum/);
+    await put(engine, { a: '1' });
   });
 
   for (const place of [0, 0.7])
-    it(`D634: survives a bad block at ${place} of a table in a scan that tolerates corruption`, async () => {
+    it(`D634: survives a bad block at ${place} of a table in a scan`, async () => {
       const options = createOptions();
       const writer = await openRocks(options);
       await fill(writer, 10_000);
@@ -300,9 +300,9 @@ describe('engine tasks and scans', function () {
         writeFileSync(join(options.directory, name), table.fill(0x55, at, at + 100));
       }
       const engine = await openRocks(options);
-      const opening = engine.openScan(all, { toleratesCorruption: true });
+      const opening = engine.openScan(all);
       const error = await catchError(opening.then((scan) => scan.run(listScan, all)));
-      expect(error).to.be.instanceOf(ScanCorrupt);
+      expect(error).to.be.instanceOf(StateDamaged);
       await put(engine, { a: '1' });
     });
 

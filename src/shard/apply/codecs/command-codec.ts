@@ -22,6 +22,8 @@
  *   stage (16), decide (17), finish piece (18)  see transactions/stage-codec.ts
  *   checkpoints (19)  count u32, then each: 1 u8 and a checkpoint (lease-checkpoint.ts), or 0 u8 and the
  *                 key whose checkpoint is cleared
+ *   verify (20)   (empty)
+ *   recount (21)  slot u16, which may be a pin
  *   operation   = kind u8: put (1) key, value, ttl u64, condition, flags u8 (1: return previous)
  *                          delete (2) key, condition, flags
  *                          increment (3) key, delta as f64, ttl u64
@@ -40,7 +42,9 @@
  */
 import { ByteReader, ByteWriter, noBytes } from '../../../runtime/bytes.js';
 import { databaseCount } from '../../../slots/databases.js';
+import { toSlotOrPin, type Slot } from '../../../slots/slot.js';
 import type { SlotSpan } from '../../../slots/slot-spans.js';
+import { decodeSlotSpans, encodeSlotSpans } from './slot-span-codec.js';
 import { decodeCheckpoint, encodeCheckpoint } from '../../migration/lease-checkpoint.js';
 import { decodeStep, encodeStep, type MigrationStep } from '../../migration/migration-step.js';
 import { decodePinStep, encodePinStep, type PinStep } from '../../migration/pin-step.js';
@@ -84,6 +88,7 @@ export const commandKind = {
   finishPiece: 18,
   checkpoints: 19,
   verify: 20,
+  recount: 21,
 } as const;
 const operationKind = {
   put: 1,
@@ -157,6 +162,8 @@ export type Command =
   | { readonly kind: 'hash'; readonly logTimeMs: number }
   /** Makes every replica open a scan for its hash tree at this log index. Requires cluster level 7. */
   | { readonly kind: 'verify'; readonly logTimeMs: number }
+  /** Derives a slot's totals and indexes from its records (apply-recount.ts). Requires cluster level 8. */
+  | { readonly kind: 'recount'; readonly logTimeMs: number; readonly slot: Slot }
   | { readonly kind: 'step'; readonly logTimeMs: number; readonly step: MigrationStep }
   | { readonly kind: 'pin'; readonly logTimeMs: number; readonly step: PinStep }
   /**
@@ -332,6 +339,12 @@ export function encodeVerifyCommand(logTimeMs: number): Uint8Array {
   return beginCommand(commandKind.verify, logTimeMs).finish();
 }
 
+export function encodeRecountCommand(slot: Slot, logTimeMs: number): Uint8Array {
+  const writer = beginCommand(commandKind.recount, logTimeMs);
+  writer.u16(slot);
+  return writer.finish();
+}
+
 export function encodeMigrationStep(step: MigrationStep, logTimeMs: number): Uint8Array {
   const writer = beginCommand(commandKind.step, logTimeMs);
   encodeStep(writer, step);
@@ -353,23 +366,6 @@ export function encodeCommitsCommand(
   writer.u32(commits.length);
   for (const run of commits) writer.raw(run);
   return writer.finish();
-}
-
-export function encodeSlotSpans(writer: ByteWriter, slots: readonly SlotSpan[]): void {
-  writer.u32(slots.length);
-  for (const { first, last } of slots) {
-    writer.u16(first);
-    writer.u16(last);
-  }
-}
-
-/** Decodes slot ranges. Throws RangeError if a range ends before it begins. */
-export function decodeSlotSpans(reader: ByteReader): readonly SlotSpan[] {
-  return reader.list(() => {
-    const [first, last] = [reader.u16(), reader.u16()];
-    if (last < first) throw new RangeError(`slots from ${first} to ${last}`);
-    return { first, last };
-  });
 }
 
 /**
@@ -409,6 +405,8 @@ function decodeBody(reader: ByteReader, kind: number, logTimeMs: number): Comman
       return { kind: 'hash', logTimeMs };
     case commandKind.verify:
       return { kind: 'verify', logTimeMs };
+    case commandKind.recount:
+      return { kind: 'recount', logTimeMs, slot: toSlotOrPin(reader.u16()) };
     case commandKind.step:
       return { kind: 'step', logTimeMs, step: decodeStep(reader) };
     case commandKind.pin:

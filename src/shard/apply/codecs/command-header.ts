@@ -21,3 +21,8 @@ export function isPieceCommand(command: Uint8Array): boolean {
   const kind = command[0] === formatVersion && command[1];
   return kind === commandKind.stage || kind === commandKind.finishPiece;
 }
+
+/** Returns whether this is a `recount` command, reading only its first two bytes. */
+export function isRecountCommand(command: Uint8Array): boolean {
+  return command[0] === formatVersion && command[1] === commandKind.recount;
+}

@@ -101,7 +101,8 @@ export class CommandApplier {
       case 'time':
       case 'hash':
       case 'verify':
-      case 'flush': // `ShardMachine` deletes the keys, because that takes engine calls.
+      case 'recount':
+      case 'flush': // `ShardMachine` does the work of these two, because that takes engine calls.
         return { logTimeMs, results: [] };
       case 'journal':
         this.state.hasLevel4Records = true;

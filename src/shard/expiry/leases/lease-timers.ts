@@ -17,6 +17,7 @@ import type { Log } from '../../../observe/log.js';
 import { timeSlice } from '../../../runtime/time-slice.js';
 import { isPin } from '../../../slots/pins.js';
 import { slotOf, type Slot } from '../../../slots/slot.js';
+import { isStateDamaged } from '../../../../storage/index.js';
 import { toKvError } from '../../../wire/status.js';
 import type { CommandResult, LeaseId, Write, WriteResult } from '../../apply/command.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
@@ -237,7 +238,10 @@ export class LeaseTimers {
     const { resetCount } = this;
     this.readUnreadSlots().catch((error: unknown) => {
       // After a reset the replica may be closed, and then its engine fails too.
-      if (resetCount === this.resetCount) this.options.onFatal(asError(error));
+      if (resetCount !== this.resetCount) return;
+      // The leases of the other slots must still expire.
+      if (isStateDamaged(error)) this.readSlots([]);
+      else this.options.onFatal(asError(error));
     });
   }
 

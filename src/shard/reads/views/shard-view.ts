@@ -6,7 +6,7 @@
  * batches, after waiting for a read index and for the locks held at that point (D156). For example, it
  * holds every write that was acknowledged before it was opened, and no part of a later entry.
  */
-import { EngineClosed } from '../../../../storage/index.js';
+import { EngineClosed, isStateDamaged } from '../../../../storage/index.js';
 import { noBytes } from '../../../runtime/bytes.js';
 import type { Group } from '../../../group/group.js';
 import type { Clock } from '../../../runtime/clock.js';
@@ -216,6 +216,7 @@ class LocalView implements ShardView {
       return { kvs, done: this.isDone };
     } catch (error) {
       this.close();
+      if (isStateDamaged(error)) throw error;
       if (!(error instanceof EngineClosed)) this.options.onFatal(asError(error));
       throw readError('closed');
     }

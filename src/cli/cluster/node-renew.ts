@@ -1,0 +1,76 @@
+/** Implements `quorate node renew`. The node does the work, and this command follows its progress. */
+import { setTimeout as sleep } from 'node:timers/promises';
+import type { Command } from 'commander';
+import type { QuorateClient } from '../../client/index.js';
+import { ClusterFeatures, decodeClusterLevel } from '../../config/level.js';
+import { describeRenewal } from '../../overview/verification.js';
+import { unavailableError } from '../../runtime/errors.js';
+import { rpc } from '../../wire/rpc.js';
+import { parseInteger, withClient, withClientFlags, type ClientFlags } from '../options.js';
+import { ExitCode, printJson } from '../output.js';
+import { fetchClusterOverview, requireNode } from './cluster-overview.js';
+
+const pollIntervalMs = 500;
+/** The command stops waiting once some voting node has been silent for this long. */
+const outageMsMax = 60_000;
+
+export function registerRenewCommand(node: Command): void {
+  withClientFlags(
+    node
+      .command('renew <node>')
+      .description('set its damaged files aside, and rebuild its replicas'),
+  )
+    .addHelpText(
+      'after',
+      `
+The node restarts in its process, and keeps its votes. The command is refused unless each of its groups
+has all other voters running, and one intact. The former files stay until a check has passed.`,
+    )
+    .action((id: string, flags: ClientFlags) =>
+      withClient(flags, (client) =>
+        renewNode(client, parseInteger('node', id, 1, 0xffff_ffff), flags),
+      ),
+    );
+}
+
+async function renewNode(client: QuorateClient, id: number, flags: ClientFlags): Promise<void> {
+  const before = await fetchClusterOverview(client);
+  ClusterFeatures.at(decodeClusterLevel(before.topology.level)).require(
+    'renewal',
+    'quorate node renew',
+  );
+  for (let shown = ''; ; await sleep(pollIntervalMs)) {
+    const address = requireNode(before, id).clientAddress;
+    const { waitingFor } = await client.at(address, rpc.renewState, {}, {});
+    if (waitingFor === '') break;
+    if (waitingFor !== shown && flags.output !== 'json') console.error(`waiting for ${waitingFor}`);
+    shown = waitingFor;
+  }
+  for (let answeredAtMs = performance.now(), shown = ''; ;) {
+    await sleep(pollIntervalMs);
+    const overview = await fetchClusterOverview(client);
+    const renewal = overview.nodes.find(({ node }) => node.nodeId === id)?.reply?.renewal;
+    const text = renewal ? describeRenewal(renewal) : shown;
+    if (renewal && renewal.phase !== 'starting' && renewal.phase !== 'rebuilding') {
+      const ok = renewal.phase !== 'waiting';
+      if (!ok) process.exitCode = ExitCode.unhealthy;
+      if (flags.output === 'json') return printJson({ node: id, ok, phase: renewal.phase });
+      return console.log(
+        ok ? `ok, the replicas of node ${id} are rebuilt` : `${renewal.damage}\n  ${text}`,
+      );
+    }
+    if (text !== shown && flags.output !== 'json') console.error(text);
+    shown = text;
+    const silent = overview.nodes.find(
+      ({ node: { nodeId }, reply }) =>
+        !reply &&
+        (nodeId === id ||
+          overview.groups.some(({ nodes }) => nodes.includes(id) && nodes.includes(nodeId))),
+    );
+    if (silent === undefined) answeredAtMs = performance.now();
+    else if (performance.now() - answeredAtMs > outageMsMax)
+      throw unavailableError(
+        `node ${silent.node.nodeId} ${silent.error}: the renewal continues later; see quorate cluster status`,
+      );
+  }
+}

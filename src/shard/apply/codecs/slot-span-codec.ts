@@ -1,0 +1,20 @@
+/** Encodes ranges of slots: their count as u32, and then the first and the last slot of each as u16. */
+import type { ByteReader, ByteWriter } from '../../../runtime/bytes.js';
+import type { SlotSpan } from '../../../slots/slot-spans.js';
+
+export function encodeSlotSpans(writer: ByteWriter, slots: readonly SlotSpan[]): void {
+  writer.u32(slots.length);
+  for (const { first, last } of slots) {
+    writer.u16(first);
+    writer.u16(last);
+  }
+}
+
+/** Decodes slot ranges. Throws RangeError if a range ends before it begins. */
+export function decodeSlotSpans(reader: ByteReader): readonly SlotSpan[] {
+  return reader.list(() => {
+    const [first, last] = [reader.u16(), reader.u16()];
+    if (last < first) throw new RangeError(`slots from ${first} to ${last}`);
+    return { first, last };
+  });
+}

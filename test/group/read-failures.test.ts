@@ -1,0 +1,112 @@
+import { expect } from 'chai';
+import { replicaPrefix, stateMachineRange } from '../../storage/index.js';
+import { getNextKey } from '../../storage/keys.js';
+import { propose, readIndex, withCluster, type Cluster, type ClusterNode } from './cluster.js';
+
+/** Gives a node a bad block, which only the command `touch` reads. Returns the read of that block. */
+function addBadBlock(node: ClusterNode): () => Promise<unknown> {
+  const { end } = stateMachineRange(replicaPrefix(node.group().id, node.group().replica));
+  const key = Buffer.concat([end, Buffer.from('unused')]);
+  node.engine.addBadBlock({ start: key, end: getNextKey(key) });
+  node.ledger().onApply = async (commands) => {
+    if (commands.some(({ data }) => Buffer.from(data).toString() === 'touch'))
+      await node.engine.getMany([key]);
+  };
+  return () => node.engine.getMany([key]).catch((error: unknown) => error);
+}
+
+async function startTrio(cluster: Cluster): Promise<[ClusterNode, ClusterNode, ClusterNode]> {
+  const leader = await cluster.write('first');
+  await cluster.converge();
+  const [first, second] = cluster.followers(leader);
+  if (first === undefined || second === undefined) throw new Error('no followers');
+  return [leader, first, second];
+}
+
+const serves = async (cluster: Cluster, node: ClusterNode): Promise<boolean> =>
+  (await cluster.outcome(readIndex(node))).kind === 'ready';
+
+describe('a replica whose read has failed', () => {
+  it('D757: leaves service and the lead to an intact voter, and keeps its vote', () =>
+    withCluster({}, async (cluster) => {
+      const [leader, first] = await startTrio(cluster);
+      expect(await addBadBlock(leader)()).to.include({ code: 'KV_UNAVAILABLE' });
+      expect(await serves(cluster, leader)).to.equal(false);
+      await cluster.until('another node leads', () => !leader.group().isLeader);
+      first.kill();
+      await cluster.tick(100);
+      expect(await cluster.write('second')).not.to.equal(leader);
+      expect(leader.fatal).to.equal(undefined);
+    }));
+
+  it('D757: serves as the last resort only while no intact voter runs', () =>
+    withCluster({}, async (cluster) => {
+      const [leader, first, second] = await startTrio(cluster);
+      second.kill();
+      await addBadBlock(first)();
+      await cluster.tick(30);
+      expect(await addBadBlock(leader)()).to.include({ code: 'KV_DAMAGED' });
+      expect(await cluster.write('second')).to.equal(leader);
+      expect(await serves(cluster, leader)).to.equal(true);
+      await second.start();
+      await cluster.until('the intact node leads', () => second.group().isLeader);
+      expect(await serves(cluster, leader)).to.equal(false);
+    }));
+
+  it('D756: passes on the entries that it could not apply', () =>
+    withCluster({}, async (cluster) => {
+      const [leader, damaged, behind] = await startTrio(cluster);
+      addBadBlock(damaged);
+      behind.kill();
+      for (const text of ['touch', 'later']) await cluster.write(text);
+      expect(await damaged.ledger().texts()).to.deep.equal(['first']);
+      leader.kill();
+      await behind.start();
+      await cluster.until('the intact node leads', () => behind.group().isLeader, 1000);
+      await cluster.write('last');
+      expect(await behind.ledger().texts()).to.deep.equal(['first', 'touch', 'later', 'last']);
+      expect(await damaged.ledger().texts()).to.deep.equal(['first']);
+      expect(damaged.fatal).to.equal(undefined);
+    }));
+
+  it("D756: accepts no entries near the disk's reserve once it has stopped applying", () =>
+    withCluster({}, async (cluster) => {
+      const [leader, damaged] = await startTrio(cluster);
+      damaged.engine.failCompaction();
+      let isFull = true;
+      if (damaged.running) damaged.running.host.refusesBulkData = () => isFull;
+      const { lastIndex } = damaged.group().status();
+      await cluster.write('second');
+      await cluster.tick(10);
+      expect(damaged.group().status().lastIndex).to.equal(lastIndex);
+      isFull = false;
+      await cluster.until(
+        'it has the entry',
+        () => damaged.group().status().lastIndex === leader.group().status().lastIndex,
+      );
+    }));
+
+  it('D758: refuses an unreadable write for good, if it is the only member', () =>
+    withCluster({ nodes: 1 }, async (cluster) => {
+      const node = await cluster.write('first');
+      Object.assign(node.ledger(), { hasUnfinishedBatch: false });
+      addBadBlock(node);
+      expect((await cluster.outcome(propose(node, 'touch'))).kind).to.equal('notApplied');
+      await cluster.until('it serves', () => !node.group().isRestoring);
+      node.cutPower(() => 0);
+      await node.start();
+      await cluster.write('second');
+      expect(await node.ledger().texts()).to.deep.equal(['first', 'second']);
+    }));
+
+  it('D758: discards no entry that another member has', () =>
+    withCluster({}, async (cluster) => {
+      const [leader, first] = await startTrio(cluster);
+      Object.assign(leader.ledger(), { hasUnfinishedBatch: false });
+      addBadBlock(leader);
+      expect((await cluster.outcome(propose(leader, 'touch'))).kind).not.to.equal('notApplied');
+      await cluster.tick(100);
+      expect(await first.ledger().texts()).to.deep.equal(['first', 'touch']);
+      expect(leader.group().appliedIndex).to.be.below(first.group().appliedIndex);
+    }));
+});
