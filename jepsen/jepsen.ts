@@ -266,8 +266,11 @@ async function main(): Promise<number> {
   let flags: CommandLineFlags;
   try {
     flags = command.parse().opts<CommandLineFlags>();
-    if (flags.verify === true && listFaults(flags).includes('damage'))
-      command.error('--verify expects intact replicas: leave out the fault damage');
+    if (
+      flags.verify === true &&
+      listFaults(flags).some((name) => name === 'damage' || name === 'bad-block')
+    )
+      command.error('--verify expects intact replicas: leave out the faults damage and bad-block');
   } catch (error) {
     return error instanceof Error && 'exitCode' in error && error.exitCode === 0
       ? exitCode.passed

@@ -10,6 +10,7 @@ import { buildCommit, type CommitBuild } from '../jepsen/build-commit.js';
 import { projectRoot } from './project-root.js';
 import { measureBackups } from './bench/scenarios/backups.js';
 import { measureCatchUp } from './bench/scenarios/catch-up.js';
+import { measureRenewal } from './bench/scenarios/renewal.js';
 import { measureCliStart } from './bench/scenarios/cli-start.js';
 import { measureLifeCycle } from './bench/autopilot/life-cycle.js';
 import { measureDistance } from './bench/scenarios/distance.js';
@@ -103,6 +104,7 @@ const scenarios: Readonly<Record<string, (options: BenchOptions) => Promise<void
   idle: ({ groups }) => measureIdleGroups({ groups, seconds: idleMeasurementSeconds }),
   failover: measureFailover,
   'catch-up': measureCatchUp,
+  renewal: measureRenewal,
   'cli-start': measureCliStart,
   distance: measureDistance,
   viewers: measureViewers,
@@ -164,7 +166,7 @@ function defineProgram(): Command {
       parsePositiveNumber,
       1,
     )
-    .option('--mib <n>', 'data size of --only large', parseCount, 1024)
+    .option('--mib <n>', 'data size of --only large and renewal', parseCount, 1024)
     .option('--engine-memory-mib <n>', 'engine memory of the nodes of --only large', parseCount)
     .option('--memory-mib <n>', 'memory limit of the nodes of --only memory', parseCount, 2048)
     .option('--profile', 'name the functions of long turns in --only neighbours or overload')

@@ -162,7 +162,14 @@ const importRules: readonly ImportRule[] = [
   { from: 'jepsen/report', may: ['src/testing/history'] },
   {
     from: 'jepsen',
-    may: ['src/runtime', 'src/client', 'src/config/find-up.ts', 'src/testing', 'src/wire/rpc.ts'],
+    may: [
+      'src/runtime',
+      'src/client',
+      'src/config/find-up.ts',
+      'src/testing',
+      'storage/index.ts',
+      'src/wire/rpc.ts',
+    ],
   },
 ];
 

@@ -14,6 +14,7 @@ import { pinNemesis, splitMergeNemesis } from './reshard.js';
 import { snapshotNemesis } from './snapshot.js';
 import { suspendNemesis } from './suspend.js';
 import { leaderTransferNemesis } from './transfer.js';
+import { badBlockNemesis } from './bad-block.js';
 import { packetLossNemesis, slowNetworkNemesis } from './bad-links.js';
 
 const allNemeses: readonly Nemesis[] = [
@@ -36,6 +37,7 @@ const allNemeses: readonly Nemesis[] = [
   diskFullNemesis,
   slowDiskNemesis,
   corruptionNemesis,
+  badBlockNemesis,
   clockStepNemesis,
   clockRateNemesis,
   clockMinorityNemesis,

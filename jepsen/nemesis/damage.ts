@@ -17,7 +17,7 @@ import {
 } from 'node:fs';
 import { join } from 'node:path';
 import {
-  tryRequest,
+  readAllReplicas,
   releaseNodes,
   reserveNodes,
   type Fault,
@@ -131,15 +131,6 @@ async function hasCaughtUp(
     own.length > 0 &&
     own.every(({ groupId, appliedIndex }) => appliedIndex >= (wanted.get(groupId) ?? Infinity))
   );
-}
-
-/** Requests the hash of each of the node's replicas, which makes the node read all its data. */
-async function readAllReplicas({ cluster }: NemesisContext, node: number): Promise<void> {
-  const { clientAddress } = cluster.node(node);
-  for (const { groupId } of (await cluster.status(node))?.groups ?? [])
-    await tryRequest(() =>
-      cluster.admin.replicaHash(clientAddress, { groupId }, { timeoutMs: 10_000 }),
-    );
 }
 
 /** Damages one file and returns a description of it, or undefined if there is no suitable file. */

@@ -103,5 +103,14 @@ export async function tryRequest<T>(sendRequest: () => Promise<T>): Promise<T | 
   }
 }
 
+/** Requests the hash of each of the node's replicas, which makes the node read all its data. */
+export async function readAllReplicas({ cluster }: NemesisContext, node: number): Promise<void> {
+  const { clientAddress } = cluster.node(node);
+  for (const { groupId } of (await cluster.status(node))?.groups ?? [])
+    await tryRequest(() =>
+      cluster.admin.replicaHash(clientAddress, { groupId }, { timeoutMs: 10_000 }),
+    );
+}
+
 export const formatNodeNames = (nodes: readonly number[]): string =>
   nodes.map((node) => `node ${node}`).join(', ');
