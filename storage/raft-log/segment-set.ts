@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict';
 import { join } from 'node:path';
 import type { Disk } from './disk.js';
-import { RaftLogDamaged, throwReadError } from './failure.js';
+import { RaftLogDamaged } from './failure.js';
 import { frameHeaderBytes, readFrame } from './frame.js';
 import type { Frame } from './frame.js';
 import type { FrameLocation } from './frame-runs.js';
@@ -146,9 +146,7 @@ function mergeIntoSpans(locations: readonly FrameLocation[]): readonly ReadSpan[
 }
 
 async function readFramesInSpan(segment: Segment, span: ReadSpan): Promise<readonly Frame[]> {
-  const bytes = await segment.file
-    .read(span.start, span.end - span.start)
-    .catch((error: unknown) => throwReadError(error, segment.path, span.start));
+  const bytes = await segment.file.read(span.start, span.end - span.start);
   const seed = segmentSeed(segment.id);
   // If the span is mostly frames of other groups, copy the payloads so that they do not retain its buffer.
   const sparse = 2 * span.wantedBytes < bytes.length;
