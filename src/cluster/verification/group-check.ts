@@ -225,6 +225,7 @@ export class GroupCheck {
     return {
       replicas,
       hasMixedVersions,
+      lacksVoters: this.voters.length < group.replication,
       recentRepair: state === 'repeated' || (isRecent && !isUnfinished) ? repaired : undefined,
       isAutopilotOn: getAutopilotMode(this.services.view.topology.settings) === 'on',
       request: findRepairRequest(record),

@@ -19,6 +19,8 @@ export interface CheckedReplica {
 
 export interface Evidence {
   readonly replicas: readonly CheckedReplica[];
+  /** True if the group has fewer voters than its replication, for example while a node is replaced. */
+  readonly lacksVoters: boolean;
   readonly hasMixedVersions: boolean;
   /** The kind of replica last repaired, if a difference now would count as a recurrence of damage. */
   readonly recentRepair: 'voter' | 'learner' | undefined;
@@ -75,7 +77,12 @@ export function decideVerdict(evidence: Evidence): Verdict {
   if (right === undefined && versions.length === 1 && !hasSource && !broken.some(isReadable))
     return hold('unreadable');
   // While no intact voter contradicts another, a missing one may be replaced as usual.
-  if (right === undefined && !isComplete && versions.length === 1) return hold('awaitsVoters');
+  if (
+    right === undefined &&
+    (!isComplete || (evidence.lacksVoters && !hasSource)) &&
+    versions.length === 1
+  )
+    return hold('awaitsVoters');
   if (right === undefined) return hold(hasSource ? 'unfitSource' : 'noMajority');
   const wrong = answered.filter(
     (each) => broken.includes(each) || each.root?.hash !== right[0]?.root?.hash,

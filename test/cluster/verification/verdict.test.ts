@@ -22,6 +22,7 @@ function collectEvidence(text: string, more: Partial<Evidence> = {}): Evidence {
   }));
   const usual = {
     hasMixedVersions: false,
+    lacksVoters: false,
     recentRepair: undefined,
     isAutopilotOn: true,
     request: undefined,
@@ -89,6 +90,18 @@ describe('D631 D632: the verdict on the replicas of a shard', () => {
       'noIntactReplica, stop [], rebuild []',
     ],
     ['D632: keeps a single replica in service', '!', 'noIntactReplica, stop [], rebuild []'],
+    [
+      'lets a group get its missing voter',
+      'A! B',
+      'awaitsVoters, stop [1], rebuild []',
+      { lacksVoters: true },
+    ],
+    [
+      'D633: adds no voter while two intact ones differ',
+      'A B',
+      'noMajority, stop [], rebuild []',
+      { lacksVoters: true },
+    ],
     ['D634: leaves a bad block to its node', 'A ! A', 'unreadable, stop [], rebuild []'],
     ['D634: leaves two bad blocks to their nodes', 'A ! !', 'unreadable, stop [], rebuild []'],
     [
