@@ -455,7 +455,7 @@ export class RocksEngine implements Engine {
   }
 
   measureValuesOnDisk(): number {
-    return readTableTotals(this.reclaimHost).valueBytes;
+    return this.failure === undefined ? readTableTotals(this.reclaimHost).valueBytes : 0;
   }
 
   listFiles(): readonly EngineFile[] {

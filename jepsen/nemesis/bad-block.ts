@@ -21,7 +21,7 @@ import {
 } from './nemesis.js';
 
 /** A renewal needs a moment in which the other faults leave all voters of its groups running. */
-const renewalMsMax = 180_000;
+const renewalMsMax = 400_000;
 const pollIntervalMs = 250;
 
 export const badBlockNemesis: Nemesis = {

@@ -175,6 +175,10 @@ describe('an error of RocksDB', () => {
     expect(error).to.be.instanceOf(StateDamaged).with.property('key', undefined);
     expect(await attempt(() => get(engine, 'k100'))).to.equal(error);
     expect([damages, failures]).to.deep.equal([[error], []]);
+    // The node keeps running, and measures its engine when it starts and for its status.
+    expect([engine.measureValuesOnDisk(), engine.listFiles()]).to.deep.equal([0, []]);
+    expect(engine.backlog()).to.be.below(1);
+    expect(engine.statistics()).to.have.property('total-sst-files-size');
   });
 
   it('stops the engine if a read returns no result, instead of reporting the key as absent', async () => {
