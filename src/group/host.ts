@@ -185,7 +185,10 @@ export class Host {
       options,
       () => this.groups.get(id)?.isQuarantined,
     );
-    const { isNew, damage } = opened;
+    const { isNew } = opened;
+    // The whole engine may have failed after the replica's last read, and before it had a driver.
+    const engineFailure = this.engineDamage?.key === undefined ? this.engineDamage : undefined;
+    const damage = engineFailure ?? opened.damage;
     // Two drivers of one replica would apply its log twice, and vote twice in a term.
     if (this.groups.has(id))
       throw new Error(`group ${id}: its replica on this node is already open`);

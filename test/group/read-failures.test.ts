@@ -1,7 +1,9 @@
 import { expect } from 'chai';
+import { mock } from 'node:test';
 import { replicaPrefix, stateMachineRange } from '../../storage/index.js';
 import { getNextKey } from '../../storage/keys.js';
 import { propose, readIndex, withCluster, type Cluster, type ClusterNode } from './cluster.js';
+import { Ledger } from './ledger.js';
 
 /** Gives a node a bad block, which only the command `touch` reads. Returns the read of that block. */
 function addBadBlock(node: ClusterNode): () => Promise<unknown> {
@@ -84,6 +86,17 @@ describe('a replica whose read has failed', () => {
         'it has the entry',
         () => damaged.group().status().lastIndex === leader.group().status().lastIndex,
       );
+    }));
+
+  it('D634: is out of service if the engine has failed while it was being opened', () =>
+    withCluster({}, async (cluster) => {
+      const [, follower] = await startTrio(cluster);
+      follower.kill();
+      const load = mock.method(Ledger.prototype, 'load', async () =>
+        follower.engine.failCompaction(),
+      );
+      await follower.start().finally(() => load.mock.restore());
+      expect(follower.group()).to.include({ isQuarantined: true, isApplyHalted: true });
     }));
 
   it('D758: refuses an unreadable write for good, if it is the only member', () =>
