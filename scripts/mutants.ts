@@ -3,6 +3,7 @@
  * - `npm run mutants` runs all mutants and writes .build/mutants.md.
  * - `--slice 2/5` runs every fifth mutant, starting with the second.
  * - `--only NAME` runs one mutant with all its checks, or one section: raft, storage or service.
+ *   It also takes several names, separated by commas.
  *
  * Exits with 0 if every mutant is caught, and each check that caught one passes on unmodified code.
  */
@@ -44,8 +45,11 @@ function parseRunPlan(): MutationRunPlan {
   if (!Number.isInteger(workers) || workers < 1) throw new RangeError('--workers: a count');
   const { only, slice } = values;
   if (only !== undefined) {
-    const mutants = allMutants.filter(({ name, section }) => name === only || section === only);
-    if (mutants.length === 0) throw new RangeError(`there is no mutant or section ${only}`);
+    const mutants = only.split(',').flatMap((wanted) => {
+      const found = allMutants.filter(({ name, section }) => name === wanted || section === wanted);
+      if (found.length === 0) throw new RangeError(`there is no mutant or section ${wanted}`);
+      return found;
+    });
     return { mutants, allChecks: mutants.length === 1, workers, isWhole: false };
   }
   if (slice === undefined) return { mutants: allMutants, allChecks: true, workers, isWhole: true };
