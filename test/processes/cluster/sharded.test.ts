@@ -46,6 +46,18 @@ describe('a cluster of several shards', function () {
       });
     }));
 
+  // This runs before the tests that kill nodes, because a node's return changes the topology.
+  it('D40: is bootstrapped once: repeating the same init changes nothing, and a different init is rejected', () =>
+    withSharedCluster(async ({ client }) => {
+      const before = await client.topology();
+      const again = await client.initCluster({ shards: 10, replicas: 3 });
+      expect(again).to.deep.equal(before);
+      const other = await client.initCluster({ shards: 5, replicas: 3 }).catch((e: unknown) => e);
+      expect(other).to.be.instanceOf(KvError);
+      expect(String(other)).to.match(/init|cluster/i);
+      expect(await client.topology()).to.deep.equal(before);
+    }));
+
   it('answers puts, gets, batches and scans on every node', () =>
     withSharedCluster(async ({ cluster }) => {
       for (const [n, key] of keys.entries()) {
@@ -125,16 +137,5 @@ describe('a cluster of several shards', function () {
         .catch((error: unknown) => error);
       expect(refused).to.be.instanceOf(KvError);
       rest.close();
-    }));
-
-  it('D40: is bootstrapped once: repeating the same init changes nothing, and a different init is rejected', () =>
-    withSharedCluster(async ({ client }) => {
-      const before = await client.topology();
-      const again = await client.initCluster({ shards: 10, replicas: 3 });
-      expect(again).to.deep.equal(before);
-      const other = await client.initCluster({ shards: 5, replicas: 3 }).catch((e: unknown) => e);
-      expect(other).to.be.instanceOf(KvError);
-      expect(String(other)).to.match(/init|cluster/i);
-      expect(await client.topology()).to.deep.equal(before);
     }));
 });
