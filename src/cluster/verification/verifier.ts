@@ -314,15 +314,12 @@ export class Verifier {
     const neededRate = (passesPerInterval * storedBytes * 1000) / (this.everyMs || Infinity);
     const perSecond = Math.max(bytesPerSecondMin, neededRate);
     const bucket = new TokenBucket(clock, { perSecond, burst: MiB });
-    // A renewal waits for this check, and its node is out of service meanwhile.
-    const isRepair =
-      findRepairRequest(this.getRecord(group.id)) !== undefined ||
-      (this.getRecord(group.id).request !== undefined &&
-        [...group.replicas.values()].some(({ readFailure }) => readFailure));
+    // An operator, a copy or a renewal waits for a requested check, so only the bulk rate limits it.
+    const isRequested = this.getRecord(group.id).request !== undefined;
     const isScheduled = !this.needsRepair(group);
     const hadRequests = this.hasRequests();
     return async (bytes) => {
-      const delayMs = isRepair ? 0 : Math.floor(bucket.take(bytes));
+      const delayMs = isRequested ? 0 : Math.floor(bucket.take(bytes));
       if (delayMs > 0) await sleep(clock, delayMs, signal);
       if (signal.aborted || !metadata.isLeader) throw new Error('the metadata leader has changed');
       if (isScheduled && bytes > 0 && (this.everyMs === 0 || (!hadRequests && this.hasRequests())))
