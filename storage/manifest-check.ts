@@ -20,7 +20,7 @@ import { findHole, listWalFiles, unlessMissing, withFile } from './wal-gaps.js';
 const startingTypes = [1, 2];
 /** The tag of the field of a MANIFEST entry that holds the last sequence number in the tables. */
 const lastSequenceTag = 4;
-/** The tags of the numbers that can precede that field: WAL numbers, a file number and a column family. */
+/** The tags of the integer fields that can precede the last sequence number in an entry, and are skipped. */
 const numberTags = [2, 3, 9, 10, 203];
 /** A batch in the WAL begins with its sequence number (8 bytes) and its number of operations (4). */
 const batchHeaderBytes = 12;

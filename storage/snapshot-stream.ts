@@ -39,7 +39,7 @@ export async function exportSnapshot(
   return createSnapshotStream(scan, () => scan.run(readSnapshotChunk, { range, chunkBytes }));
 }
 
-/** `readChunk` must return the next result of `readSnapshotChunk` on the scan. */
+/** Streams a snapshot from an open scan. Each call of `readChunk` returns the next chunk. */
 export function createSnapshotStream(
   scan: EngineScan,
   readChunk: () => Promise<Uint8Array>,

@@ -106,7 +106,7 @@ export class Host {
   isNearDiskReserve: () => boolean = () => false;
   /** Returns true if a node's disk is too full for a copy of the group. The node sets this too. */
   refusesBulkData: DriverDependencies['refusesBulkData'] = () => false;
-  /** Called at a replica's first failed read, and without a group for damage that concerns all or none. */
+  /** Called at a replica's first failed read. `group` is undefined if the damage belongs to no single replica. */
   onDamage: (group: GroupId | undefined) => void = () => undefined;
   /** Slows down writers while the storage engine's compaction lags. */
   readonly throttle: WriteThrottle;
@@ -125,7 +125,7 @@ export class Host {
   private readonly ticks: PeriodicTask;
   private running = false;
   private failed = false;
-  /** The latest damage that concerns all replicas, or none of them. */
+  /** Damage that belongs to no single open replica, such as that of a failed compaction. */
   private engineDamage: StateDamaged | undefined;
   /** Nodes with a live connection, as of the last tick. */
   private readonly connectedNodes = new Set<NodeId>();

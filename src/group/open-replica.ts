@@ -104,7 +104,7 @@ export async function openReplica<R>(
   return { prefix, machine, ...restored, ...(failure ?? {}) };
 }
 
-/** Rethrows every error that is no damage. */
+/** Describes a replica whose state is unreadable. Rethrows any other error. */
 function describeFailure(error: unknown): Pick<Restored, 'hasState' | 'damage'> {
   const damage = findStateDamage(error);
   if (damage === undefined) throw error;

@@ -39,7 +39,7 @@ export class ReadFailures {
   /** True while the replica stays in service despite its failure. */
   isLastResort = false;
   private first: QuarantineMarker | undefined;
-  /** Counts the ticks for which `isLastResort` has been wrong. A new leader knows its voters only after some. */
+  /** Counts the ticks for which `isLastResort` should have changed. It changes late, so that followers can report first. */
   private ticksInDoubt = 0;
   private readonly group: ReadFailuresContext;
   private readonly quarantine: Quarantine;

@@ -26,9 +26,9 @@ export const narrowedSlotsMax = 4;
 /** The search follows at most this many buckets on each level, and so finds at most as many keys. */
 export const parentsMax = 16;
 
-/** The damage in the root of a replica that cannot be read. Stored findings have this text too. */
+/** The reason that a check gives for an unreadable replica. Stored findings have this text too. */
 export const badBlockReason = 'a file has a bad block';
-/** The damage that the audit of a copy finds too (D759). */
+/** Describes a checksum mismatch, which snapshots and backups also detect while they read (D759). */
 export const checksumReason = 'the records do not match their checksum';
 
 /** The first polls are frequent, because the hash of a small group is ready soon. */

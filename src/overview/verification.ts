@@ -126,7 +126,7 @@ function listRenewals({ nodes }: ClusterOverview): readonly VerificationProblem[
   });
 }
 
-/** Says in full sentences what happens to a node, what it waits for, and what an operator must do. */
+/** Describes the progress of a node's renewal for an operator: its phase, what it waits for, and the remedy. */
 export function describeRenewal({ phase, waitingFor, remedy }: RenewalStatus): string {
   const wait = waitingFor === '' ? '' : ` It waits for ${waitingFor}.`;
   if (phase === 'done') return "Check the node's disk. This warning ends after a day.";
@@ -151,7 +151,7 @@ function listUnexplainedQuarantines(
   );
   return [...replicas].flatMap(([node, { quarantine, readFailure }]): VerificationProblem[] => {
     if (!quarantine || explained.includes(node)) return [];
-    // One problem of the node stands for all its replicas.
+    // The status reports one problem for the node, instead of one for each of its replicas.
     if (readFailure || findRenewal(overview, node)?.phase === 'rebuilding') return [];
     const text = `${name}: the replica on node ${node} is out of service: ${quarantine.reason}`;
     const repair =

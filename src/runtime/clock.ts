@@ -76,7 +76,7 @@ export interface ScopedClock extends Clock {
   hasEnded(): boolean;
 }
 
-/** Wraps a clock whose methods do not use `this`, for a part of the process that ends before the rest. */
+/** Returns a clock whose timers all stop at `end()`. The methods of the given clock must not use `this`. */
 export function createScopedClock(clock: Clock): ScopedClock {
   let hasEnded = false;
   const guard = (run: () => void) => (): void => {

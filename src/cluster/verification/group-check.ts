@@ -260,7 +260,7 @@ export class GroupCheck {
       await this.order(node, RepairAction.REPAIR_REBUILD, comparison);
   }
 
-  /** No copy has a mismatch that its audit finds (D759), and an earlier check may have dealt with the copies. */
+  /** Returns true if a new replica may hold this node's damage. A snapshot with a wrong checksum fails (D759). */
   private mayHaveBeenCopied(node: number, { roots }: Comparison): boolean {
     const { group, record } = this.job;
     const isAudited = hasFeature(this.services.view.topology.level, 'auditedCopies');

@@ -13,7 +13,7 @@ import { nameGroups, type ClusterOverview, type GroupOverview } from '../../over
 import { findRebuildingNode, findVerificationStatus } from '../../overview/verification.js';
 
 export interface Wait {
-  /** These words follow "waits for". */
+  /** What the renewal waits for, as the status shows it, such as "a leader of shard 2". */
   readonly waitingFor: string;
   /** What an operator must do, in full sentences. It is absent if the wait ends by itself. */
   readonly remedy?: string;
@@ -23,7 +23,7 @@ export interface Candidate {
   readonly node: number;
   /** The node's replicas, as they were before the other nodes were asked. */
   readonly replicas: readonly GroupStatusMessage[];
-  /** True if an operator has asked, who accepts that a group of two voters pauses. */
+  /** True for `quorate node renew`, which may pause the writes of a group with only two voters. */
   readonly isRequested: boolean;
 }
 
@@ -90,7 +90,7 @@ function isIntact(replica: GroupStatusMessage | undefined): boolean {
   return replica?.restoring === false && !replica.quarantine && !replica.readFailure;
 }
 
-/** A copy of a replica that may be wrong would give that replica a majority (D633). */
+/** Waits while it is unknown which of the differing replicas is right. A rebuild could copy the wrong one (D633). */
 function checkDispute(overview: ClusterOverview, { id }: GroupOverview): Wait | undefined {
   const isDisputed = findVerificationStatus(overview)?.findings.some(
     ({ groupId, state }) =>

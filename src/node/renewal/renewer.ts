@@ -66,7 +66,7 @@ export class Renewer {
   private phase: Phase;
   private wait: Wait | undefined;
   private nextStepMs = 0;
-  /** The end of the validity of the checks that this node has requested. It is infinite while they run. */
+  /** The time at which the checks before the renewal become too old. It is infinite while they run. */
   private checksExpireMs = Number.NEGATIVE_INFINITY;
 
   constructor(options: RenewerOptions) {
@@ -127,7 +127,7 @@ export class Renewer {
       log('error', { ...this.wait }, 'cannot renew its state yet');
   }
 
-  /** Restarts the node with an empty state, or returns what that waits for. */
+  /** Restarts the node with an empty state if it may. Otherwise returns what it must wait for. */
   private async tryToStart(isRequested: boolean): Promise<Wait | undefined> {
     const { node, log, files, clock, propose, restart } = this.options;
     const { overview, wait } = await this.survey(isRequested);
@@ -141,7 +141,7 @@ export class Renewer {
     this.phase = 'starting';
     try {
       await propose({ kind: 'beginRenewal', node });
-      // Another node may have had a whole turn since the first survey.
+      // Another node may have renewed its state since the conditions were first tested.
       const granted = await this.survey(isRequested);
       const holder = findVerificationStatus(granted.overview)?.renewingNode ?? 0;
       const latest = granted.wait ?? (holder === node ? undefined : { waitingFor: 'its turn' });
@@ -243,7 +243,7 @@ export class Renewer {
     return waitForTurn(holder);
   }
 
-  /** Takes the next step after the restart, and returns what the one after it waits for. */
+  /** Continues a renewal after the restart, and returns what it waits for next. */
   private async finish(): Promise<Wait | undefined> {
     const { node, clock, log, files, propose, listReplicas, fetchOverview } = this.options;
     const replicas = listReplicas();

@@ -165,7 +165,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   onSlotsMoved: () => void = () => undefined;
   /** Called after a batch that deleted the streams at these keys, or with 'any' after a flush. */
   onStreamsDropped: (keys: readonly Uint8Array[] | 'any') => void = () => undefined;
-  /** Called when the totals of these slots have contradicted a step, or their records in a copy. */
+  /** Called when a migration, a snapshot or a backup finds that these slots do not match their checksums. */
   onMismatch: (slots: readonly Slot[]) => void = () => undefined;
   /** Called before this leader hands its leadership over. */
   beforeTransfer: () => void = () => undefined;
