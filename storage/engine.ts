@@ -191,7 +191,16 @@ export interface ScanOptions {
 /** The engine calls this whenever it meets damage, and throws the result, whose `cause` must be the damage. */
 export type DamageHandler = (damage: StateDamaged) => Error;
 
+/** A read-only engine keeps unsynced writes in memory until they have this size. */
+export const heldBytesMax = 16 * 1024 * 1024;
+
 export interface Engine {
+  /**
+   * True once a compaction has met a bad block, after which nothing becomes durable (D764). The engine still
+   * serves reads, and keeps up to `heldBytesMax` of unsynced writes in memory. It may fail a range read that
+   * would need one of those, and fails all other writes, with `StateDamaged`.
+   */
+  readonly isReadOnly?: boolean;
   /** Without a handler, the engine throws each `StateDamaged` as it is. */
   setDamageHandler(handler: DamageHandler): void;
   /** Reads the values of `keys` atomically and in order. A missing key yields undefined. */
@@ -275,8 +284,8 @@ export class EngineFailure extends Error {
 export class StateDamaged extends Error {
   override readonly name = 'StateDamaged';
   /**
-   * The first key of the read that has failed, while other reads may succeed. It is undefined if all
-   * calls fail from now on, because a compaction has met the damage, or the database does not open.
+   * The first key of the read that has failed, while other reads may succeed. It is undefined if the
+   * damage concerns all replicas, because a compaction has met it, or the database does not open.
    */
   readonly key: Uint8Array | undefined;
 

@@ -9,6 +9,7 @@ import { asBuffer, noBytes } from './buffers.js';
 import {
   EngineClosed,
   EngineFailure,
+  heldBytesMax,
   fullPageBytesMin,
   StateDamaged,
   type DamageHandler,
@@ -138,6 +139,8 @@ export class MemoryEngine implements Engine {
   private badBlocks: readonly KeyRange[] = [];
   private closed = false;
   private nextWriteError: Error | undefined;
+  private refusal: Error | undefined;
+  private roomBytes = Infinity;
   private readonly variation: EngineVariation | undefined;
 
   /** With `'steady'`, the engine always reads as much as it may, and checks nothing. */
@@ -159,11 +162,19 @@ export class MemoryEngine implements Engine {
     return this.badBlocks.length > 0;
   }
 
-  /** Breaks the engine until its next crash, as a compaction does that meets a bad block. */
-  failCompaction(): void {
-    if (this.failure !== undefined) return;
-    const damage = (this.failure = new StateDamaged('a compaction has met a bad block'));
-    this.failure = this.handleDamage(damage);
+  /**
+   * Makes the engine read-only until its next crash, as a compaction does that meets a bad block. It then
+   * accepts `roomBytes` of unsynced writes.
+   */
+  failCompaction(roomBytes = heldBytesMax): void {
+    if (this.isReadOnly) return;
+    this.roomBytes = roomBytes;
+    const damage = (this.refusal = new StateDamaged('a compaction has met a bad block'));
+    this.refusal = this.handleDamage(damage);
+  }
+
+  get isReadOnly(): boolean {
+    return this.refusal !== undefined;
   }
 
   setDamageHandler(handler: DamageHandler): void {
@@ -276,6 +287,7 @@ export class MemoryEngine implements Engine {
     };
     const result = this.pass(task.run(store, this.pass(input)));
     if (batch.length === 0) return result;
+    if (this.refusal !== undefined) throw this.refusal;
     // A snapshot outside `writtenRanges` may see the writes, so a variation lets it skip its copy.
     const exposed = [...this.snapshots].filter(
       (view) =>
@@ -297,6 +309,8 @@ export class MemoryEngine implements Engine {
     if (!(batch instanceof OperationList))
       throw new TypeError('the batch belongs to another engine');
     this.throwInjectedFailure();
+    if (this.refusal !== undefined && (sync || this.roomBytes <= 0)) throw this.refusal;
+    this.roomBytes -= batch.bytes;
     // Copy the bytes, because keys and values may be slices of large pooled buffers, which they
     // would keep alive. RocksDB's write buffer keeps the caller's bytes, so a variation may too.
     const keep = this.variation?.flipCoin() === true ? asBuffer : copyBytes;
@@ -312,6 +326,7 @@ export class MemoryEngine implements Engine {
   async clear(range: KeyRange): Promise<void> {
     this.assertUsable();
     this.throwInjectedFailure();
+    if (this.refusal !== undefined) throw this.refusal;
     this.applyUnsyncedChange({ clear: range });
     return Promise.resolve();
   }

@@ -9,11 +9,13 @@
  * Writes therefore block the event loop, but for far less than the election timeout, and a worker thread would
  * compete for the same cores. No caller depends on this choice, because the interface is asynchronous.
  */
-import type { RocksBatch, RocksIterator, RocksLevel } from 'rocksdb';
+import type { RocksIterator, RocksLevel } from 'rocksdb';
 import { noBytes } from './buffers.js';
 import {
   EngineClosed,
+  heldBytesMax,
   isStateDamaged,
+  StateDamaged,
   type DamageHandler,
   type Engine,
   type EngineBatch,
@@ -34,7 +36,7 @@ import { hashKey } from './key-hash.js';
 import { getNextKey } from './keys.js';
 import { preserveSnapshots } from './open-snapshots.js';
 import { checkManifest } from './manifest-check.js';
-import { OperationList, type EngineOperation } from './operation-list.js';
+import { OperationList } from './operation-list.js';
 import type { KeyCount } from './reads/disk-monitor.js';
 import { EmptyRanges } from './reads/empty-ranges.js';
 import { PagePacer } from './reads/page-pacer.js';
@@ -63,15 +65,11 @@ import {
   SpaceReclaimer,
   type ReclaimHost,
 } from './rocks-reclaim.js';
+import { RocksWriter } from './rocks-writer.js';
 import { refuseSocketLock } from './socket-lock.js';
 import { markWalGaps } from './wal-gaps.js';
-import { writeBackWal } from './wal-write-back.js';
-import { WriteBuffer } from './write-buffer.js';
+import type { WriteBuffer } from './write-buffer.js';
 
-const noOptions = {};
-const unsynced = { sync: false };
-/** An unsynced write stays in the write buffer for at most this long. */
-const bufferedMsMax = 250;
 /** The approximate size limit of one page read from an engine snapshot. */
 export const snapshotPageBytes = 1024 * 1024;
 /** The default number of levels in RocksDB. */
@@ -85,9 +83,6 @@ const writeStallLimits = [
   ['rocksdb.estimate-pending-compaction-bytes', 64 * 2 ** 30],
   ['rocksdb.num-immutable-mem-table', 5],
 ] as const;
-
-/** A native batch keeps its memory, so it is not reused after a write larger than this. */
-const reusableBatchBytesMax = 1024 * 1024;
 
 /** This sentinel sorts before the keys of all replicas, whose prefixes have 8 bytes. */
 const firstSentinel = Buffer.alloc(7);
@@ -124,11 +119,11 @@ export class RocksEngine implements Engine {
   private readonly cache: RecordCache | undefined;
   private readonly counts = { 'records-written': 0, 'iterators-opened': 0 };
   private readonly tasks: RocksTasks;
-  private readonly buffer = new WriteBuffer();
-  private flushTimer: NodeJS.Timeout | undefined;
-  /** The native batch, which is reused because creating one costs more than a small write. */
-  private nativeBatch: RocksBatch | undefined;
+  private readonly writer: RocksWriter;
+  private readonly buffer: WriteBuffer;
   private failure: Error | undefined;
+  /** The error of the writes that RocksDB refuses because of damage. */
+  private refusal: Error | undefined;
   private handleDamage: DamageHandler = (damage) => damage;
   private readonly onFailure: RocksEngineOptions['onFailure'];
   /** True if data was deleted since the last call of `reclaimSpace`, or perhaps before the start. */
@@ -141,11 +136,10 @@ export class RocksEngine implements Engine {
       for (const { key } of operations)
         if (key[0] !== 0xff) this.tombstones.recordDelete(key, hashKey(key));
       this.runSync('write', () => {
-        this.writeToDatabase(operations, unsynced);
+        this.writer.writeUnbuffered(operations);
       });
     },
   };
-  private syncsEnded: Promise<unknown> = Promise.resolve();
   private closed = false;
 
   private constructor(db: RocksLevel, options: RocksEngineOptions) {
@@ -153,6 +147,12 @@ export class RocksEngine implements Engine {
     this.onFailure = options.onFailure;
     this.db = db;
     this.cache = recordCacheBytes === undefined ? undefined : new RecordCache(recordCacheBytes);
+    this.writer = new RocksWriter(db, {
+      directory,
+      assertWritable: () => this.assertWritable(),
+      fail: (cause) => this.fail('write', cause),
+    });
+    this.buffer = this.writer.buffer;
     this.reads = new RocksReads(db, {
       cache: this.cache,
       buffer: this.buffer,
@@ -208,6 +208,10 @@ export class RocksEngine implements Engine {
     this.handleDamage = handler;
   }
 
+  get isReadOnly(): boolean {
+    return this.refusal !== undefined;
+  }
+
   getMany(keys: readonly Uint8Array[]): Promise<readonly (Uint8Array | undefined)[]> {
     return this.runAsPromise('read', () => this.reads.readAllKeys(keys), keys[0]);
   }
@@ -244,7 +248,7 @@ export class RocksEngine implements Engine {
 
   iterate(options: IterateOptions): EngineIterator {
     this.assertUsable();
-    this.flushBuffer();
+    this.flushRange(options);
     const { start, end, reverse = false, pageBytesMax, keysOnly = false } = options;
     if (this.tombstones.hasAny(options)) {
       const costs = { fillsCache: false, isForwardOnly: !reverse, isLongLived: true };
@@ -284,7 +288,7 @@ export class RocksEngine implements Engine {
     fillCache: boolean,
     parts: PairParts = 'both',
   ): RocksIterator {
-    this.flushBuffer();
+    this.flushRange({ start, end });
     this.counts['iterators-opened']++;
     return this.db.iterator({
       gte: start,
@@ -308,7 +312,7 @@ export class RocksEngine implements Engine {
   openSeekingIterator(range: KeyRange, reverse: boolean, fillCache: boolean): RocksIterator {
     const key = reverse ? lastSentinel : firstSentinel;
     const order = reverse ? key.compare(range.end) : Buffer.compare(range.start, key);
-    if (order <= 0 || !this.tombstones.hasMany(range))
+    if (order <= 0 || this.isReadOnly || !this.tombstones.hasMany(range))
       return this.openNativeIterator(range, reverse, fillCache);
     const widened = reverse ? { ...range, end: getNextKey(key) } : { ...range, start: key };
     this.buffer.add({ key, value: noBytes }, hashKey(key));
@@ -327,14 +331,14 @@ export class RocksEngine implements Engine {
   }
 
   async openScan(range: KeyRange, options: ScanOptions = {}): Promise<EngineScan> {
-    this.flushBuffer();
+    this.flushRange(range);
     return this.tasks.openScan(range, options);
   }
 
   async runTask<I, O>(task: EngineTask<I, O>, input: I, options: TaskOptions): Promise<O> {
     this.assertUsable();
     this.preserveOverlappingSnapshots(options.writtenRanges ?? [options.range]);
-    this.flushBuffer();
+    this.flushRange(options.range);
     return this.tasks.run(task, input, options);
   }
 
@@ -352,6 +356,7 @@ export class RocksEngine implements Engine {
     return this.runAsPromise('write', () => {
       if (!(batch instanceof OperationList))
         throw new TypeError('the batch belongs to another engine');
+      if (options.sync || this.buffer.bytes >= heldBytesMax) this.assertWritable();
       if (this.snapshots.size > 0)
         preserveSnapshots(this.snapshots, batch.operations, (key) => this.getSync(key));
       this.counts['records-written'] += batch.length;
@@ -364,30 +369,10 @@ export class RocksEngine implements Engine {
         else this.emptyRanges.recordPut(operation.key);
         this.hasUnreclaimedDeletes ||= operation.value === undefined;
       }
-      if (options.sync || this.buffer.isFull)
-        this.writeToDatabase(this.buffer.takeSorted(), unsynced);
-      else this.flushTimer ??= setTimeout(this.flushBufferWhenDue, bufferedMsMax).unref();
-      return options.sync ? this.sync() : undefined;
+      if (options.sync || this.buffer.isFull) this.flushBuffer();
+      else if (!this.isReadOnly) this.writer.flushSoon();
+      return options.sync ? this.writer.sync() : undefined;
     });
-  }
-
-  /**
-   * Makes all writes that RocksDB has received durable. Syncs run one at a time, so that they leave
-   * the other threads of the pool to the Raft log.
-   */
-  private sync(): Promise<void> {
-    const synced = this.syncsEnded.then(async () => {
-      try {
-        await writeBackWal(this.directory);
-        this.assertIntact();
-        // The binding syncs only as part of a write, which may be empty.
-        this.writeToDatabase([], { sync: true });
-      } catch (cause) {
-        throw this.fail('write', cause);
-      }
-    });
-    this.syncsEnded = Promise.allSettled([synced]);
-    return synced;
   }
 
   /**
@@ -396,43 +381,24 @@ export class RocksEngine implements Engine {
    */
   flushBuffer(): void {
     if (this.buffer.isEmpty) return;
-    this.runSync('write', () => {
-      this.writeToDatabase(this.buffer.takeSorted(), unsynced);
-    });
+    this.assertUsable();
+    if (!this.isReadOnly) this.writer.flush();
   }
 
-  private readonly flushBufferWhenDue = (): void => {
-    this.flushTimer = undefined;
-    try {
-      this.flushBuffer();
-    } catch {
-      // The engine has reported its failure, and every later call throws it.
-    }
-  };
-
-  private writeToDatabase(
-    operations: readonly EngineOperation[],
-    options: { readonly sync: boolean },
-  ): void {
-    const nativeBatch = (this.nativeBatch ??= this.db.batch());
-    // Detach the batch, because the database would otherwise keep a reference to it until an
-    // asynchronous close.
-    this.db.detachResource(nativeBatch);
-    let bytes = 0;
-    for (const { key, value } of operations) {
-      bytes += key.length + (value?.length ?? 0);
-      if (value === undefined) nativeBatch._del(key, noOptions);
-      else nativeBatch._put(key, value, noOptions);
-    }
-    nativeBatch._writeSync(options);
-    nativeBatch._clear();
-    if (bytes > reusableBatchBytesMax) this.nativeBatch = undefined;
+  /** Flushes the buffer for a read of `range`, and fails that read if it would miss a refused write (D764). */
+  private flushRange(range: KeyRange): void {
+    this.flushBuffer();
+    if (this.buffer.hasKeyIn(range))
+      throw this.handleDamage(
+        new StateDamaged('RocksDB has refused writes to this range', range.start),
+      );
   }
 
   async clear({ start, end }: KeyRange): Promise<void> {
     this.assertUsable();
     this.preserveOverlappingSnapshots([{ start, end }]);
     this.flushBuffer();
+    this.assertWritable();
     try {
       // The binding deletes synchronously within this call, so no read can refill the cache in between.
       this.cache?.clear();
@@ -446,6 +412,7 @@ export class RocksEngine implements Engine {
   async reclaimSpace(pause: () => Promise<void>, options: ReclaimOptions): Promise<void> {
     const reclaimer = new SpaceReclaimer(this.reclaimHost, pause, options);
     this.flushBuffer();
+    this.assertWritable();
     if (this.hasUnreclaimedDeletes) {
       this.hasUnreclaimedDeletes = false;
       await reclaimer.flushDeletes();
@@ -466,7 +433,7 @@ export class RocksEngine implements Engine {
   }
 
   backlog(): number {
-    if (this.closed) return 0;
+    if (this.closed || this.isReadOnly) return 0;
     return Math.max(
       ...writeStallLimits.map(([name, limit]) => Number(this.db.getProperty(name)) / limit),
     );
@@ -507,12 +474,9 @@ export class RocksEngine implements Engine {
 
   async close(): Promise<void> {
     if (this.closed) return;
-    clearTimeout(this.flushTimer);
     try {
-      if (this.failure === undefined) this.flushBuffer();
-    } catch (error) {
       // The Raft log has the writes that a damaged database refuses.
-      if (!isStateDamaged(error)) throw error;
+      if (this.failure === undefined) this.flushBuffer();
     } finally {
       await this.closeDatabase();
     }
@@ -520,12 +484,12 @@ export class RocksEngine implements Engine {
 
   private async closeDatabase(): Promise<void> {
     this.closed = true;
+    await this.writer.close();
     await this.reads.close();
     // Close all iterators first, because the binding's close can wait for them indefinitely.
     for (const view of this.snapshots) view.close();
     await Promise.all([...this.iterators].map((iterator) => iterator.close()));
     await this.tasks.close();
-    await this.syncsEnded;
     this.tombstones.save();
     await this.sampleFile.close();
     await this.db.close();
@@ -567,9 +531,8 @@ export class RocksEngine implements Engine {
   }
 
   /**
-   * Returns the error to throw. A read passes its first key, and fails alone if a file is damaged. Any
-   * other failure breaks the engine permanently. RocksDB refuses all writes once a compaction has met
-   * a bad block, so a write can report damage too.
+   * Returns the error to throw. A read passes its first key, and fails alone if a file is damaged. A write
+   * that reports damage makes the engine read-only, and any other failure breaks it permanently.
    */
   private fail(operation: string, cause: unknown, readKey?: Uint8Array): Error {
     if (this.failure !== undefined) return this.failure;
@@ -582,9 +545,15 @@ export class RocksEngine implements Engine {
       return this.failure;
     }
     if (readKey !== undefined) return this.handleDamage(damage);
-    // The handler may call the engine, which must be broken by then.
-    this.failure = damage;
-    return (this.failure = this.handleDamage(damage));
+    if (this.refusal !== undefined) return this.refusal;
+    // The handler may call the engine, which must be read-only by then.
+    this.refusal = damage;
+    return (this.refusal = this.handleDamage(damage));
+  }
+
+  private assertWritable(): void {
+    this.assertIntact();
+    if (this.refusal !== undefined) throw this.refusal;
   }
 
   private assertUsable(): void {

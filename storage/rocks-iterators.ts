@@ -4,6 +4,7 @@ import { noBytes } from './buffers.js';
 import {
   EngineClosed,
   fullPageBytesMin,
+  isStateDamaged,
   measurePairs,
   type EngineIterator,
   type EngineSnapshot,
@@ -70,6 +71,8 @@ export function rowsToPairs(rows: Rows): readonly Pair[] {
 export class RocksSnapshot implements EngineSnapshot {
   readonly fullPageBytesMin = fullPageBytesMin;
   private isClosed = false;
+  /** The error of all reads, if damage has kept the snapshot from holding iterators. */
+  private damage: Error | undefined;
   private heldIterators: readonly [forward: RocksIterator, ...reverse: RocksIterator[]] | undefined;
   private readonly engine: IteratorOwner;
   private undoLog: UndoLog | undefined;
@@ -91,11 +94,21 @@ export class RocksSnapshot implements EngineSnapshot {
         reverse,
         fillsCache,
       );
-    this.heldIterators ??= isForwardOnly ? [open(false)] : [open(false), open(true)];
+    if (this.holdsIterators) return;
+    try {
+      const forward = open(false);
+      // If the second iterator does not open, `close` must still find the first.
+      this.heldIterators = [forward];
+      if (!isForwardOnly) this.heldIterators = [forward, open(true)];
+    } catch (error) {
+      // The damage fails this snapshot, and not the write that it was to be shielded from.
+      if (!isStateDamaged(error)) throw error;
+      this.damage = error;
+    }
   }
 
   get holdsIterators(): boolean {
-    return this.heldIterators !== undefined;
+    return this.heldIterators !== undefined || this.damage !== undefined;
   }
 
   get undoLogBytes(): number {
@@ -272,6 +285,7 @@ export class RocksSnapshot implements EngineSnapshot {
     // Check for a closed snapshot here, because an exception from the binding would fail the whole
     // engine permanently.
     if (this.isClosed) throw new EngineClosed('the engine snapshot is closed');
+    if (this.damage !== undefined) throw this.damage;
     return this.engine.runSnapshotRead(keys, read, this.range.start);
   }
 }

@@ -3,6 +3,7 @@
  * RocksDB inserts sorted keys faster. A key that every batch rewrites, such as the applied index,
  * is inserted only once.
  */
+import type { KeyRange } from './engine.js';
 import { hasKeyAt, hashKey } from './key-hash.js';
 import { getSlotOrder } from './keys.js';
 import type { EngineOperation } from './operation-list.js';
@@ -25,7 +26,7 @@ const bytesMax = 512 * 1024;
 
 export class WriteBuffer {
   /** The total size of the keys and values that were added, including replaced ones. */
-  private bytes = 0;
+  bytes = 0;
   private writes: BufferedWrite[] = [];
   private writesByHash = new Map<number, BufferedWrite>();
 
@@ -55,6 +56,12 @@ export class WriteBuffer {
   get(key: Uint8Array): Uint8Array | undefined | null {
     const write = this.isEmpty ? undefined : findWrite(this.writesByHash.get(hashKey(key)), key);
     return write === undefined ? null : write.value && Buffer.from(write.value);
+  }
+
+  hasKeyIn({ start, end }: KeyRange): boolean {
+    return this.writes.some(
+      ({ key }) => Buffer.compare(key, start) >= 0 && Buffer.compare(key, end) < 0,
+    );
   }
 
   /** Empties the buffer, and returns its writes in the order of their slots. */

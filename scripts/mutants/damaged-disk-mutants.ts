@@ -103,4 +103,20 @@ export const damagedDiskMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: 'command.node',
     checks: [tests('cluster/verification/check-requests', 'D763')],
   },
+  {
+    name: 'refused-writes-dropped',
+    breaks: 'A read-only engine serves the old value of a write that it had accepted',
+    file: 'storage/rocks-writer.ts',
+    find: 'for (const operation of operations) this.buffer.add(operation, hashKey(operation.key));',
+    replace: 'void hashKey;',
+    checks: [tests('storage/engine/rocks-failures', 'D764')],
+  },
+  {
+    name: 'range-read-misses-refused-writes',
+    breaks: 'A range read of a read-only engine lacks the writes that are only in memory',
+    file: 'storage/rocks-engine.ts',
+    find: 'if (this.buffer.hasKeyIn(range))',
+    replace: 'if (range.start.length < 0)',
+    checks: [tests('storage/engine/rocks-failures', 'D764')],
+  },
 ];

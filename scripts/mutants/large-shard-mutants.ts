@@ -177,9 +177,9 @@ export const largeShardMutants: readonly Mutant[] = [
     name: 'write-back-replaces-sync',
     section: 'storage',
     breaks: 'A checkpoint skips the sync that follows the write-back',
-    file: 'storage/rocks-engine.ts',
-    find: 'this.writeToDatabase([], { sync: true });',
-    replace: 'this.writeToDatabase([], unsynced);',
+    file: 'storage/rocks-writer.ts',
+    find: 'this.writeUnbuffered([], { sync: true });',
+    replace: 'this.writeUnbuffered([]);',
     checks: [tests('storage/engine/rocks-binding')],
   },
   {

@@ -37,7 +37,7 @@ export const speedMutants: readonly Mutant[] = [
     section: 'storage',
     breaks: 'A buffered write reaches RocksDB after the range delete that followed it (D97)',
     file: 'storage/rocks-engine.ts',
-    find: 'this.flushBuffer();\n    try {',
+    find: 'this.flushBuffer();\n    this.assertWritable();\n    try {',
     replace: 'try {',
     checks: [tests('storage/engine/write-buffer')],
   },

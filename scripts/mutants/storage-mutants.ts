@@ -285,7 +285,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'batches-stay-attached',
     breaks: 'Each engine write leaks memory',
-    file: 'storage/rocks-engine.ts',
+    file: 'storage/rocks-writer.ts',
     find: 'this.db.detachResource(nativeBatch);',
     replace: '',
     checks: [tests('storage/engine/rocks-binding', 'frees the memory')],
@@ -326,9 +326,9 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'compaction-relies-on-what-is-applied',
     breaks: 'The log is compacted up to the applied index before the state is durable (D13, D14)',
     file: 'src/group/applier.ts',
-    find: 'if (this.appliedBytes - this.appliedBytesAtCheckpoint < durableMarkBytes) return;\n    this.appliedBytesAtCheckpoint = this.appliedBytes;\n    const mark = dependencies.engine.batch();\n    putAppliedMarker(mark, prefix, last);\n    await dependencies.engine.write(mark, { sync: true });',
+    find: '< durableMarkBytes) return;',
     replace:
-      'if (this.appliedBytes - this.appliedBytesAtCheckpoint >= durableMarkBytes) {\n      this.appliedBytesAtCheckpoint = this.appliedBytes;\n      const mark = dependencies.engine.batch();\n      putAppliedMarker(mark, prefix, last);\n      await dependencies.engine.write(mark, { sync: true });\n    }',
+      '< durableMarkBytes) {\n      this.checkpoints.push({ index: last.index, bytes: this.appliedBytes });\n      this.checkpointIndex = last.index;\n      return this.compactLog();\n    }',
     checks: [tests('group/compaction-durable')],
   },
 ];

@@ -20,6 +20,7 @@ import { noCheckResults, type CheckResults } from '../meta/commands/check-comman
 import type { CommandOf } from '../meta/commands/schema.js';
 import type { Group, ProposeOutcome } from '../group/group.js';
 import type { Host } from '../group/host.js';
+import { unreadableError } from '../group/read-failures.js';
 import {
   encodeMetaCommand,
   MetaMachine,
@@ -256,7 +257,7 @@ export class MetadataService implements MetadataReplica {
         } else if (outcome.kind === 'unknown') {
           reject(leadershipLostError());
         } else {
-          reject(this.notLeaderError());
+          reject(outcome.reason === 'unreadable' ? unreadableError() : this.notLeaderError());
         }
       });
     });

@@ -331,7 +331,13 @@ export class Applier<R> {
     this.appliedBytesAtCheckpoint = this.appliedBytes;
     const mark = dependencies.engine.batch();
     putAppliedMarker(mark, prefix, last);
-    await dependencies.engine.write(mark, { sync: true });
+    try {
+      await dependencies.engine.write(mark, { sync: true });
+    } catch (error) {
+      // A read-only engine has the entries only in memory, so the log must keep them (D764).
+      if (isStateDamaged(error) && dependencies.engine.isReadOnly === true) return;
+      throw error;
+    }
     // `last` is still the last applied entry, because the next batch waits for this one.
     this.checkpoints.push({ index: last.index, bytes: this.appliedBytes });
     this.checkpointIndex = last.index;

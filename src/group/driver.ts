@@ -231,6 +231,8 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
       reject('closed');
     } else if (this.pendingCommandCount >= this.dependencies.limits.proposalsMax) {
       reject('overloaded');
+    } else if (isLastResort && this.dependencies.engine.isReadOnly === true) {
+      reject('unreadable');
     } else if (
       (isLastResort || this.node.hasOnlyDamagedVoters) &&
       this.machine.canRead?.(payload) === false

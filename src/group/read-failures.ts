@@ -29,7 +29,7 @@ export function leftServiceError(cause: StateDamaged): KvError {
 export function unreadableError(cause?: StateDamaged): KvError {
   return notAppliedError(
     'KV_DAMAGED',
-    'the data of this request lies in a damaged file, and no intact replica of its shard is running: ' +
+    'a damaged file keeps this request from being served, and no intact replica of its shard is running: ' +
       'see quorate cluster status',
     { cause },
   );
@@ -64,7 +64,9 @@ export class ReadFailures {
       this.first = this.quarantine.createMarker(damage.message);
       this.setLastResort(this.isNeeded());
     }
-    if (damage.key === undefined && !node.isApplyHalted) this.haltApply();
+    // A read-only engine can still apply entries in memory, which the last resort needs (D764).
+    const isUsable = damage.key !== undefined || dependencies.engine.isReadOnly === true;
+    if (!isUsable && !node.isApplyHalted) this.haltApply();
     return this.isLastResort ? unreadableError(damage) : leftServiceError(damage);
   }
 

@@ -74,7 +74,9 @@ describe('a replica whose read has failed', () => {
   it("D756: accepts no entries near the disk's reserve once it has stopped applying", () =>
     withCluster({}, async (cluster) => {
       const [leader, damaged] = await startTrio(cluster);
-      damaged.engine.failCompaction();
+      damaged.engine.failCompaction(0);
+      await cluster.write('halts it');
+      await cluster.until('it halts', () => damaged.group().isApplyHalted);
       let isFull = true;
       if (damaged.running) damaged.running.host.refusesBulkData = () => isFull;
       const { lastIndex } = damaged.group().status();
@@ -96,7 +98,41 @@ describe('a replica whose read has failed', () => {
         follower.engine.failCompaction(),
       );
       await follower.start().finally(() => load.mock.restore());
-      expect(follower.group()).to.include({ isQuarantined: true, isApplyHalted: true });
+      expect(follower.group()).to.include({ isQuarantined: true });
+    }));
+
+  for (const nodes of [1, 3])
+    it(`D764: serves reads and refuses writes if the compactions of all ${nodes} voters have failed`, () =>
+      withCluster({ nodes }, async (cluster) => {
+        await cluster.write('first');
+        await cluster.converge();
+        const expectReadOnly = async (): Promise<void> => {
+          const findLeader = (): ClusterNode | undefined =>
+            cluster.nodes.find((node) => node.group().isLeader);
+          for (const node of cluster.nodes) node.engine.failCompaction();
+          await cluster.tick(200);
+          const leader = findLeader() ?? expect.fail('no replica serves');
+          expect(await serves(cluster, leader)).to.equal(true);
+          expect(await leader.ledger().texts()).to.deep.equal(['first']);
+          const refusal = await cluster.outcome(propose(leader, 'second'));
+          expect(refusal).to.deep.equal({ kind: 'notApplied', reason: 'unreadable' });
+        };
+        await expectReadOnly();
+        // The replicas must now replay their logs into engines that are read-only again.
+        for (const node of cluster.nodes) node.cutPower(() => 0);
+        for (const node of cluster.nodes) await node.start();
+        await expectReadOnly();
+      }));
+
+  it('D764: keeps the log of the entries that a read-only engine has only in memory', () =>
+    withCluster({}, async (cluster) => {
+      const [, damaged] = await startTrio(cluster);
+      damaged.engine.failCompaction();
+      const { firstIndex } = damaged.group().status();
+      for (let n = 0; n < 40; n++) await cluster.write('x'.repeat(4096));
+      await cluster.converge();
+      expect(damaged.group().isApplyHalted).to.equal(false);
+      expect(damaged.group().status()).to.include({ firstIndex });
     }));
 
   it('D758: refuses an unreadable write for good, if it is the only member', () =>

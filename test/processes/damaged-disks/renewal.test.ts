@@ -16,6 +16,7 @@ import {
   readAt,
   setAutopilot,
   settle,
+  smallFileFlags,
   waitMsMax,
 } from './damaged-cluster.js';
 
@@ -149,6 +150,34 @@ describe('a bad block', function () {
         redis.close();
       }
       expect(listReplaced(fixture, 1)).to.eql([]);
+    }));
+
+  it('D764: that a compaction meets leaves every acknowledged write of the only replicas readable', () =>
+    withCluster({ nodes: 1, shards: 2, flags: smallFileFlags }, async (fixture) => {
+      const { cluster, client } = fixture;
+      const values = await fillShard(fixture, 10);
+      await flipBitInValue(fixture, 1, values.get('{b}4'));
+      values.delete('{b}4');
+      const writeUntilRefused = async (round: number): Promise<void> => {
+        for (let n = 0; n < 5000; n++) {
+          const [key, value] = [`{${'ab'[n % 2]}}x${round}.${n}`, randomBytes(40_000)];
+          const put = client.put({ key: bytes(key), value });
+          const [outcome] = await Promise.allSettled([put]);
+          if (outcome.status === 'fulfilled') values.set(key, value);
+          else return void expect(outcome.reason).to.include({ code: 'KV_DAMAGED' });
+        }
+        expect.fail('no compaction has met the bad block');
+      };
+      await writeUntilRefused(1);
+      expect(await errorOf(setAutopilot(fixture, 'on'))).to.include({ code: 'KV_DAMAGED' });
+      await expectValues(fixture, values);
+      // The last writes are only in the Raft log, and the compaction fails again after the start.
+      await cluster.kill(1);
+      cluster.startNode(1);
+      await cluster.waitUntilReady(waitMsMax);
+      await writeUntilRefused(2);
+      await expectValues(fixture, values);
+      expect(cluster.unexpectedExits).to.eql([]);
     }));
 
   it('D761: sets nothing aside before a check has tested the sources of all its groups', () =>

@@ -3,6 +3,7 @@
  * its range, or a lost write that nobody reported, would lose data silently.
  */
 import { expect } from 'chai';
+import { heldBytesMax } from '../../../storage/engine.js';
 import { randomBytes } from 'node:crypto';
 import { cpSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -166,19 +167,47 @@ describe('an error of RocksDB', () => {
       expect(damages).to.deep.equal([]);
     });
 
-  it('D634: reports damage without a key once a failed compaction makes RocksDB refuse writes', async () => {
-    await open();
+  const failCompaction = (): unknown =>
     mock.method(binding.batch, '_writeSync', (): never => {
       throw new Error('Corruption: block checksum mismatch');
     });
+
+  it('D634 D764: stays readable once a failed compaction makes RocksDB refuse writes', async () => {
+    await open();
+    const stored = await get(engine, 'k101');
+    failCompaction();
     const error = await attempt(() => put(engine, { a: '1' }, true));
     expect(error).to.be.instanceOf(StateDamaged).with.property('key', undefined);
-    expect(await attempt(() => get(engine, 'k100'))).to.equal(error);
+    expect([engine.isReadOnly, await get(engine, 'k101')]).to.deep.equal([true, stored]);
+    expect(await attempt(() => engine.clear(everything))).to.equal(error);
     expect([damages, failures]).to.deep.equal([[error], []]);
     // The node keeps running, and measures its engine when it starts and for its status.
-    expect([engine.measureValuesOnDisk(), engine.listFiles()]).to.deep.equal([0, []]);
+    expect(engine.measureValuesOnDisk()).to.be.above(0);
     expect(engine.backlog()).to.be.below(1);
-    expect(engine.statistics()).to.have.property('total-sst-files-size');
+    await put(engine, { b: 'x'.repeat(heldBytesMax) });
+    expect(await attempt(() => put(engine, { c: '1' }))).to.equal(error);
+    expect(await get(engine, 'c')).to.equal(undefined);
+  });
+
+  for (const [name, read] of Object.entries(rangeReads))
+    it(`D764: fails ${name} if it would miss a write that RocksDB has refused`, async () => {
+      await open();
+      await put(engine, { k100: 'new' });
+      failCompaction();
+      expect(await attempt(read)).to.be.instanceOf(StateDamaged);
+      expect(await get(engine, 'k100')).to.equal('new');
+    });
+
+  it('D764: fails a snapshot that it cannot shield from a write, and not the write', async () => {
+    await open();
+    await put(engine, { k100: 'held' });
+    failCompaction();
+    engine.flushBuffer();
+    const wide = engine.openSnapshot(everything);
+    await put(engine, { k101: 'new' });
+    expect(() => wide.get(bytes('k101'))).to.throw(StateDamaged);
+    const others = { start: bytes('k102'), end: bytes('k105'), lengthMax: 10 };
+    expect(engine.openSnapshot(others).page(others)).to.have.length(3);
   });
 
   it('stops the engine if a read returns no result, instead of reporting the key as absent', async () => {

@@ -130,7 +130,10 @@ describe('RocksDB with a buffered write (D97)', () => {
     'closing the engine': () => engine.close(),
   }))
     it(`R45: reports a full disk when ${cause} flushes it`, async () => {
-      const nativeBatch = Reflect.get(engine, 'nativeBatch') as RocksBatch;
+      const nativeBatch = Reflect.get(
+        Reflect.get(engine, 'writer') as object,
+        'nativeBatch',
+      ) as RocksBatch;
       nativeBatch._writeSync = () => {
         throw new Error('No space left on device');
       };
