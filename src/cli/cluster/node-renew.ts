@@ -55,9 +55,8 @@ async function renewNode(client: QuorateClient, id: number, flags: ClientFlags):
       const ok = renewal.phase !== 'waiting';
       if (!ok) process.exitCode = ExitCode.unhealthy;
       if (flags.output === 'json') return printJson({ node: id, ok, phase: renewal.phase });
-      return console.log(
-        ok ? `ok, the replicas of node ${id} are rebuilt` : `${renewal.damage}\n  ${text}`,
-      );
+      const outcome = ok ? `ok, the replicas of node ${id} are rebuilt` : renewal.damage;
+      return console.log(renewal.phase === 'done' ? outcome : `${outcome}\n  ${text}`);
     }
     if (text !== shown && flags.output !== 'json') console.error(text);
     shown = text;

@@ -55,7 +55,7 @@ type Phase = 'idle' | 'starting' | 'rebuilding' | 'verifying';
 const stepIntervalMs = 1000;
 /** A wait for an operator can last days, so the other nodes are asked less often meanwhile. */
 const operatorPollMs = 5000;
-/** A renewal that has not begun within this time after its checks needs new ones. */
+/** A renewal that has not begun within this time after it last waited for its checks needs new ones. */
 const checksValidMs = 600_000;
 
 export class Renewer {
@@ -66,7 +66,7 @@ export class Renewer {
   private phase: Phase;
   private wait: Wait | undefined;
   private nextStepMs = 0;
-  /** The time at which the checks before the renewal become too old. It is infinite while they run. */
+  /** The time at which the checks before the renewal become too old. */
   private checksExpireMs = Number.NEGATIVE_INFINITY;
 
   constructor(options: RenewerOptions) {
@@ -103,7 +103,8 @@ export class Renewer {
    */
   renewNow(): Promise<Wait | undefined> {
     return this.mutex.run(async () => {
-      const isRunning = this.phase === 'rebuilding' && this.options.findDamage() === undefined;
+      // A renewal runs until its former files are deleted. Another one would only add a copy to them.
+      const isRunning = this.phase !== 'idle' && this.options.findDamage() === undefined;
       const wait = this.phase === 'starting' || isRunning ? undefined : await this.tryToStart(true);
       if (wait?.remedy === undefined) return wait;
       throw invalid(
@@ -218,13 +219,13 @@ export class Renewer {
     if (clock.monotonicMs() > this.checksExpireMs) {
       for (const shard of groups)
         await propose({ kind: 'requestCheck', shard, nowMs: Math.floor(clock.wallMs()) });
-      this.checksExpireMs = Number.POSITIVE_INFINITY;
       pending = groups;
     }
     const unchecked = groups.filter((id) => pending.includes(id));
-    if (unchecked.length > 0) return { waitingFor: `a check of ${nameGroups(unchecked)}` };
-    this.checksExpireMs = Math.min(this.checksExpireMs, clock.monotonicMs() + checksValidMs);
-    return undefined;
+    if (unchecked.length === 0) return undefined;
+    // The attempt may end here, for example because an operator gives up, so its checks must expire.
+    this.checksExpireMs = clock.monotonicMs() + checksValidMs;
+    return { waitingFor: `a check of ${nameGroups(unchecked)}` };
   }
 
   private hasRenewedRecently(): boolean {

@@ -73,6 +73,8 @@ describe('a bad block', function () {
 
       await quorate.expect('node renew 2', 0, /ok, the replicas of node 2 are rebuilt/);
       await waitForRenewal(fixture, 2, /verifying shard 1 to pass a check/);
+      // A repeated command sets no further copy aside.
+      await quorate.expect('node renew 2', 0, /still keeps its former files. It waits for .*shard/);
       expect(listReplaced(fixture, 2), 'the files stay while node 3 is damaged').to.have.length(1);
       await quorate.expect('node renew 3', 0, /ok/);
       for (const node of [2, 3]) await waitForRenewal(fixture, node, /done/);
