@@ -208,6 +208,20 @@ function explainBadBlock(overview: ClusterOverview, { damagedNodes }: CheckFindi
   return isOld ? manualRenewalRemedy : 'The shard is checked again as soon as its nodes run.';
 }
 
+function explainMissingVoters(
+  { groups }: ClusterOverview,
+  { groupId, intactNodes }: CheckFinding,
+): string {
+  const group = groups.find(({ id }) => id === groupId);
+  const voters = group?.leader?.status.voters;
+  const lacksOnlyNewVoter =
+    voters?.every((node) => group?.replicas.has(node)) && voters.length < (group?.replication ?? 0);
+  return lacksOnlyNewVoter
+    ? 'It is rebuilt once the shard has its missing voter. If there is no node for that, add one, ' +
+        `or run \`quorate shard repair ${groupId} --from ${intactNodes[0]}\`.`
+    : 'Start all nodes of the shard, so that it can be rebuilt.';
+}
+
 function chooseRemedy(
   overview: ClusterOverview,
   finding: CheckFinding,
@@ -222,7 +236,7 @@ function chooseRemedy(
     case 'awaitsVoters':
       return [
         'replica_damaged',
-        'The damaged copy is out of service. Start all nodes of the shard, so that it can be rebuilt.',
+        `The damaged copy is out of service. ${explainMissingVoters(overview, finding)}`,
       ];
     case 'awaitsOperator':
       return [

@@ -37,6 +37,7 @@ export class FakeCluster {
   readonly checkedGroups: number[] = [];
   readonly versions = new Map<number, string>();
   damagedCollections: readonly string[] = [];
+  voters: readonly number[] = [1, 2, 3];
   readers: readonly number[] = [];
   /** The replicas on these nodes contradict their checksums in shard 1. */
   inconsistentNodes: readonly number[] = [];
@@ -97,7 +98,7 @@ export class FakeCluster {
         replicaId: nodeId,
         role: nodeId === 1 ? 'leader' : 'follower',
         term: 1,
-        voters: [1, 2, 3],
+        voters: this.voters,
         learners: [],
         readers: id === 0 ? [] : this.readers,
         slots: 8192,

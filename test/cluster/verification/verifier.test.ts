@@ -181,6 +181,13 @@ describe('the schedule of verification', () => {
     expect(cluster.quarantines.size).to.equal(0);
   });
 
+  it('names the command that repairs a shard whose missing voter has no node', async () => {
+    cluster.voters = [1, 2];
+    cluster.inconsistentNodes = [2];
+    await cluster.pass(10 * minuteMs);
+    expect(await cluster.describeProblems()).to.match(/missing voter.*shard repair 1 --from 1`/);
+  });
+
   it('D744: advises to rename only `state` for a bad block, and says when that is safe', async () => {
     cluster.badBlocks.add('1@3');
     await cluster.pass(10 * minuteMs);
