@@ -7,6 +7,7 @@ import { createHash } from 'node:crypto';
 import type { QuorateClient } from '../../client/index.js';
 import { decodeClusterLevel, hasFeature } from '../../config/level.js';
 import { rpc } from '../../wire/rpc.js';
+import { processClock } from '../../runtime/clock.js';
 import { sumBy } from '../../runtime/collections.js';
 import { fetchClusterOverview } from './cluster-overview.js';
 import {
@@ -19,7 +20,7 @@ import {
 import { ReplicaCheck, type GroupResult } from './replica-check.js';
 import type { ClusterOverview } from '../../overview/overview.js';
 import { listLockProblems, unservedSlotsRemedy } from '../../overview/problems.js';
-import type { ClientFlags } from '../options.js';
+import { parseTimeoutMs, type ClientFlags } from '../options.js';
 import { countNoun, ExitCode, formatCount, printJson } from '../output.js';
 import { paint } from '../terminal.js';
 
@@ -37,15 +38,21 @@ export async function runClusterCheck(
   flags: CheckFlags,
   withinMs: number,
 ): Promise<void> {
-  const overview = await fetchClusterOverview(client);
+  const fetchOverview = (): Promise<ClusterOverview> =>
+    fetchClusterOverview(client, parseTimeoutMs(flags));
+  const overview = await fetchOverview();
   if (flags.deep === true) requireDeepCheckSupport(overview.nodes);
   const hasTrees = hasFeature(decodeClusterLevel(overview.topology.level), 'verification');
-  const check = new ReplicaCheck(
+  const check = new ReplicaCheck({
     client,
+    clock: processClock,
+    stallMsMax: withinMs,
     overview,
-    withinMs,
-    hasTrees ? (address, request) => client.at(address, rpc.checkReplica, request, {}) : undefined,
-  );
+    fetchOverview,
+    checkReplica: hasTrees
+      ? (address, request) => client.at(address, rpc.checkReplica, request, {})
+      : undefined,
+  });
   const results = await showProgress(check, check.checkAllGroups());
   const deep =
     flags.deep === true ? await runDeepCheck(client, flags, withinMs, results) : undefined;
@@ -53,7 +60,7 @@ export async function runClusterCheck(
   const replicaProblems = [
     ...results.flatMap(listProblems),
     ...listRunningReplacements(overview),
-    ...(await findUnservedSlots(client, overview)),
+    ...(await findUnservedSlots(fetchOverview, overview)),
   ];
   const problems = [
     ...replicaProblems,
@@ -158,12 +165,12 @@ function listRunningReplacements({ topology }: ClusterOverview): readonly string
  * have applied their logs before the check, so the overview from then is only a suspicion.
  */
 async function findUnservedSlots(
-  client: QuorateClient,
+  fetchOverview: () => Promise<ClusterOverview>,
   before: ClusterOverview,
 ): Promise<readonly string[]> {
   const count = ({ groups }: ClusterOverview): number =>
     sumBy(groups, ({ unservedSlots }) => unservedSlots);
-  const slots = count(before) === 0 ? 0 : count(await fetchClusterOverview(client));
+  const slots = count(before) === 0 ? 0 : count(await fetchOverview());
   if (slots === 0) return [];
   return [`no shard serves ${countNoun(slots, 'slot')}. ${unservedSlotsRemedy}`];
 }

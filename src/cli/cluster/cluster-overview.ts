@@ -17,9 +17,13 @@ export async function fetchTopology(client: QuorateClient): Promise<TopologyRepl
 
 /**
  * Fetches the topology and the status of every node. Rejects only if the topology is unavailable.
+ * A command that must not take a busy node for a dead one can raise the status timeout to `patienceMs`.
  */
-export async function fetchClusterOverview(client: QuorateClient): Promise<ClusterOverview> {
-  return fetchStatuses(client, await fetchTopology(client));
+export async function fetchClusterOverview(
+  client: QuorateClient,
+  patienceMs = 0,
+): Promise<ClusterOverview> {
+  return fetchStatuses(client, await fetchTopology(client), Math.max(statusTimeoutMs, patienceMs));
 }
 
 /** Works like `fetchClusterOverview`, but leaves out the read replicas, so that a slow one causes no delay. */
@@ -30,12 +34,16 @@ export async function fetchVoterOverview(client: QuorateClient): Promise<Cluster
   topology.nodes = topology.nodes.filter(
     ({ nodeId, role }) => role !== 'reader' || voters.has(nodeId),
   );
-  return fetchStatuses(client, topology);
+  return fetchStatuses(client, topology, statusTimeoutMs);
 }
 
-function fetchStatuses(client: QuorateClient, topology: TopologyReply): Promise<ClusterOverview> {
+function fetchStatuses(
+  client: QuorateClient,
+  topology: TopologyReply,
+  timeoutMs: number,
+): Promise<ClusterOverview> {
   return gatherOverview(topology, ({ clientAddress }) =>
-    client.status(clientAddress, { timeoutMs: statusTimeoutMs }),
+    client.status(clientAddress, { timeoutMs }),
   );
 }
 

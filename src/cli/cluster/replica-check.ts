@@ -2,6 +2,9 @@
  * Compares the replicas of all groups for `quorate cluster check`. Shards use the hash tree of the scheduled
  * check, which also tests each replica against its own checksums. The metadata group, and clusters
  * below level 7, have only a flat hash.
+ *
+ * A replica that installs a snapshot skips the log index of the comparison. The check waits until that
+ * replica has caught up, and then compares its group again at a new index.
  */
 import type { CheckReplicaReply, CheckReplicaRequest } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
@@ -15,11 +18,12 @@ import {
   compareHashTrees,
   describeStall,
   waitForStateHash,
+  type Patience,
 } from '../../overview/replica-comparison.js';
 import { describeLocation } from '../../overview/verification.js';
-import { processClock } from '../../runtime/clock.js';
 import { KvError } from '../../runtime/errors.js';
 import { runWorkers } from '../../runtime/parallel.js';
+import { sleep } from '../../runtime/waits.js';
 import { countNoun, formatBytes } from '../output.js';
 
 /**
@@ -30,11 +34,12 @@ const concurrentGroupsMax = 4;
 const removedMessage = 'was removed from the cluster';
 const noProgressMessage =
   'did not reach the index in time, or stopped hashing: raise --within, or check its lag';
-/**
- * The maximum attempts per group. A replica that skips the log index by installing a snapshot has
- * no hash for it, so the check is retried.
- */
+const restoringMessage =
+  'is still being rebuilt from a snapshot: raise --within, or check again later';
+/** The maximum number of comparisons per group. Each makes all its replicas read their data. */
 const attemptsPerGroupMax = 3;
+/** The interval between two overviews while a replica catches up. */
+const catchUpPollMs = 250;
 
 interface ReplicaResult {
   readonly node: number;
@@ -59,38 +64,47 @@ export interface GroupResult {
 
 type CheckReplica = (address: string, request: CheckReplicaRequest) => Promise<CheckReplicaReply>;
 
+type Overview = Pick<ClusterOverview, 'groups' | 'nodes'>;
+
+/** A group and all nodes, from the same overview. */
+interface GroupView {
+  readonly group: GroupOverview;
+  readonly nodes: readonly NodeStatus[];
+}
+
+/** Lists the ways in which the wait between two comparisons of a group ends. */
+type CatchUp =
+  | { readonly kind: 'caughtUp'; readonly view: GroupView }
+  | { readonly kind: 'stalled'; readonly errors: ReadonlyMap<number, string> }
+  | { readonly kind: 'unknown' };
+
+export interface ReplicaCheckOptions extends Patience {
+  readonly client: Pick<QuorateClient, 'takeHash' | 'replicaHash'>;
+  /** The overview at the start of the check. */
+  readonly overview: Overview;
+  /** The check calls this repeatedly while it waits for a replica to catch up. */
+  readonly fetchOverview: () => Promise<Overview>;
+  /** Reads a replica's hash tree. Without it, all groups use the flat hash. */
+  readonly checkReplica: CheckReplica | undefined;
+}
+
 export class ReplicaCheck {
-  private readonly client: Pick<QuorateClient, 'takeHash' | 'replicaHash'>;
-  private readonly overview: Pick<ClusterOverview, 'groups' | 'nodes'>;
-  private readonly stallTimeoutMs: number;
-  private readonly checkReplica: CheckReplica | undefined;
+  private readonly options: ReplicaCheckOptions;
   private readonly results: GroupResult[] = [];
   private hashedBytes = 0;
 
-  /**
-   * `withinMs` limits only the time during which a replica neither applies entries nor hashes
-   * data. Without `checkReplica`, all groups use the flat hash.
-   */
-  constructor(
-    client: ReplicaCheck['client'],
-    overview: ReplicaCheck['overview'],
-    withinMs: number,
-    checkReplica?: CheckReplica,
-  ) {
-    this.checkReplica = checkReplica;
-    this.client = client;
-    this.overview = overview;
-    this.stallTimeoutMs = withinMs;
+  constructor(options: ReplicaCheckOptions) {
+    this.options = options;
   }
 
   get progressText(): string {
-    const groups = `${this.results.length} of ${countNoun(this.overview.groups.length, 'group')}`;
+    const groups = `${this.results.length} of ${countNoun(this.options.overview.groups.length, 'group')}`;
     return `${groups} checked, ${formatBytes(this.hashedBytes)} hashed`;
   }
 
   async checkAllGroups(): Promise<readonly GroupResult[]> {
     const { results } = this;
-    await runWorkers(concurrentGroupsMax, this.overview.groups, async (ownGroups) => {
+    await runWorkers(concurrentGroupsMax, this.options.overview.groups, async (ownGroups) => {
       for (const group of ownGroups) results.push(await this.checkGroup(group));
     });
     return results.sort((a, b) => a.id - b.id);
@@ -98,60 +112,107 @@ export class ReplicaCheck {
 
   private async checkGroup(group: GroupOverview): Promise<GroupResult> {
     const { id, name } = group;
+    let view: GroupView = { group, nodes: this.options.overview.nodes };
     let result: GroupResult = { id, name, index: 0, error: '', replicas: [] };
-    for (let round = 0; round < attemptsPerGroupMax; round++) {
+    for (let attempt = 1; ; attempt++) {
       try {
-        const checkReplica = id === metadataGroupId ? undefined : this.checkReplica;
-        const { index } = await this.client.takeHash({
-          groupId: id,
-          ...(checkReplica && { asTree: true }),
-        });
-        const { voters = group.nodes, readers = [] } = group.leader?.status ?? {};
-        // A read replica that is absent or being rebuilt does not make the check incomplete.
-        const members = [
-          ...voters,
-          ...readers.filter((node) => group.replicas.get(node)?.restoring === false),
-        ];
-        const compared = checkReplica
-          ? await this.compareTrees(group, index, members, checkReplica)
-          : {
-              replicas: await Promise.all(
-                members.map((node) => this.waitForReplicaHash(id, index, node)),
-              ),
-            };
-        result = { id, name, index, error: '', ...compared };
+        result = { id, name, error: '', ...(await this.compareReplicas(view)) };
       } catch (error) {
-        const why = group.leader === undefined ? 'no leader: ' : '';
+        const why = view.group.leader === undefined ? 'no leader: ' : '';
         return { ...result, error: `${why}${describeError(error)}` };
       }
-      const shouldRetry = result.replicas.some(
-        ({ node, error }) => error !== '' && this.findNode(node)?.reply !== undefined,
-      );
-      if (!shouldRetry || result.replicas.some(({ error }) => error === noProgressMessage)) break;
+      const missed = result.replicas
+        .filter(({ node, error }) => error !== '' && findNode(view, node)?.reply !== undefined)
+        .map(({ node }) => node);
+      const hasStalled = result.replicas.some(({ error }) => error === noProgressMessage);
+      if (missed.length === 0 || hasStalled || attempt === attemptsPerGroupMax) return result;
+      const catchUp = await this.waitForCatchUp(result, missed);
+      switch (catchUp.kind) {
+        case 'caughtUp':
+          view = catchUp.view;
+          break;
+        case 'stalled': {
+          const replicas = result.replicas.map((replica) => ({
+            ...replica,
+            error: catchUp.errors.get(replica.node) ?? replica.error,
+          }));
+          return { ...result, replicas };
+        }
+        case 'unknown':
+          return result;
+      }
     }
-    return result;
+  }
+
+  /**
+   * Waits until none of the `missed` replicas is behind the index of a comparison. The wait ends, because
+   * only applied entries below that index extend it. A status does not show the progress of a snapshot.
+   */
+  private async waitForCatchUp(
+    { id, index }: GroupResult,
+    missed: readonly number[],
+  ): Promise<CatchUp> {
+    const { clock, stallMsMax, fetchOverview } = this.options;
+    const appliedIndexes = new Map<number, number>();
+    for (let progressAtMs = clock.monotonicMs(); ;) {
+      await sleep(clock, catchUpPollMs);
+      // Without an overview, the result of the last comparison is still worth reporting.
+      const overview = await fetchOverview().catch(() => undefined);
+      const group = overview?.groups.find((each) => each.id === id);
+      if (overview === undefined || group === undefined) return { kind: 'unknown' };
+      const view = { group, nodes: overview.nodes };
+      const behind = missed.filter((node) => isCatchingUp(view, node, index));
+      if (behind.length === 0) return { kind: 'caughtUp', view };
+      const errors = new Map<number, string>();
+      for (const node of behind) {
+        const { appliedIndex = 0, restoring = false } = group.replicas.get(node) ?? {};
+        errors.set(node, restoring ? restoringMessage : noProgressMessage);
+        if (restoring || appliedIndex <= (appliedIndexes.get(node) ?? 0)) continue;
+        appliedIndexes.set(node, appliedIndex);
+        progressAtMs = clock.monotonicMs();
+      }
+      if (clock.monotonicMs() - progressAtMs > stallMsMax) return { kind: 'stalled', errors };
+    }
+  }
+
+  private async compareReplicas(
+    view: GroupView,
+  ): Promise<Pick<GroupResult, 'index' | 'replicas' | 'location'>> {
+    const { id } = view.group;
+    const checkReplica = id === metadataGroupId ? undefined : this.options.checkReplica;
+    const { index } = await this.options.client.takeHash({
+      groupId: id,
+      ...(checkReplica && { asTree: true }),
+    });
+    if (checkReplica) return { index, ...(await this.compareTrees(view, index, checkReplica)) };
+    const replicas = await Promise.all(
+      listMembers(view.group).map((node) => this.waitForReplicaHash(view, index, node)),
+    );
+    return { index, replicas };
   }
 
   private async compareTrees(
-    { id, replicas }: GroupOverview,
+    view: GroupView,
     atIndex: number,
-    members: readonly number[],
     checkReplica: CheckReplica,
   ): Promise<Pick<GroupResult, 'replicas' | 'location'>> {
+    const { clock, stallMsMax } = this.options;
+    const { id, replicas } = view.group;
+    const members = listMembers(view.group);
     const comparison = await compareHashTrees({
-      clock: processClock,
-      stallMsMax: this.stallTimeoutMs,
+      clock,
+      stallMsMax,
       shardId: id,
       atIndex,
-      nodes: members.filter((node) => this.findNode(node)?.reply !== undefined),
+      nodes: members.filter((node) => findNode(view, node)?.reply !== undefined),
       checkReplica: (node, request) =>
-        checkReplica(this.findNode(node)?.node.clientAddress ?? '', request),
+        checkReplica(findNode(view, node)?.node.clientAddress ?? '', request),
       pace: (bytes) => Promise.resolve(void (this.hashedBytes += bytes)),
     });
     const describe = (node: number): ReplicaResult => {
       const root = comparison.roots.get(node);
       if (root === undefined) {
-        const error = comparison.errors.get(node) ?? this.findNode(node)?.error ?? removedMessage;
+        const error = comparison.errors.get(node) ?? findNode(view, node)?.error ?? removedMessage;
         return {
           node,
           hash: '',
@@ -160,7 +221,7 @@ export class ReplicaCheck {
         };
       }
       // The scan of release 0.5.0 counts no keys.
-      const hasCount = (this.findNode(node)?.reply?.level ?? 0) >= 8;
+      const hasCount = (findNode(view, node)?.reply?.level ?? 0) >= 8;
       const keys = (hasCount ? root.keys : replicas.get(node)?.keys) ?? 0;
       return {
         node,
@@ -174,22 +235,20 @@ export class ReplicaCheck {
     return { replicas: members.map(describe), ...(location.length > 0 && { location }) };
   }
 
-  private findNode(id: number): NodeStatus | undefined {
-    return this.overview.nodes.find(({ node }) => node.nodeId === id);
-  }
-
   private async waitForReplicaHash(
-    groupId: number,
+    view: GroupView,
     atIndex: number,
     node: number,
   ): Promise<ReplicaResult> {
+    const { client } = this.options;
+    const groupId = view.group.id;
     const none = { node, hash: '', keys: 0 };
-    const found = this.findNode(node);
+    const found = findNode(view, node);
     if (found?.reply === undefined) return { ...none, error: found?.error ?? removedMessage };
     try {
       const reply = await waitForStateHash(
-        { clock: processClock, stallMsMax: this.stallTimeoutMs },
-        () => this.client.replicaHash(found.node.clientAddress, { groupId, atIndex }),
+        this.options,
+        () => client.replicaHash(found.node.clientAddress, { groupId, atIndex }),
         (bytes) => (this.hashedBytes += bytes),
       );
       if (reply === undefined) return { ...none, error: noProgressMessage };
@@ -198,6 +257,28 @@ export class ReplicaCheck {
       return { ...none, error: describeError(error) };
     }
   }
+}
+
+function findNode({ nodes }: GroupView, id: number): NodeStatus | undefined {
+  return nodes.find(({ node }) => node.nodeId === id);
+}
+
+/** Lists the nodes to compare. A read replica that is absent or being rebuilt does not make the check incomplete. */
+function listMembers({ leader, nodes, replicas }: GroupOverview): readonly number[] {
+  const { voters = nodes, readers = [] } = leader?.status ?? {};
+  return [...voters, ...readers.filter((node) => replicas.get(node)?.restoring === false)];
+}
+
+/**
+ * Returns true if a member is not yet open, installs a snapshot, or has not applied `index`. Waiting is
+ * of no use for a node that is down or a replica that is unreadable.
+ */
+function isCatchingUp(view: GroupView, node: number, index: number): boolean {
+  if (!listMembers(view.group).includes(node) || findNode(view, node)?.reply === undefined)
+    return false;
+  const replica = view.group.replicas.get(node);
+  if (replica === undefined) return true;
+  return !replica.readFailure && (replica.restoring || replica.appliedIndex < index);
 }
 
 function describeError(error: unknown): string {
