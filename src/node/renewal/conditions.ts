@@ -65,11 +65,10 @@ function checkVoters(
   if (!hasIntact && !isRebuilding)
     return {
       waitingFor: `an intact replica of ${name}`,
-      remedy:
-        isIntact(own) && others.length > 0
-          ? 'This node has the only one. Renew the damaged nodes first.'
-          : 'No other voter has one, so nothing is erased. If the disk has failed only for a while, restart the node. ' +
-            'Otherwise restore a backup with `quorate backup restore`.',
+      remedy: isIntact(own)
+        ? `This node has the only one. ${others.length > 0 ? 'Renew the damaged nodes' : 'Add a replica'} first.`
+        : 'No other voter has one, so nothing is erased. If the disk has failed only for a while, restart the node. ' +
+          'Otherwise restore a backup with `quorate backup restore`.',
     };
   if (leader === undefined) return { waitingFor: `a leader of ${name}` };
   if (!isVoter) return hasIntact ? undefined : { waitingFor: `an intact replica of ${name}` };

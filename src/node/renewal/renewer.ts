@@ -120,7 +120,7 @@ export class Renewer {
     try {
       this.wait = await (findDamage() === undefined ? this.finish() : this.tryToStart(false));
     } catch (error) {
-      this.wait = { waitingFor: `the metadata group (${messageOf(error)})` };
+      this.wait = { waitingFor: `a step that has failed (${messageOf(error)})` };
     }
     if (this.wait?.remedy === undefined) return;
     this.nextStepMs = clock.monotonicMs() + operatorPollMs;
