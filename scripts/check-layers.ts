@@ -53,6 +53,18 @@ const layers: readonly (readonly string[])[] = [
   ['src/main.ts'],
 ];
 
+/** The layers within `src/backup`, lowest first. An import rule limits what it may use besides. */
+const backupLayers: readonly (readonly string[])[] = [
+  ['cut', 'stores'],
+  ['format'],
+  ['values'],
+  ['writing'],
+  ['points'],
+  ['restoring'],
+  ['retention'],
+  ['recording', 'standby'],
+].map((layer) => layer.map((directory) => `src/backup/${directory}`));
+
 interface ImportRule {
   /** The directory or file to which the rule applies. */
   readonly from: string;
@@ -140,7 +152,7 @@ const importRules: readonly ImportRule[] = [
     from: 'src/cli',
     may: [
       'src/runtime',
-      'src/backup/dump-item.ts',
+      'src/backup/values/dump-item.ts',
       'src/rdb',
       'src/resp/protocol/glob.ts',
       'src/overview',
@@ -208,14 +220,23 @@ const isWithinPath = (file: string, place: string): boolean =>
   file === place || file.startsWith(`${place}/`);
 
 /** Returns the layer of the longest directory prefix that matches the file, or -1. */
-function findLayer(file: string): number {
-  const holders = layers.map((layer) => layer.filter((place) => isWithinPath(file, place)));
+function findLayer(file: string, order = layers): number {
+  const holders = order.map((layer) => layer.filter((place) => isWithinPath(file, place)));
   const lengths = holders.map((places) => Math.max(0, ...places.map((place) => place.length)));
   const longest = Math.max(...lengths);
   return longest === 0 ? -1 : lengths.indexOf(longest);
 }
 
+/** The files at the top of `src/backup` have no layer of their own, and lie above all others. */
+function breaksBackupLayers(file: string, target: string): boolean {
+  const [own, other] = [findLayer(file, backupLayers), findLayer(target, backupLayers)];
+  if (own < 0 || !isWithinPath(target, 'src/backup')) return false;
+  return dirname(file) !== dirname(target) && (other < 0 || other >= own);
+}
+
 function findImportViolation(file: string, target: string): string | undefined {
+  const upward = `${file} imports ${target}, which is not below it (scripts/check-layers.ts)`;
+  if (breaksBackupLayers(file, target)) return upward;
   const rule = importRules.find((candidate) => isWithinPath(file, candidate.from));
   if (rule !== undefined) {
     if (isWithinPath(target, rule.from) || rule.may.some((place) => isWithinPath(target, place)))
@@ -229,7 +250,7 @@ function findImportViolation(file: string, target: string): string | undefined {
     restrictedImports.to.some((place) => isWithinPath(target, place));
   const isOwn = own === other && findLayerDirectory(file, own) === findLayerDirectory(target, own);
   if (!isClosed && other >= 0 && (isOwn || other < own)) return undefined;
-  return `${file} imports ${target}, which is not below it (scripts/check-layers.ts)`;
+  return upward;
 }
 
 function findLayerDirectory(file: string, layer: number): string | undefined {

@@ -11,7 +11,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'prune-takes-any-file-for-a-pack',
     breaks: 'Prune deletes temporary files of other programs (D60)',
-    file: 'src/backup/prune.ts',
+    file: 'src/backup/retention/prune.ts',
     find: 'used.has(name) || !isPackName(stripTemporarySuffix(name))',
     replace: 'used.has(name)',
     checks: [pruneTests],
@@ -19,7 +19,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'backup-ignores-the-identity',
     breaks: 'The backups of an empty cluster replace those of a lost one with the same id (D220)',
-    file: 'src/backup/origin.ts',
+    file: 'src/backup/format/origin.ts',
     find: 'return earlier.identity === later.identity;',
     replace: 'return true;',
     checks: [tests('backup/origin')],
@@ -35,7 +35,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'copied-manifest-is-latest',
     breaks: 'A copy of an old manifest counts as the latest backup (D61)',
-    file: 'src/backup/repository.ts',
+    file: 'src/backup/format/repository.ts',
     find: "manifest.id === name ? 'original'",
     replace: "manifest.id !== '' ? 'original'",
     checks: [pruneTests],
@@ -43,7 +43,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   ...(['sum', 'keys', 'bytes'] as const).map((field) => ({
     name: `verify-ignores-${field}`,
     breaks: `Verify accepts a slot that differs from the manifest in its ${field}`,
-    file: 'src/backup/records.ts',
+    file: 'src/backup/format/records.ts',
     find: `a.${field} === b.${field}`,
     replace: `a.${field} >= 0`,
     checks: [backupReadingTests],
@@ -51,7 +51,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'increment-is-not-checked',
     breaks: 'An increment is stored although it does not add up to the slot on the node (D89)',
-    file: 'src/backup/increment.ts',
+    file: 'src/backup/writing/increment.ts',
     find: '!areTotalsEqual(this.merged, this.totals)',
     replace: '!areTotalsEqual(this.merged, this.merged)',
     checks: [tests('backup/increments', 'D89')],
@@ -59,7 +59,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'chain-grows-without-limit',
     breaks: 'A slot is never copied whole again, however many increments it has (D90)',
-    file: 'src/backup/compaction.ts',
+    file: 'src/backup/writing/compaction.ts',
     find: 'increments.length < shortestChainLimit + findSlotGroup(slot)',
     replace: 'increments.length + shortestChainLimit + slot >= 0',
     checks: [tests('backup/increments', 'D90')],
@@ -83,7 +83,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'damaged-pack-is-reused',
     breaks: 'A new backup shares a pack that is known to be damaged (D564)',
-    file: 'src/backup/write-backup.ts',
+    file: 'src/backup/writing/write-backup.ts',
     find: 'damagedPacks.has(sha256)',
     replace: 'damagedPacks.size < 0',
     checks: [tests('backup/damage', 'D564')],
@@ -91,7 +91,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'scrub-forgets-damage',
     breaks: 'The damage that a scrub has found is not recorded (D362)',
-    file: 'src/backup/scrub.ts',
+    file: 'src/backup/retention/scrub.ts',
     find: 'await repository.markDamaged(sha256);',
     replace: '',
     checks: [tests('backup/scheduler', 'D362')],
@@ -99,7 +99,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'sparse-pack-stays',
     breaks: 'One live key keeps a pack that is otherwise garbage (D560)',
-    file: 'src/backup/compaction.ts',
+    file: 'src/backup/writing/compaction.ts',
     find: '(hasTurn ? 0 : used)',
     replace: '(hasTurn ? 0 : bytes)',
     checks: [tests('backup/compaction', 'D560')],
@@ -107,7 +107,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'deleted-value-stays-in-pack',
     breaks: 'A deleted value stays for good in a pack that is mostly used (D561)',
-    file: 'src/backup/compaction.ts',
+    file: 'src/backup/writing/compaction.ts',
     find: '(hasTurn ? 0 : used)',
     replace: 'used',
     checks: [tests('backup/compaction', 'D561')],
@@ -115,7 +115,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'attempt-deletes-committed-packs',
     breaks: 'An attempt deletes packs that its manifest refers to (D562)',
-    file: 'src/backup/attempt.ts',
+    file: 'src/backup/writing/attempt.ts',
     find: 'this.uncommittedPacks = [];',
     replace: '',
     checks: [tests('backup/attempts', 'D562')],
@@ -131,7 +131,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'prune-empties-unfinished-copy',
     breaks: 'Prune deletes all packs of a location without manifests (D566)',
-    file: 'src/backup/prune.ts',
+    file: 'src/backup/retention/prune.ts',
     find: 'kept.some(({ isCopy }) => !isCopy)',
     replace: 'kept.length >= 0',
     checks: [tests('backup/attempts', 'D566')],
@@ -139,7 +139,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'prune-ignores-heartbeat',
     breaks: 'Prune takes a long backup for a killed one (D563)',
-    file: 'src/backup/attempt.ts',
+    file: 'src/backup/writing/attempt.ts',
     find: 'await store.read(heartbeatPath(id));',
     replace: 'undefined;',
     checks: [tests('backup/attempts', 'D563')],
@@ -147,7 +147,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'damaged-manifest-hides-the-cluster',
     breaks: 'A damaged newest manifest lets another cluster write to the repository (D410)',
-    file: 'src/backup/repository.ts',
+    file: 'src/backup/format/repository.ts',
     find: "if (backup.kind === 'unreadable') this.warn(",
     replace: "if (backup.kind === 'unreadable') return void this.warn(",
     checks: [tests('backup/scheduler', 'D410')],
@@ -155,7 +155,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'at-uses-start-of-cut',
     breaks: '`--at` chooses a backup that may hold later writes (D363)',
-    file: 'src/backup/point-in-time.ts',
+    file: 'src/backup/points/point-in-time.ts',
     find: 'cutEndMs <= timeMs',
     replace: 'Math.min(takenMs, cutEndMs) <= timeMs',
     checks: [tests('backup/point-in-time', 'D363')],
@@ -163,7 +163,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'restored-user-gets-other-role',
     breaks: 'A restored user gets the new role that has the name of its old one (D364)',
-    file: 'src/backup/configuration.ts',
+    file: 'src/backup/format/configuration.ts',
     find: '!roleDiff.different.has(role)',
     replace: 'role.length > 0',
     checks: [tests('backup/configuration', 'D364')],
@@ -171,7 +171,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   ...(['sum', 'keys'] as const).map((field) => ({
     name: `restore-ignores-${field}`,
     breaks: `A restored slot serves although it differs from the manifest in its ${field}`,
-    file: 'src/backup/shard-import.ts',
+    file: 'src/backup/restoring/shard-import.ts',
     find: `state.${field === 'sum' ? 'checksum' : field} === totals.${field}`,
     replace: `state.${field === 'sum' ? 'checksum' : field} >= 0`,
     checks: [tests('backup/shard-import', 'fails before activating a slot')],
@@ -187,7 +187,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'pin-is-read-apart',
     breaks: 'A collection that is moving to a pin cannot be exported (D608)',
-    file: 'src/backup/record-runs.ts',
+    file: 'src/backup/values/record-runs.ts',
     find: 'pin === undefined ? slot : slotOf(pin.key)',
     replace: 'pin === undefined ? slot : slotOf(pin.key) + slot',
     checks: [tests('backup/read-values', 'D608')],
@@ -195,7 +195,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'export-keeps-log-time',
     breaks: 'Exported keys expire late if log time was ahead (D609)',
-    file: 'src/backup/read-values.ts',
+    file: 'src/backup/values/read-values.ts',
     find: 'new TimeScale(wallMs, logTimeMs)',
     replace: 'new TimeScale(logTimeMs, logTimeMs)',
     checks: [tests('backup/read-values', 'D609')],
@@ -268,7 +268,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'prune-keeps-only-the-latest-points',
     breaks: 'Prune deletes the points of retained backups (D711)',
-    file: 'src/backup/prune.ts',
+    file: 'src/backup/retention/prune.ts',
     find: 'removeBefore(bases[0] ?? 0',
     replace: 'removeBefore(bases.at(-1) ?? 0',
     checks: [tests('backup/retention/prune-points', 'D711')],

@@ -148,7 +148,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'stream-backup-in-old-format',
     breaks: 'A full backup with streams has a format that 0.2.0 would restore (D122)',
-    file: 'src/backup/manifest.ts',
+    file: 'src/backup/format/manifest.ts',
     find: ' && hasStreams !== true',
     replace: '',
     checks: [tests('backup/streams', 'D122')],

@@ -205,7 +205,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'verify-reads-no-range',
     breaks: 'A backup passes verification in a store that cannot serve a restore (D581)',
-    file: 'src/backup/verify.ts',
+    file: 'src/backup/format/verify.ts',
     find: 'if (index === largest)',
     replace: 'if (index === largest && index < 0)',
     checks: [tests('backup/reading', 'D581')],

@@ -8,7 +8,7 @@ import { UsageError } from '../runtime/command-errors.js';
 import { messageOf } from '../runtime/errors.js';
 import { retry } from '../runtime/retry.js';
 import { sleep } from '../runtime/waits.js';
-import { TransientCutFailure } from './cut.js';
+import { TransientCutFailure } from './cut/cut.js';
 import { PointRecorder } from './recording/point-recorder.js';
 import type { PointCluster } from './recording/take-point.js';
 import { BackupScheduler, type SchedulerOptions } from './scheduler.js';

@@ -8,17 +8,17 @@ import type { RecordBackupRequest } from '../../proto/messages.js';
 import { UsageError } from '../runtime/command-errors.js';
 import { messageOf } from '../runtime/errors.js';
 import { encodeBackupFailure } from '../overview/backup-report.js';
-import { attemptLeaseMs, readLeaseState } from './attempt.js';
-import type { Manifest } from './manifest.js';
-import { pruneBackups, sweepLeftovers, type PruneResult } from './prune.js';
-import type { BackupRepository, RepositoryHealth } from './repository.js';
+import { attemptLeaseMs, readLeaseState } from './writing/attempt.js';
+import type { Manifest } from './format/manifest.js';
+import { pruneBackups, sweepLeftovers, type PruneResult } from './retention/prune.js';
+import type { BackupRepository, RepositoryHealth } from './format/repository.js';
 import type { PointRecorder } from './recording/point-recorder.js';
 import type { PointCluster } from './recording/take-point.js';
 import { crossCheck } from './retention/cross-check.js';
 import { findPointDamage } from './retention/point-health.js';
-import type { Cut } from './slot-source.js';
-import { scrubRepository, type ScrubResult } from './scrub.js';
-import type { WriteOptions, WrittenBackup } from './write-backup.js';
+import type { Cut } from './cut/slot-source.js';
+import { scrubRepository, type ScrubResult } from './retention/scrub.js';
+import type { WriteOptions, WrittenBackup } from './writing/write-backup.js';
 
 const retryMsMin = 5000;
 /**

@@ -3,16 +3,16 @@ import { rejects } from 'node:assert/strict';
 import { mkdtemp, rm, utimes } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { attemptLeaseMs, BackupAttempt } from '../../src/backup/attempt.js';
-import { pruneBackups } from '../../src/backup/prune.js';
+import { attemptLeaseMs, BackupAttempt } from '../../src/backup/writing/attempt.js';
+import { pruneBackups } from '../../src/backup/retention/prune.js';
 import {
   BackupRepository,
   inProgressMarkerPath,
   manifestPath,
   pendingMarkerPath,
-} from '../../src/backup/repository.js';
+} from '../../src/backup/format/repository.js';
 import { DirectoryStore } from '../../src/backup/stores/store.js';
-import { verifyBackup } from '../../src/backup/verify.js';
+import { verifyBackup } from '../../src/backup/format/verify.js';
 import { intervalMs, isPackPath, SimulatedSite } from './support/simulated-site.js';
 
 describe('failed attempts of a backup', () => {

@@ -1,8 +1,8 @@
 import { expect } from 'chai';
-import { choosePacksToRewrite } from '../../src/backup/compaction.js';
-import { decompressBlocks, saltBytes } from '../../src/backup/packs.js';
-import { verifyBackup } from '../../src/backup/verify.js';
-import type { WrittenBackup } from '../../src/backup/write-backup.js';
+import { choosePacksToRewrite } from '../../src/backup/writing/compaction.js';
+import { decompressBlocks, saltBytes } from '../../src/backup/format/packs.js';
+import { verifyBackup } from '../../src/backup/format/verify.js';
+import type { WrittenBackup } from '../../src/backup/writing/write-backup.js';
 import { summarizeBackup } from '../../src/cli/backup/repository-commands.js';
 import { RecordCursor } from '../../src/shard/export/backup-records.js';
 import { SimRandom } from '../sim/random.js';

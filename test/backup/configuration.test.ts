@@ -7,7 +7,7 @@ import {
   restoreUsers,
   type Configuration,
   type RestoreTarget,
-} from '../../src/backup/configuration.js';
+} from '../../src/backup/format/configuration.js';
 import { invalid } from '../../src/runtime/errors.js';
 import { applyCommand } from '../../src/meta/commands/apply-command.js';
 import { parseMetaCommand } from '../../src/meta/commands/schema.js';

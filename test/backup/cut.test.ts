@@ -4,8 +4,8 @@ import {
   retryClusterSnapshot,
   takeClusterSnapshot,
   type ClusterAccess,
-} from '../../src/backup/cut.js';
-import { chooseSnapshotPerSlot, type ShardSnapshot } from '../../src/backup/cut-slots.js';
+} from '../../src/backup/cut/cut.js';
+import { chooseSnapshotPerSlot, type ShardSnapshot } from '../../src/backup/cut/cut-slots.js';
 import { Unhealthy } from '../../src/cli/output.js';
 import { KvError, type ErrorCode } from '../../src/runtime/errors.js';
 

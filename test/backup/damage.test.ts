@@ -1,9 +1,9 @@
 import { expect } from 'chai';
 import { rejects } from 'node:assert/strict';
-import { encodeManifest, type Manifest } from '../../src/backup/manifest.js';
-import { pruneBackups } from '../../src/backup/prune.js';
-import { manifestPath } from '../../src/backup/repository.js';
-import { scrubPeriodMs, verifyAndMark } from '../../src/backup/scrub.js';
+import { encodeManifest, type Manifest } from '../../src/backup/format/manifest.js';
+import { pruneBackups } from '../../src/backup/retention/prune.js';
+import { manifestPath } from '../../src/backup/format/repository.js';
+import { scrubPeriodMs, verifyAndMark } from '../../src/backup/retention/scrub.js';
 import { chooseBackup } from '../../src/cli/backup/choose-backup.js';
 import { decodeBackupHealth } from '../../src/overview/backup-report.js';
 import { intervalMs, SimulatedSite } from './support/simulated-site.js';

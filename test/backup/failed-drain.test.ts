@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { BackupService } from '../../src/api/services/backup-service.js';
-import { takeClusterSnapshot, type ClusterAccess } from '../../src/backup/cut.js';
+import { takeClusterSnapshot, type ClusterAccess } from '../../src/backup/cut/cut.js';
 import { firstHeavyCounter } from '../../src/shard/apply/transactions/part.js';
 import { ServedShard } from '../shard/support/served-shard.js';
 import { DirectRound } from '../shard/transactions/direct-round.js';

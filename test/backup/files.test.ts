@@ -3,12 +3,12 @@ import fc from 'fast-check';
 import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { BackupRepository } from '../../src/backup/repository.js';
-import { PackReader } from '../../src/backup/packs.js';
+import { BackupRepository } from '../../src/backup/format/repository.js';
+import { PackReader } from '../../src/backup/format/packs.js';
 import { DirectoryStore } from '../../src/backup/stores/store.js';
-import { pruneBackups } from '../../src/backup/prune.js';
-import { verifyBackup } from '../../src/backup/verify.js';
-import { writeBackup } from '../../src/backup/write-backup.js';
+import { pruneBackups } from '../../src/backup/retention/prune.js';
+import { verifyBackup } from '../../src/backup/format/verify.js';
+import { writeBackup } from '../../src/backup/writing/write-backup.js';
 import { KeyKind } from '../../storage/index.js';
 import {
   encodeRecords,

@@ -1,12 +1,12 @@
 import { expect } from 'chai';
 import { rejects } from 'node:assert/strict';
-import { encodeManifest } from '../../src/backup/manifest.js';
-import { isSameCluster } from '../../src/backup/origin.js';
-import { pruneBackups } from '../../src/backup/prune.js';
-import { BackupRepository, manifestPath } from '../../src/backup/repository.js';
-import type { Cut } from '../../src/backup/slot-source.js';
-import { verifyBackup } from '../../src/backup/verify.js';
-import { writeBackup } from '../../src/backup/write-backup.js';
+import { encodeManifest } from '../../src/backup/format/manifest.js';
+import { isSameCluster } from '../../src/backup/format/origin.js';
+import { pruneBackups } from '../../src/backup/retention/prune.js';
+import { BackupRepository, manifestPath } from '../../src/backup/format/repository.js';
+import type { Cut } from '../../src/backup/cut/slot-source.js';
+import { verifyBackup } from '../../src/backup/format/verify.js';
+import { writeBackup } from '../../src/backup/writing/write-backup.js';
 import { createFakeCut, createStringRecord } from './support/fake-cut.js';
 import { MemoryStore } from './support/memory-store.js';
 

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { rejects } from 'node:assert/strict';
-import type { Manifest } from '../../src/backup/manifest.js';
-import { BackupRepository, manifestPath } from '../../src/backup/repository.js';
+import type { Manifest } from '../../src/backup/format/manifest.js';
+import { BackupRepository, manifestPath } from '../../src/backup/format/repository.js';
 import { chooseBackup } from '../../src/cli/backup/choose-backup.js';
 import { MemoryStore } from './support/memory-store.js';
 

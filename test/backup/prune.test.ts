@@ -7,13 +7,13 @@ import {
   BackupRepository,
   manifestPath,
   inProgressMarkerPath,
-} from '../../src/backup/repository.js';
-import { encodeManifest, type Manifest } from '../../src/backup/manifest.js';
-import { pruneBackups } from '../../src/backup/prune.js';
+} from '../../src/backup/format/repository.js';
+import { encodeManifest, type Manifest } from '../../src/backup/format/manifest.js';
+import { pruneBackups } from '../../src/backup/retention/prune.js';
 import { openRepository } from '../../src/cli/backup/repository-commands.js';
 import { DirectoryStore } from '../../src/backup/stores/store.js';
-import { verifyBackup } from '../../src/backup/verify.js';
-import { writeBackup } from '../../src/backup/write-backup.js';
+import { verifyBackup } from '../../src/backup/format/verify.js';
+import { writeBackup } from '../../src/backup/writing/write-backup.js';
 import { createFakeCut, createStringRecord } from './support/fake-cut.js';
 import { MemoryStore } from './support/memory-store.js';
 

@@ -1,14 +1,14 @@
 import { expect } from 'chai';
 import { rejects } from 'node:assert/strict';
 import type { IncomingMessage } from 'node:http';
-import { readLeaseState } from '../../src/backup/attempt.js';
-import { BackupRepository } from '../../src/backup/repository.js';
-import { pruneBackups } from '../../src/backup/prune.js';
+import { readLeaseState } from '../../src/backup/writing/attempt.js';
+import { BackupRepository } from '../../src/backup/format/repository.js';
+import { pruneBackups } from '../../src/backup/retention/prune.js';
 import { createNetworkFailure } from '../../src/backup/stores/s3-replies.js';
 import { parseS3Settings } from '../../src/backup/stores/s3-settings.js';
 import { signRequest } from '../../src/backup/stores/s3-signature.js';
 import { S3Store } from '../../src/backup/stores/s3-store.js';
-import { writeBackup } from '../../src/backup/write-backup.js';
+import { writeBackup } from '../../src/backup/writing/write-backup.js';
 import { UsageError } from '../../src/runtime/command-errors.js';
 import { BucketServer, formatErrorXml, type Fault } from './support/bucket-server.js';
 import { createFakeCut, createStringRecord } from './support/fake-cut.js';

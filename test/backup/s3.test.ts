@@ -1,9 +1,9 @@
 import { expect } from 'chai';
-import { BackupRepository } from '../../src/backup/repository.js';
+import { BackupRepository } from '../../src/backup/format/repository.js';
 import { S3Store } from '../../src/backup/stores/s3-store.js';
-import { pruneBackups } from '../../src/backup/prune.js';
-import { verifyBackup } from '../../src/backup/verify.js';
-import { writeBackup } from '../../src/backup/write-backup.js';
+import { pruneBackups } from '../../src/backup/retention/prune.js';
+import { verifyBackup } from '../../src/backup/format/verify.js';
+import { writeBackup } from '../../src/backup/writing/write-backup.js';
 import { BucketServer } from './support/bucket-server.js';
 import { createFakeCut, createStringRecord } from './support/fake-cut.js';
 

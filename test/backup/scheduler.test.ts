@@ -2,16 +2,16 @@ import { expect } from 'chai';
 import { rejects } from 'node:assert/strict';
 import { getEventListeners } from 'node:events';
 import type { RecordBackupRequest } from '../../proto/messages.js';
-import { encodeManifest } from '../../src/backup/manifest.js';
-import { BackupRepository } from '../../src/backup/repository.js';
+import { encodeManifest } from '../../src/backup/format/manifest.js';
+import { BackupRepository } from '../../src/backup/format/repository.js';
 import {
   BackupScheduler,
   type ScheduledCluster,
   type SchedulerOptions,
 } from '../../src/backup/scheduler.js';
-import { scrubPeriodMs } from '../../src/backup/scrub.js';
-import { verifyBackup } from '../../src/backup/verify.js';
-import { writeBackup } from '../../src/backup/write-backup.js';
+import { scrubPeriodMs } from '../../src/backup/retention/scrub.js';
+import { verifyBackup } from '../../src/backup/format/verify.js';
+import { writeBackup } from '../../src/backup/writing/write-backup.js';
 import { createFakeCut, createStringRecord } from './support/fake-cut.js';
 import { MemoryStore } from './support/memory-store.js';
 import { WithoutPoints } from './support/without-points.js';

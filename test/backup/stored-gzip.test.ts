@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import { gunzipSync, gzipSync } from 'node:zlib';
-import type { Pack } from '../../src/backup/manifest.js';
-import { decompressBlocks, defaultPackSizes, PackWriter } from '../../src/backup/packs.js';
-import { decodeStoredGzip, encodeStoredGzip } from '../../src/backup/stored-gzip.js';
+import type { Pack } from '../../src/backup/format/manifest.js';
+import { decompressBlocks, defaultPackSizes, PackWriter } from '../../src/backup/format/packs.js';
+import { decodeStoredGzip, encodeStoredGzip } from '../../src/backup/format/stored-gzip.js';
 
 describe('gzip streams without compression', () => {
   it('writes streams that zlib reads too', () => {

@@ -16,7 +16,7 @@ describe('the tests of a change', () => {
   });
 
   it('are the quick files that import it, directly or not, and the servers of its directory', () => {
-    const files = select('src/backup/points/point-file.ts');
+    const files = select('src/backup/format/point-file.ts');
     expect(files).to.include.members([
       'backup/points/merge',
       'processes/points/damage',

@@ -1,6 +1,6 @@
 /** Runs `quorate backup run` with restore points for the benchmarks, and fits their rounds to its interval. */
 import { PointLog } from '../../../src/backup/points/point-log.js';
-import type { PointHeader } from '../../../src/backup/points/point-file.js';
+import type { PointHeader } from '../../../src/backup/format/point-file.js';
 import { DirectoryStore } from '../../../src/backup/stores/store.js';
 import type { RoundOptions } from '../compare/rounds.js';
 import { withSystem } from '../stores/compared-store.js';

@@ -8,10 +8,10 @@ import { shellQuote } from '../../config/shell-quote.js';
 import { sumBy } from '../../runtime/collections.js';
 import { Unhealthy, UsageError } from '../../runtime/command-errors.js';
 import { slotCount } from '../../slots/slot.js';
-import type { Manifest, ManifestSlot } from '../manifest.js';
-import { findBackupBefore } from '../point-in-time.js';
-import type { BackupRepository } from '../repository.js';
-import { ignoreUnreadable } from './point-file.js';
+import type { Manifest, ManifestSlot } from '../format/manifest.js';
+import { findBackupBefore } from './point-in-time.js';
+import type { BackupRepository } from '../format/repository.js';
+import { ignoreUnreadable } from '../format/point-file.js';
 import { PointLog } from './point-log.js';
 import {
   listRestorableRanges,

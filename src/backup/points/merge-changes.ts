@@ -7,15 +7,15 @@
  * all of that slot's earlier records (D692).
  */
 import { KiB } from '../../runtime/bytes.js';
-import type { Configuration } from '../configuration.js';
-import { findHashSlot, type Extent, type Pack } from '../manifest.js';
-import { defaultPackSizes, PackWriter } from '../packs.js';
+import type { Configuration } from '../format/configuration.js';
+import { findHashSlot, type Extent, type Pack } from '../format/manifest.js';
+import { defaultPackSizes, PackWriter } from '../format/packs.js';
 import type { BackupStore } from '../stores/store.js';
 import { mergeSortedRuns } from './multiway-merge.js';
-import { pointPackPath, type Point, type PointId } from './point-file.js';
+import { pointPackPath, type Point, type PointId } from '../format/point-file.js';
 import type { PointLog } from './point-log.js';
 import type { Scratch } from './scratch.js';
-import type { PointSlot } from './slot-table.js';
+import type { PointSlot } from '../format/slot-table.js';
 import { readRunBlocks, RunWriter, type SlotRecords } from './sorted-runs.js';
 
 const defaultFanIn = 64;

@@ -4,7 +4,7 @@
  */
 import { ByteWriter, noBytes } from '../../runtime/bytes.js';
 import { RecordCursor } from '../../shard/export/backup-records.js';
-import { mergedBlockBytes } from '../slot-chain-reader.js';
+import { mergedBlockBytes } from '../format/slot-chain-reader.js';
 import { decodeBlock, type SlotRecords } from './sorted-runs.js';
 
 export interface MergeInput {

@@ -3,7 +3,7 @@
  * directory. A point's packs (data files) are written first, and creating its own file commits it.
  * Every file name begins with the point's number, so pruning needs only a listing.
  */
-import type { Pack } from '../manifest.js';
+import type { Pack } from '../format/manifest.js';
 import type { BackupStore } from '../stores/store.js';
 import {
   decodePoint,
@@ -20,7 +20,7 @@ import {
   type Point,
   type PointHeader,
   type PointId,
-} from './point-file.js';
+} from '../format/point-file.js';
 import { applyPoint, type PointState } from './point-state.js';
 import { readAhead } from './read-ahead.js';
 

@@ -5,10 +5,10 @@
 import assert from 'node:assert/strict';
 import { isDeepStrictEqual } from 'node:util';
 import { sumBy } from '../../runtime/collections.js';
-import type { Configuration } from '../configuration.js';
-import { findHashSlot } from '../manifest.js';
-import type { NewPoint, Point } from './point-file.js';
-import { isSameSlotState, type PointSlot } from './slot-table.js';
+import type { Configuration } from '../format/configuration.js';
+import { findHashSlot } from '../format/manifest.js';
+import type { NewPoint, Point } from '../format/point-file.js';
+import { isSameSlotState, type PointSlot } from '../format/slot-table.js';
 import type { WrittenRuns } from './sorted-runs.js';
 
 /** Everything about the cluster at a point, except for its records. */

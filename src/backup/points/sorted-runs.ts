@@ -9,10 +9,10 @@ import { basename } from 'node:path';
 import { featureTable } from '../../config/level.js';
 import { ByteReader, ByteWriter, KiB } from '../../runtime/bytes.js';
 import { RecordCursor } from '../../shard/export/backup-records.js';
-import type { Extent, Pack } from '../manifest.js';
-import { decompressBlocks, defaultPackSizes, PackWriter, type PackSizes } from '../packs.js';
+import type { Extent, Pack } from '../format/manifest.js';
+import { decompressBlocks, defaultPackSizes, PackWriter, type PackSizes } from '../format/packs.js';
 import type { BackupStore } from '../stores/store.js';
-import { pointPackPath, UnreadablePoint, type Point } from './point-file.js';
+import { pointPackPath, UnreadablePoint, type Point } from '../format/point-file.js';
 
 /** Consecutive records and tombstones of one slot, in the encoding of a backup. */
 export interface SlotRecords {

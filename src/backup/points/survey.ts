@@ -4,9 +4,9 @@
  * Damage inside a pack (a data file) is reported here only after a verification has marked that point.
  */
 import { groupBy, sumBy } from '../../runtime/collections.js';
-import { describeMarkedPoint } from '../point-markers.js';
-import type { BackupRepository } from '../repository.js';
-import { UnreadablePoint, type PointHeader, type PointId } from './point-file.js';
+import { describeMarkedPoint } from '../format/point-markers.js';
+import type { BackupRepository } from '../format/repository.js';
+import { UnreadablePoint, type PointHeader, type PointId } from '../format/point-file.js';
 import { createChainError, PointLog, type LogListing } from './point-log.js';
 
 /** A backup that was taken from the same consistent cut as a point. */

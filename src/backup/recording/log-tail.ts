@@ -14,10 +14,10 @@ import {
   type NewPoint,
   type Point,
   type PointHeader,
-} from '../points/point-file.js';
+} from '../format/point-file.js';
 import { PointLog } from '../points/point-log.js';
 import { applyPoint, type PointState } from '../points/point-state.js';
-import type { BackupRepository } from '../repository.js';
+import type { BackupRepository } from '../format/repository.js';
 import { copiedBytesMax, removePacks } from './point-records.js';
 
 export class LogTail {

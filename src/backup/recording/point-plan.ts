@@ -6,13 +6,13 @@
 import type { JournalInView } from '../../../proto/messages.js';
 import { sumBy } from '../../runtime/collections.js';
 import { Unhealthy } from '../../runtime/command-errors.js';
-import type { ChosenSlot } from '../cut-slots.js';
-import { findHashSlot } from '../manifest.js';
-import type { OpenSnapshot } from '../open-snapshots.js';
-import type { ShardPosition } from '../points/point-file.js';
+import type { ChosenSlot } from '../cut/cut-slots.js';
+import { findHashSlot } from '../format/manifest.js';
+import type { OpenSnapshot } from '../cut/open-snapshots.js';
+import type { ShardPosition } from '../format/point-file.js';
 import type { PointState } from '../points/point-state.js';
-import { isSameSlotState, type PointSlot } from '../points/slot-table.js';
-import { toManifestEntry } from '../write-backup.js';
+import { isSameSlotState, type PointSlot } from '../format/slot-table.js';
+import { toManifestEntry } from '../writing/write-backup.js';
 
 export type CutSlot = ChosenSlot<OpenSnapshot>;
 

@@ -10,10 +10,10 @@ import { toReportLine } from '../../overview/backup-report.js';
 import type { Clock } from '../../runtime/clock.js';
 import { messageOf } from '../../runtime/errors.js';
 import { Semaphore } from '../../runtime/semaphore.js';
-import { retryCut, scheduledRetryMs, TransientCutFailure } from '../cut.js';
-import { UnreadablePoint, type PointHeader } from '../points/point-file.js';
+import { retryCut, scheduledRetryMs, TransientCutFailure } from '../cut/cut.js';
+import { UnreadablePoint, type PointHeader } from '../format/point-file.js';
 import { countUp, PointLog } from '../points/point-log.js';
-import type { BackupRepository } from '../repository.js';
+import type { BackupRepository } from '../format/repository.js';
 import { readCatalog, surveyPoints } from '../points/survey.js';
 import { LogTail } from './log-tail.js';
 import {

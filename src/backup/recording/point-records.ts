@@ -5,16 +5,16 @@ import { groupBy } from '../../runtime/collections.js';
 import { Unhealthy } from '../../runtime/command-errors.js';
 import { runWorkers } from '../../runtime/parallel.js';
 import { rpc } from '../../wire/rpc.js';
-import type { ClusterCut } from '../cut.js';
+import type { ClusterCut } from '../cut/cut.js';
 import {
   createSlotSources,
   readSnapshot,
   type ClusterAccess,
   type OpenSnapshot,
-} from '../open-snapshots.js';
+} from '../cut/open-snapshots.js';
 import type { PointState } from '../points/point-state.js';
 import { RunWriter, type SlotRecords, type WrittenRuns } from '../points/sorted-runs.js';
-import type { BackupRepository } from '../repository.js';
+import type { BackupRepository } from '../format/repository.js';
 import {
   countBytes,
   findJournalStarts,

@@ -5,18 +5,18 @@
  * stored it (D703). A cut whose number is taken is therefore discarded, and never renumbered.
  */
 import { Unhealthy, UsageError } from '../../runtime/command-errors.js';
-import type { Configuration } from '../configuration.js';
+import type { Configuration } from '../format/configuration.js';
 import {
   takeClusterSnapshot,
   TransientCutFailure,
   type ClusterAccess,
   type ClusterCut,
-} from '../cut.js';
-import type { Point } from '../points/point-file.js';
+} from '../cut/cut.js';
+import type { Point } from '../format/point-file.js';
 import { buildPoint, type PointCut } from '../points/point-state.js';
 import { noRuns } from '../points/sorted-runs.js';
-import type { BackupRepository } from '../repository.js';
-import { requireOwnRepository, type WriteOptions } from '../write-backup.js';
+import type { BackupRepository } from '../format/repository.js';
+import { requireOwnRepository, type WriteOptions } from '../writing/write-backup.js';
 import type { LogTail } from './log-tail.js';
 import { toPointSlot, toShardPosition } from './point-plan.js';
 import { RecordCopier, type PointRecords } from './point-records.js';

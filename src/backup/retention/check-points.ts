@@ -5,11 +5,11 @@
  */
 import { groupBy, sumBy } from '../../runtime/collections.js';
 import { messageOf } from '../../runtime/errors.js';
-import type { PointMarker } from '../point-markers.js';
-import { UnreadablePoint, type PointHeader } from '../points/point-file.js';
+import type { PointMarker } from '../format/point-markers.js';
+import { UnreadablePoint, type PointHeader } from '../format/point-file.js';
 import { countUp, createChainError, PointLog, type LogListing } from '../points/point-log.js';
 import { readAhead } from '../points/read-ahead.js';
-import { pointMarkerPath, type BackupRepository } from '../repository.js';
+import { pointMarkerPath, type BackupRepository } from '../format/repository.js';
 import { isPruned, readSegments, type Segment } from './segments.js';
 
 /** The checker reads this many points at a time, and holds one pack (data file) of each in memory. */

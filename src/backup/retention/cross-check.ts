@@ -5,16 +5,16 @@
  * Invariant: a backup, merged with the points that follow it, equals the next backup. If it does not,
  * all of those points are marked, because it is unknown which of them is wrong (D715).
  */
-import { findHashSlot, type Manifest, type ManifestSlot } from '../manifest.js';
-import { UnreadablePack } from '../packs.js';
-import type { PointMarker } from '../point-markers.js';
+import { findHashSlot, type Manifest, type ManifestSlot } from '../format/manifest.js';
+import { UnreadablePack } from '../format/packs.js';
+import type { PointMarker } from '../format/point-markers.js';
 import { materializePoint } from '../points/materialize.js';
 import type { MergeOptions } from '../points/merge-changes.js';
-import { UnreadablePoint } from '../points/point-file.js';
+import { UnreadablePoint } from '../format/point-file.js';
 import { withScratch } from '../points/scratch.js';
-import { areTotalsEqual, emptyTotals } from '../records.js';
-import type { BackupRepository } from '../repository.js';
-import { ContentMismatch } from '../verify.js';
+import { areTotalsEqual, emptyTotals } from '../format/records.js';
+import type { BackupRepository } from '../format/repository.js';
+import { ContentMismatch } from '../format/verify.js';
 import { PointChecker } from './check-points.js';
 import { isPruned, type Segment } from './segments.js';
 

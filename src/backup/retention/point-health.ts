@@ -1,7 +1,7 @@
 /** Finds the damage to restore points that `quorate backup run` reports to the cluster. */
-import { describeMarkedPoint } from '../point-markers.js';
+import { describeMarkedPoint } from '../format/point-markers.js';
 import { PointLog } from '../points/point-log.js';
-import type { BackupRepository } from '../repository.js';
+import type { BackupRepository } from '../format/repository.js';
 import { PointChecker } from './check-points.js';
 
 /**

@@ -1,6 +1,6 @@
 /** Decides which backups and restore points a prune retains. It reads and deletes no files. */
-import type { Pack } from '../manifest.js';
-import { manifestPath, type BackupRepository } from '../repository.js';
+import type { Pack } from '../format/manifest.js';
+import { manifestPath, type BackupRepository } from '../format/repository.js';
 import type { PointPruner } from './prune-points.js';
 
 export const dayMs = 86_400_000;

@@ -17,9 +17,9 @@ import {
   ignoreUnreadable,
   UnreadablePoint,
   type PointHeader,
-} from '../points/point-file.js';
+} from '../format/point-file.js';
 import { PointLog } from '../points/point-log.js';
-import { pointMarkerPath, type BackupRepository } from '../repository.js';
+import { pointMarkerPath, type BackupRepository } from '../format/repository.js';
 import { stripTemporarySuffix } from '../stores/store.js';
 
 const concurrentRemovals = 16;

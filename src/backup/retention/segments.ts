@@ -5,9 +5,9 @@
  * Example: if backups share their cuts with points 1 and 361, and the newest point is 400, the
  * segments are 2 to 361, and 362 to 400.
  */
-import { ignoreUnreadable, type PointId } from '../points/point-file.js';
+import { ignoreUnreadable, type PointId } from '../format/point-file.js';
 import { PointLog, type LogListing } from '../points/point-log.js';
-import type { BackupRepository } from '../repository.js';
+import type { BackupRepository } from '../format/repository.js';
 
 export interface Segment {
   /** The name of the backup from which the segment's points are restored. */

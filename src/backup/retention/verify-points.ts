@@ -1,9 +1,9 @@
 /** Checks restore points for `quorate backup verify`, and sets or clears their markers accordingly. */
 import { Unhealthy } from '../../runtime/command-errors.js';
-import type { Manifest } from '../manifest.js';
-import { describeMarkedPoint } from '../point-markers.js';
-import { pointMarkerPath, type BackupRepository } from '../repository.js';
-import { ContentMismatch } from '../verify.js';
+import type { Manifest } from '../format/manifest.js';
+import { describeMarkedPoint } from '../format/point-markers.js';
+import { pointMarkerPath, type BackupRepository } from '../format/repository.js';
+import { ContentMismatch } from '../format/verify.js';
 import { PointChecker, tryMarkPoints, type CheckedSegment } from './check-points.js';
 import { compareSegment, createMismatchMarker, leadsTo, mergeSegment } from './cross-check.js';
 import { isPruned } from './segments.js';

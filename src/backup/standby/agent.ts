@@ -7,8 +7,8 @@ import { messageOf } from '../../runtime/errors.js';
 import { Backoff } from '../../runtime/retry.js';
 import { PeriodicTask } from '../../runtime/tasks.js';
 import { sleep } from '../../runtime/waits.js';
-import type { BackupRepository } from '../repository.js';
-import { planCluster, type RestoreOptions } from '../restore.js';
+import type { BackupRepository } from '../format/repository.js';
+import { planCluster, type RestoreOptions } from '../restoring/restore.js';
 import { Follower, type FollowerOptions } from './follower.js';
 import { findNewestBase, noLimit, StandbySource } from './source.js';
 

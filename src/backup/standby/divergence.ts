@@ -5,8 +5,8 @@
  * restarts in between skips that comparison, and finds a lasting difference with the next backup.
  */
 import type { StandbyTarget } from '../../../proto/messages.js';
-import { hashBytes } from '../points/point-file.js';
-import { groupByHashSlot } from '../restore.js';
+import { hashBytes } from '../format/point-file.js';
+import { groupByHashSlot } from '../restoring/restore.js';
 import { noLimit, type StandbySource } from './source.js';
 
 /** At most this many digests are kept, because those of failed backups are never compared and removed. */

@@ -5,7 +5,7 @@ import { Unhealthy, UsageError } from '../../runtime/command-errors.js';
 import { messageOf } from '../../runtime/errors.js';
 import { pollUntil } from '../../runtime/retry.js';
 import { countUp, createChainError } from '../points/point-log.js';
-import { UnreadablePoint } from '../points/point-file.js';
+import { UnreadablePoint } from '../format/point-file.js';
 import { rejectPassedGoal, type Goal, type PointDetails } from './promotion.js';
 import type { StandbySource } from './source.js';
 

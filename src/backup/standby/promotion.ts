@@ -6,7 +6,7 @@
 import assert from 'node:assert/strict';
 import type { StandbyInfo, StandbyTarget } from '../../../proto/messages.js';
 import { Unhealthy, UsageError } from '../../runtime/command-errors.js';
-import type { Configuration } from '../configuration.js';
+import type { Configuration } from '../format/configuration.js';
 import { exceeds, Follower, type FollowerOptions } from './follower.js';
 import type { Limit } from './source.js';
 

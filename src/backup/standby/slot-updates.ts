@@ -7,10 +7,10 @@
  */
 import { groupBy, sumBy } from '../../runtime/collections.js';
 import { slotCount, type Slot } from '../../slots/slot.js';
-import { findHashSlot, type Manifest, type Pack, type SlotChain } from '../manifest.js';
+import { findHashSlot, type Manifest, type Pack, type SlotChain } from '../format/manifest.js';
 import type { MergedChanges } from '../points/merge-changes.js';
-import { groupByHashSlot } from '../restore.js';
-import { SlotChainReader } from '../slot-chain-reader.js';
+import { groupByHashSlot } from '../restoring/restore.js';
+import { SlotChainReader } from '../format/slot-chain-reader.js';
 import type { BackupStore } from '../stores/store.js';
 
 export interface SlotUpdate {

@@ -5,13 +5,13 @@
 import type { StandbyTarget } from '../../../proto/messages.js';
 import { MiB } from '../../runtime/bytes.js';
 import { Unhealthy, UsageError } from '../../runtime/command-errors.js';
-import type { Manifest } from '../manifest.js';
-import { describeMarkedPoint } from '../point-markers.js';
+import type { Manifest } from '../format/manifest.js';
+import { describeMarkedPoint } from '../format/point-markers.js';
 import { mergeChanges } from '../points/merge-changes.js';
-import { pointPath, UnreadablePoint, type PointHeader } from '../points/point-file.js';
+import { pointPath, UnreadablePoint, type PointHeader } from '../format/point-file.js';
 import { countUp, createChainError, PointLog } from '../points/point-log.js';
 import { withScratch } from '../points/scratch.js';
-import type { BackupListing, BackupRepository } from '../repository.js';
+import type { BackupListing, BackupRepository } from '../format/repository.js';
 import { presentBackup, presentChanges, type TargetData } from './slot-updates.js';
 
 /** A standby that is behind merges up to this many points, and applies only their net changes. */

@@ -26,8 +26,8 @@ import {
   readCopyProgress,
   sendSteps,
   sourceShardId,
-} from '../import-steps.js';
-import { forEachSlotBatch } from '../restore.js';
+} from '../restoring/import-steps.js';
+import { forEachSlotBatch } from '../restoring/restore.js';
 import type { SlotUpdate, TargetData, UpdateReader } from './slot-updates.js';
 
 /** A shard reads the old value of each replayed record, so a larger step could time out on a slow disk. */

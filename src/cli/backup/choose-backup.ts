@@ -1,8 +1,8 @@
 /** Finds the backup that `restore` and `cat` read, by its name or with `--at`. */
 import { z } from 'zod';
-import type { Manifest } from '../../backup/manifest.js';
-import { findBackupBefore } from '../../backup/point-in-time.js';
-import type { BackupRepository } from '../../backup/repository.js';
+import type { Manifest } from '../../backup/format/manifest.js';
+import { findBackupBefore } from '../../backup/points/point-in-time.js';
+import type { BackupRepository } from '../../backup/format/repository.js';
 import { formatDuration, Unhealthy, UsageError } from '../output.js';
 
 /**

@@ -10,11 +10,11 @@ import {
   parsePointName,
   type ReadableState,
 } from '../../backup/points/materialize.js';
-import { UnreadablePoint } from '../../backup/points/point-file.js';
+import { UnreadablePoint } from '../../backup/format/point-file.js';
 import { PointLog } from '../../backup/points/point-log.js';
 import { withScratch } from '../../backup/points/scratch.js';
 import { readCatalog } from '../../backup/points/survey.js';
-import type { BackupRepository } from '../../backup/repository.js';
+import type { BackupRepository } from '../../backup/format/repository.js';
 import { parseInteger } from '../options.js';
 import { Unhealthy, UsageError } from '../output.js';
 import { chooseBackup, parseTime, reportGap } from './choose-backup.js';

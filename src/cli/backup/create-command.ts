@@ -6,17 +6,21 @@ import { parseBytes, withClient, type ClientFlags } from '../options.js';
 import { formatBytes, formatCount, printJson, reportError, UsageError } from '../output.js';
 import { startProgressBar } from '../terminal.js';
 import { createClusterAccess, fetchLastDamageMs } from './cluster-calls.js';
-import { configurationSchema, type Configuration } from '../../backup/configuration.js';
-import type { BackupRepository } from '../../backup/repository.js';
-import type { Cut } from '../../backup/slot-source.js';
+import { configurationSchema, type Configuration } from '../../backup/format/configuration.js';
+import type { BackupRepository } from '../../backup/format/repository.js';
+import type { Cut } from '../../backup/cut/slot-source.js';
 import { decodeClusterLevel, hasFeature } from '../../config/level.js';
-import { retryCut, takeClusterSnapshot, TransientCutFailure } from '../../backup/cut.js';
+import { retryCut, takeClusterSnapshot, TransientCutFailure } from '../../backup/cut/cut.js';
 import { listShardsBeyondRepair } from '../../overview/verification.js';
 import { fetchClusterOverview } from '../cluster/cluster-overview.js';
-import { DamagedSource } from '../../backup/open-snapshots.js';
-import { writeMetricsFile } from '../../backup/metrics-file.js';
+import { DamagedSource } from '../../backup/cut/open-snapshots.js';
+import { writeMetricsFile } from '../../backup/writing/metrics-file.js';
 import { progressBarOptions, openRepository, summarizeBackup } from './repository-commands.js';
-import { writeBackup, type WriteOptions, type WrittenBackup } from '../../backup/write-backup.js';
+import {
+  writeBackup,
+  type WriteOptions,
+  type WrittenBackup,
+} from '../../backup/writing/write-backup.js';
 
 export interface CreateFlags extends ClientFlags {
   /** The name of the base backup for an incremental backup, or 'latest'. */

@@ -1,7 +1,7 @@
 /** Implements `quorate backup list --points`. */
 import { describeRestorableRanges, findTimeMs } from '../../backup/points/choose-point.js';
 import { surveyPoints, type SurveyedPoint } from '../../backup/points/survey.js';
-import type { BackupRepository } from '../../backup/repository.js';
+import type { BackupRepository } from '../../backup/format/repository.js';
 import { shellQuote } from '../../config/shell-quote.js';
 import {
   ExitCode,

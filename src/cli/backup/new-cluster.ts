@@ -4,8 +4,8 @@ import {
   restoreTokens,
   restoreUsers,
   type Configuration,
-} from '../../backup/configuration.js';
-import type { RestoreOptions } from '../../backup/restore.js';
+} from '../../backup/format/configuration.js';
+import type { RestoreOptions } from '../../backup/restoring/restore.js';
 import { KvError, type QuorateClient } from '../../client/index.js';
 import { processClock } from '../../runtime/clock.js';
 import { pollUntil } from '../../runtime/retry.js';

@@ -1,5 +1,5 @@
 /** Implements `quorate backup prune`, whose options and output `quorate backup run` shares. */
-import { pruneBackups, type PruneResult } from '../../backup/prune.js';
+import { pruneBackups, type PruneResult } from '../../backup/retention/prune.js';
 import { parseInteger } from '../options.js';
 import { openRepository } from './repository-commands.js';
 

@@ -17,11 +17,11 @@ import {
 import { formatDumpLine } from '../kv/load-dump.js';
 import { withChosenState, type StateFlags } from './choose-state.js';
 import { listPoints } from './list-points.js';
-import { AttachedKeys } from '../../backup/attached-keys.js';
-import { BackupRepository, type StoredBackup } from '../../backup/repository.js';
-import type { Manifest, ManifestSlot } from '../../backup/manifest.js';
+import { AttachedKeys } from '../../backup/values/attached-keys.js';
+import { BackupRepository, type StoredBackup } from '../../backup/format/repository.js';
+import type { Manifest, ManifestSlot } from '../../backup/format/manifest.js';
 import { DirectoryStore } from '../../backup/stores/store.js';
-import { readDumpItems } from '../../backup/read-items.js';
+import { readDumpItems } from '../../backup/values/read-items.js';
 import { tuneRuntime } from '../../config/runtime.js';
 import { shellQuote } from '../../config/shell-quote.js';
 

@@ -2,7 +2,7 @@
  * Implements `quorate backup restore`. Before the first slot serves requests, the command enables
  * permissions on nodes with TLS, as `cluster init` does, and applies the backup's settings and users.
  */
-import type { Manifest } from '../../backup/manifest.js';
+import type { Manifest } from '../../backup/format/manifest.js';
 import type { QuorateClient } from '../../client/index.js';
 import { slotCount } from '../../slots/slot.js';
 import { withClient } from '../options.js';
@@ -10,7 +10,11 @@ import { formatBytes, formatCount, printJson } from '../output.js';
 import { startProgressBar } from '../terminal.js';
 import { withChosenState, type ChosenState, type StateFlags } from './choose-state.js';
 import { progressBarOptions, openRepository, summarizeBackup } from './repository-commands.js';
-import { createCluster, restoreBackup, type RestoreOptions } from '../../backup/restore.js';
+import {
+  createCluster,
+  restoreBackup,
+  type RestoreOptions,
+} from '../../backup/restoring/restore.js';
 import {
   applyConfiguration,
   confirmPermissions,

@@ -1,7 +1,7 @@
 /** Implements `quorate backup run`, which takes backups on a schedule, and `quorate backup unschedule`. */
 import { stat } from 'node:fs/promises';
-import type { BackupRepository } from '../../backup/repository.js';
-import { scheduledRetryMs } from '../../backup/cut.js';
+import type { BackupRepository } from '../../backup/format/repository.js';
+import { scheduledRetryMs } from '../../backup/cut/cut.js';
 import { runScheduleLoops } from '../../backup/schedule-loops.js';
 import type { ScheduledCluster } from '../../backup/scheduler.js';
 import { DirectoryStore } from '../../backup/stores/store.js';

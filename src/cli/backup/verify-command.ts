@@ -1,9 +1,9 @@
 /** Implements `quorate backup verify`. */
-import type { Manifest } from '../../backup/manifest.js';
-import type { BackupRepository } from '../../backup/repository.js';
+import type { Manifest } from '../../backup/format/manifest.js';
+import type { BackupRepository } from '../../backup/format/repository.js';
 import { verifyPoints, type VerifiedPoints } from '../../backup/retention/verify-points.js';
-import { verifyAndMark } from '../../backup/scrub.js';
-import { verifyBackup } from '../../backup/verify.js';
+import { verifyAndMark } from '../../backup/retention/scrub.js';
+import { verifyBackup } from '../../backup/format/verify.js';
 import type { ClientFlags } from '../options.js';
 import { formatBytes, formatCount, printJson, Unhealthy } from '../output.js';
 import { startProgressBar } from '../terminal.js';

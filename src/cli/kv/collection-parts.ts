@@ -31,7 +31,7 @@ import {
   encodeBulkStrings,
   type CollectionType,
   type CollectionPart,
-} from '../../backup/dump-item.js';
+} from '../../backup/values/dump-item.js';
 
 interface CollectionPartItem {
   readonly key: Uint8Array;

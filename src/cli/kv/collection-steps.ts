@@ -9,7 +9,7 @@ import { defaultLimits } from '../../config/limits.js';
 import type { Element, ValueType } from '../../rdb/format.js';
 import { addToGroup, sumBy } from '../../runtime/collections.js';
 import { slotOf } from '../../slots/slot.js';
-import { decodeRows, type CollectionType } from '../../backup/dump-item.js';
+import { decodeRows, type CollectionType } from '../../backup/values/dump-item.js';
 
 export type Argv = readonly [name: string, ...words: (string | Buffer)[]];
 

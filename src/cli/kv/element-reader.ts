@@ -1,5 +1,5 @@
 /** Reads the elements of a value with Redis commands, from Quorate or from another server. */
-import { decodeRows, type CollectionType } from '../../backup/dump-item.js';
+import { decodeRows, type CollectionType } from '../../backup/values/dump-item.js';
 import { noBytes } from '../../runtime/bytes.js';
 import { splitIntoChunks } from '../../runtime/collections.js';
 import { messageOf } from '../../runtime/errors.js';

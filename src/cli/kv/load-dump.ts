@@ -40,7 +40,7 @@ import {
   clockToleranceMs,
   type DumpItem,
   type CollectionPart,
-} from '../../backup/dump-item.js';
+} from '../../backup/values/dump-item.js';
 import { decodeClusterLevel, hasFeature } from '../../config/level.js';
 import { recordValueBytesMax } from '../../config/limits.js';
 import { asBuffer, noBytes } from '../../runtime/bytes.js';

@@ -1,10 +1,10 @@
 /**
- * Reads a stream from Quorate or from Redis 5 and later, as pages of rows (src/backup/dump-item.ts).
+ * Reads a stream from Quorate or from Redis 5 and later, as pages of rows (src/backup/values/dump-item.ts).
  *
  * The stream may change meanwhile. Its groups are therefore read first, and then the entries up to its
  * last id, so that no group of the copy is ahead of the copied entries.
  */
-import { encodeConsumerRow, encodeRow, decodeRows } from '../../backup/dump-item.js';
+import { encodeConsumerRow, encodeRow, decodeRows } from '../../backup/values/dump-item.js';
 import { splitIntoChunks } from '../../runtime/collections.js';
 import { messageOf } from '../../runtime/errors.js';
 import {

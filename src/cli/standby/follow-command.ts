@@ -1,6 +1,6 @@
 /** Implements `quorate standby follow`. */
 import type { StandbyInfo, StandbyTarget } from '../../../proto/messages.js';
-import type { BackupRepository } from '../../backup/repository.js';
+import type { BackupRepository } from '../../backup/format/repository.js';
 import { openStandby, StandbyAgent } from '../../backup/standby/agent.js';
 import { describePoint } from '../../backup/standby/promotion.js';
 import { StandbySource } from '../../backup/standby/source.js';

@@ -1,6 +1,6 @@
 /** Implements `quorate standby promote`. */
 import type { StandbyInfo, StandbyTarget } from '../../../proto/messages.js';
-import type { Configuration } from '../../backup/configuration.js';
+import type { Configuration } from '../../backup/format/configuration.js';
 import { requireStandby } from '../../backup/standby/agent.js';
 import {
   chooseGoal,

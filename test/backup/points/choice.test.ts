@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { rejects } from 'node:assert/strict';
-import { parseLogFileName, pointPath } from '../../../src/backup/points/point-file.js';
+import { parseLogFileName, pointPath } from '../../../src/backup/format/point-file.js';
 import { readCatalog, surveyPoints } from '../../../src/backup/points/survey.js';
 import { withChosenState, type StateRequest } from '../../../src/cli/backup/choose-state.js';
 import { Unhealthy, UsageError } from '../../../src/runtime/command-errors.js';

@@ -7,7 +7,7 @@ import {
   headerBytesMax,
   pointPath,
   UnreadablePoint,
-} from '../../../src/backup/points/point-file.js';
+} from '../../../src/backup/format/point-file.js';
 import { RunWriter, type SlotRecords } from '../../../src/backup/points/sorted-runs.js';
 import { surveyPoints } from '../../../src/backup/points/survey.js';
 import { UsageError } from '../../../src/runtime/command-errors.js';

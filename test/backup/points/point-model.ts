@@ -8,10 +8,10 @@
  * const { number } = await model.delete('a').point();
  */
 import assert from 'node:assert/strict';
-import type { Configuration } from '../../../src/backup/configuration.js';
-import type { Manifest } from '../../../src/backup/manifest.js';
+import type { Configuration } from '../../../src/backup/format/configuration.js';
+import type { Manifest } from '../../../src/backup/format/manifest.js';
 import type { ReadableState } from '../../../src/backup/points/materialize.js';
-import type { Point } from '../../../src/backup/points/point-file.js';
+import type { Point } from '../../../src/backup/format/point-file.js';
 import { PointLog } from '../../../src/backup/points/point-log.js';
 import {
   applyPoint,
@@ -19,18 +19,18 @@ import {
   type PointCut,
   type PointState,
 } from '../../../src/backup/points/point-state.js';
-import type { PointSlot } from '../../../src/backup/points/slot-table.js';
+import type { PointSlot } from '../../../src/backup/format/slot-table.js';
 import {
   noRuns,
   runPackSizes,
   RunWriter,
   type WrittenRuns,
 } from '../../../src/backup/points/sorted-runs.js';
-import { readDumpItems } from '../../../src/backup/read-items.js';
-import { computeTotals } from '../../../src/backup/records.js';
-import { BackupRepository } from '../../../src/backup/repository.js';
+import { readDumpItems } from '../../../src/backup/values/read-items.js';
+import { computeTotals } from '../../../src/backup/format/records.js';
+import { BackupRepository } from '../../../src/backup/format/repository.js';
 import type { BackupStore } from '../../../src/backup/stores/store.js';
-import { writeBackup, type WriteOptions } from '../../../src/backup/write-backup.js';
+import { writeBackup, type WriteOptions } from '../../../src/backup/writing/write-backup.js';
 import { noBytes } from '../../../src/runtime/bytes.js';
 import { systemClock } from '../../../src/runtime/clock.js';
 import type { MigrationRecord } from '../../../src/shard/migration/migration-step.js';

@@ -1,6 +1,6 @@
 /** Reads a recorded repository, which every later version must still read. Never record it again. */
 import { expect } from 'chai';
-import { BackupRepository } from '../../../src/backup/repository.js';
+import { BackupRepository } from '../../../src/backup/format/repository.js';
 import { DirectoryStore } from '../../../src/backup/stores/store.js';
 import { withChosenState } from '../../../src/cli/backup/choose-state.js';
 import { readContent } from './point-model.js';

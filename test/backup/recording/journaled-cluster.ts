@@ -4,9 +4,9 @@ import type {
   ReadChangesRequest,
   ReadJournalRequest,
 } from '../../../proto/messages.js';
-import type { ClusterAccess } from '../../../src/backup/cut.js';
-import type { ReplicaChecks } from '../../../src/backup/open-snapshots.js';
-import { computeTotals } from '../../../src/backup/records.js';
+import type { ClusterAccess } from '../../../src/backup/cut/cut.js';
+import type { ReplicaChecks } from '../../../src/backup/cut/open-snapshots.js';
+import { computeTotals } from '../../../src/backup/format/records.js';
 import { encodeChangeList } from '../../../src/shard/export/backup-records.js';
 import type { MigrationRecord } from '../../../src/shard/migration/migration-step.js';
 import { slotCount, slotOf } from '../../../src/slots/slot.js';

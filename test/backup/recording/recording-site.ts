@@ -1,15 +1,15 @@
 /** Runs `backup run --point-every` step by step, with a model of a cluster and a store in memory. */
 import { expect } from 'chai';
 import type { RecordBackupRequest } from '../../../proto/messages.js';
-import { takeClusterSnapshot } from '../../../src/backup/cut.js';
+import { takeClusterSnapshot } from '../../../src/backup/cut/cut.js';
 import { PointLog } from '../../../src/backup/points/point-log.js';
 import { surveyPoints } from '../../../src/backup/points/survey.js';
 import { PointRecorder } from '../../../src/backup/recording/point-recorder.js';
-import { BackupRepository } from '../../../src/backup/repository.js';
+import { BackupRepository } from '../../../src/backup/format/repository.js';
 import { verifyPoints } from '../../../src/backup/retention/verify-points.js';
 import type { ScheduleOptions } from '../../../src/backup/schedule-loops.js';
 import { BackupScheduler, type ScheduledCluster } from '../../../src/backup/scheduler.js';
-import { writeBackup } from '../../../src/backup/write-backup.js';
+import { writeBackup } from '../../../src/backup/writing/write-backup.js';
 import { MemoryStore } from '../support/memory-store.js';
 import { JournaledCluster } from './journaled-cluster.js';
 import { restoreAllPoints } from './restored-points.js';

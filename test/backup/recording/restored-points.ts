@@ -2,8 +2,8 @@
 import { materializePoint } from '../../../src/backup/points/materialize.js';
 import { withScratch } from '../../../src/backup/points/scratch.js';
 import { surveyPoints } from '../../../src/backup/points/survey.js';
-import type { BackupRepository } from '../../../src/backup/repository.js';
-import { SlotChainReader } from '../../../src/backup/slot-chain-reader.js';
+import type { BackupRepository } from '../../../src/backup/format/repository.js';
+import { SlotChainReader } from '../../../src/backup/format/slot-chain-reader.js';
 
 /** Returns the records of all slots at each restorable point, by the point's number. */
 export async function restoreAllPoints(

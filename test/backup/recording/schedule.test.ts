@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import { rejects } from 'node:assert/strict';
 import { setImmediate as nextTurn } from 'node:timers/promises';
-import { attemptLeaseMs } from '../../../src/backup/attempt.js';
-import { pointPath } from '../../../src/backup/points/point-file.js';
+import { attemptLeaseMs } from '../../../src/backup/writing/attempt.js';
+import { pointPath } from '../../../src/backup/format/point-file.js';
 import { runScheduleLoops } from '../../../src/backup/schedule-loops.js';
 import { UsageError } from '../../../src/runtime/command-errors.js';
 import { SimRandom } from '../../sim/random.js';

@@ -1,12 +1,12 @@
 import { expect } from 'chai';
 import { rejects } from 'node:assert/strict';
-import type { Manifest } from '../../../src/backup/manifest.js';
-import { encodePoint, pointPath } from '../../../src/backup/points/point-file.js';
-import { pruneBackups } from '../../../src/backup/prune.js';
+import type { Manifest } from '../../../src/backup/format/manifest.js';
+import { encodePoint, pointPath } from '../../../src/backup/format/point-file.js';
+import { pruneBackups } from '../../../src/backup/retention/prune.js';
 import { crossCheck } from '../../../src/backup/retention/cross-check.js';
 import { findPointDamage } from '../../../src/backup/retention/point-health.js';
 import { verifyPoints, type VerifiedPoints } from '../../../src/backup/retention/verify-points.js';
-import { scrubPeriodMs, scrubRepository } from '../../../src/backup/scrub.js';
+import { scrubPeriodMs, scrubRepository } from '../../../src/backup/retention/scrub.js';
 import { itWithAllCases } from '../../support/cases.js';
 import { PointSite } from './point-site.js';
 

@@ -1,8 +1,8 @@
 /** Adds shortcuts for the tests of retention to the model of a cluster with restore points. */
 import { expect } from 'chai';
-import type { Manifest } from '../../../src/backup/manifest.js';
+import type { Manifest } from '../../../src/backup/format/manifest.js';
 import { materializePoint } from '../../../src/backup/points/materialize.js';
-import { pointPackPath } from '../../../src/backup/points/point-file.js';
+import { pointPackPath } from '../../../src/backup/format/point-file.js';
 import { withScratch } from '../../../src/backup/points/scratch.js';
 import { surveyPoints } from '../../../src/backup/points/survey.js';
 import { ManualClock } from '../../support/manual-clock.js';

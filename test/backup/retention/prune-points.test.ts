@@ -1,9 +1,9 @@
 import { expect } from 'chai';
 import { rejects } from 'node:assert/strict';
-import { pointPath } from '../../../src/backup/points/point-file.js';
+import { pointPath } from '../../../src/backup/format/point-file.js';
 import { countUp } from '../../../src/backup/points/point-log.js';
-import { pruneBackups, sweepLeftovers } from '../../../src/backup/prune.js';
-import { manifestPath } from '../../../src/backup/repository.js';
+import { pruneBackups, sweepLeftovers } from '../../../src/backup/retention/prune.js';
+import { manifestPath } from '../../../src/backup/format/repository.js';
 import { findPointDamage } from '../../../src/backup/retention/point-health.js';
 import { dayMs } from '../../../src/backup/retention/policy.js';
 import { verifyPoints } from '../../../src/backup/retention/verify-points.js';

@@ -1,9 +1,9 @@
 /** Tests the follower and the promotion one situation at a time, on the real state machines. */
 import { expect } from 'chai';
 import type { StandbyTarget } from '../../../proto/messages.js';
-import { packDirectory } from '../../../src/backup/packs.js';
-import { pointPath } from '../../../src/backup/points/point-file.js';
-import { damageMarkerPath, manifestPath } from '../../../src/backup/repository.js';
+import { packDirectory } from '../../../src/backup/format/packs.js';
+import { pointPath } from '../../../src/backup/format/point-file.js';
+import { damageMarkerPath, manifestPath } from '../../../src/backup/format/repository.js';
 import { Follower, type StandbyClient } from '../../../src/backup/standby/follower.js';
 import {
   chooseGoal,

@@ -1,8 +1,8 @@
 /** Builds in-memory cuts, so that the backup writer can be tested without a cluster. */
 import { KeyKind } from '../../../storage/index.js';
 import { ByteWriter } from '../../../src/runtime/bytes.js';
-import { computeTotals } from '../../../src/backup/records.js';
-import type { Cut, SlotMetadata } from '../../../src/backup/slot-source.js';
+import { computeTotals } from '../../../src/backup/format/records.js';
+import type { Cut, SlotMetadata } from '../../../src/backup/cut/slot-source.js';
 import { encodeChangeList } from '../../../src/shard/export/backup-records.js';
 import { encodeRecord, type MigrationRecord } from '../../../src/shard/migration/migration-step.js';
 import { encodeValue } from '../../../src/shard/apply/codecs/value-codec.js';

@@ -1,9 +1,9 @@
 /** A model of a cluster's keys, which `backup run` copies to a store in memory by a manual clock. */
 import type { RecordBackupRequest } from '../../../proto/messages.js';
-import { BackupRepository } from '../../../src/backup/repository.js';
+import { BackupRepository } from '../../../src/backup/format/repository.js';
 import { BackupScheduler, type ScheduledCluster } from '../../../src/backup/scheduler.js';
-import type { Cut } from '../../../src/backup/slot-source.js';
-import { writeBackup } from '../../../src/backup/write-backup.js';
+import type { Cut } from '../../../src/backup/cut/slot-source.js';
+import { writeBackup } from '../../../src/backup/writing/write-backup.js';
 import type { MigrationRecord } from '../../../src/shard/migration/migration-step.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { ManualClock } from '../../support/manual-clock.js';

@@ -3,7 +3,7 @@ import { cpSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync }
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { projectRoot } from '../../../scripts/project-root.js';
-import { BackupRepository } from '../../../src/backup/repository.js';
+import { BackupRepository } from '../../../src/backup/format/repository.js';
 import { DirectoryStore } from '../../../src/backup/stores/store.js';
 import { argv, QuorateCommand } from '../../processes/support/quorate-command.js';
 

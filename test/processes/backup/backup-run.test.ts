@@ -7,7 +7,7 @@ import type { IncomingMessage } from 'node:http';
 import { get } from 'node:https';
 import { join } from 'node:path';
 import { text as readText } from 'node:stream/consumers';
-import { BackupRepository } from '../../../src/backup/repository.js';
+import { BackupRepository } from '../../../src/backup/format/repository.js';
 import { DirectoryStore } from '../../../src/backup/stores/store.js';
 import { fetchClusterOverview } from '../../../src/cli/cluster/cluster-overview.js';
 import { addToken } from '../../../src/cli/security/auth-steps.js';

@@ -5,8 +5,8 @@ import { copyFileSync, existsSync, mkdirSync, readdirSync, statSync } from 'node
 import { join } from 'node:path';
 import { projectRoot } from '../../../scripts/project-root.js';
 import { addToken } from '../../../src/cli/security/auth-steps.js';
-import { BackupRepository } from '../../../src/backup/repository.js';
-import { createCluster } from '../../../src/backup/restore.js';
+import { BackupRepository } from '../../../src/backup/format/repository.js';
+import { createCluster } from '../../../src/backup/restoring/restore.js';
 import { DirectoryStore } from '../../../src/backup/stores/store.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../../src/client/index.js';

@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { BackupRepository } from '../../../src/backup/repository.js';
-import { restoreBackup } from '../../../src/backup/restore.js';
+import { BackupRepository } from '../../../src/backup/format/repository.js';
+import { restoreBackup } from '../../../src/backup/restoring/restore.js';
 import { DirectoryStore } from '../../../src/backup/stores/store.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../../src/client/index.js';

@@ -5,7 +5,7 @@ import { existsSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync 
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { Readable } from 'node:stream';
-import { encodeBulkStrings, type DumpItem } from '../../../src/backup/dump-item.js';
+import { encodeBulkStrings, type DumpItem } from '../../../src/backup/values/dump-item.js';
 import {
   writeDump,
   formatDumpLine,

@@ -2,7 +2,7 @@
 import { expect } from 'chai';
 import { Cluster, Redis } from 'ioredis';
 import type { TopologyReply } from '../../../proto/messages.js';
-import { BackupRepository } from '../../../src/backup/repository.js';
+import { BackupRepository } from '../../../src/backup/format/repository.js';
 import { DirectoryStore } from '../../../src/backup/stores/store.js';
 import { connect, QuorateClient } from '../../../src/client/index.js';
 import { isUnfinished } from '../../../src/overview/slot-moves.js';

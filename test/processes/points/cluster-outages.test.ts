@@ -2,7 +2,7 @@
 import { expect } from 'chai';
 import { rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { takeClusterSnapshot } from '../../../src/backup/cut.js';
+import { takeClusterSnapshot } from '../../../src/backup/cut/cut.js';
 import { PointLog } from '../../../src/backup/points/point-log.js';
 import { findJournalStarts } from '../../../src/backup/recording/point-plan.js';
 import { createClusterAccess } from '../../../src/cli/backup/cluster-calls.js';

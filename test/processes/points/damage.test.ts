@@ -3,7 +3,7 @@ import { expect } from 'chai';
 import { cpSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { pathToFileURL } from 'node:url';
-import { pointPackPath, pointPath } from '../../../src/backup/points/point-file.js';
+import { pointPackPath, pointPath } from '../../../src/backup/format/point-file.js';
 import { PointLog } from '../../../src/backup/points/point-log.js';
 import { LedgerWorkload } from '../support/ledger-workload.js';
 import { parseDump, readAllPoints, readPoint, type Contents } from '../support/point-contents.js';

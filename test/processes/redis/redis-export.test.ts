@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect } from 'chai';
 import { prepareProgram } from '../../../scripts/application-programs.js';
-import { takeClusterSnapshot } from '../../../src/backup/cut.js';
+import { takeClusterSnapshot } from '../../../src/backup/cut/cut.js';
 import { createClusterAccess } from '../../../src/cli/backup/cluster-calls.js';
 import { createCertificates, enableAccessControl } from '../../../src/cli/local/secure.js';
 import { exportCommand } from '../../../src/cli/redis/export/definition.js';

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { existsSync, mkdirSync, readdirSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { logDirectory, pointPath } from '../../../src/backup/points/point-file.js';
+import { logDirectory, pointPath } from '../../../src/backup/format/point-file.js';
 import { PointLog } from '../../../src/backup/points/point-log.js';
 import { supportedClusterLevel } from '../../../src/config/level.js';
 import { argv } from '../support/quorate-command.js';

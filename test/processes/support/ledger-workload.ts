@@ -9,7 +9,7 @@
  * ledger.expectConsistent(await readPoint(store, header.number), header);
  */
 import { expect } from 'chai';
-import type { PointHeader } from '../../../src/backup/points/point-file.js';
+import type { PointHeader } from '../../../src/backup/format/point-file.js';
 import type { QuorateClient } from '../../../src/client/index.js';
 import { sumBy } from '../../../src/runtime/collections.js';
 import { slotOf } from '../../../src/slots/slot.js';

@@ -1,9 +1,9 @@
 /** Reads the keys and values of restore points, dumps and clusters, so that tests can compare them. */
 import { expect } from 'chai';
-import type { PointHeader } from '../../../src/backup/points/point-file.js';
+import type { PointHeader } from '../../../src/backup/format/point-file.js';
 import { surveyPoints } from '../../../src/backup/points/survey.js';
-import { readDumpItems } from '../../../src/backup/read-items.js';
-import { BackupRepository } from '../../../src/backup/repository.js';
+import { readDumpItems } from '../../../src/backup/values/read-items.js';
+import { BackupRepository } from '../../../src/backup/format/repository.js';
 import type { BackupStore } from '../../../src/backup/stores/store.js';
 import { withChosenState } from '../../../src/cli/backup/choose-state.js';
 import { noBytes } from '../../../src/runtime/bytes.js';

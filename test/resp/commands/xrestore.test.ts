@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { decodeRows } from '../../../src/backup/dump-item.js';
+import { decodeRows } from '../../../src/backup/values/dump-item.js';
 import { MemoryRedis } from '../support/memory-redis.js';
 
 describe('XRESTORE', () => {

@@ -1,7 +1,7 @@
 /** Replays the changes of a shard with all data types on a standby, and compares that with a new copy. */
 import { crc32 } from 'node:zlib';
 import { expect } from 'chai';
-import { buildScanSteps } from '../../../src/backup/import-steps.js';
+import { buildScanSteps } from '../../../src/backup/restoring/import-steps.js';
 import { ByteReader, noBytes } from '../../../src/runtime/bytes.js';
 import {
   readBackupParts,

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { sendSteps } from '../../../src/backup/import-steps.js';
+import { sendSteps } from '../../../src/backup/restoring/import-steps.js';
 import { noBytes } from '../../../src/runtime/bytes.js';
 import { changeNumberGap } from '../../../src/shard/apply/commands/apply-advance.js';
 import {

@@ -3,12 +3,12 @@
  * node stores them, while the run's faults and migrations go on. All replies, backups and final values
  * must agree with a plain model. One family of keys lies in one slot, and the other is spread over several.
  */
-import { takeClusterSnapshot } from '../../../src/backup/cut.js';
-import type { DumpItem } from '../../../src/backup/dump-item.js';
-import { readDumpItems } from '../../../src/backup/read-items.js';
-import { BackupRepository } from '../../../src/backup/repository.js';
-import type { Cut } from '../../../src/backup/slot-source.js';
-import { writeBackup } from '../../../src/backup/write-backup.js';
+import { takeClusterSnapshot } from '../../../src/backup/cut/cut.js';
+import type { DumpItem } from '../../../src/backup/values/dump-item.js';
+import { readDumpItems } from '../../../src/backup/values/read-items.js';
+import { BackupRepository } from '../../../src/backup/format/repository.js';
+import type { Cut } from '../../../src/backup/cut/slot-source.js';
+import { writeBackup } from '../../../src/backup/writing/write-backup.js';
 import { hasFeature } from '../../../src/config/level.js';
 import { KvError } from '../../../src/runtime/errors.js';
 import { MemoryStore } from '../../backup/support/memory-store.js';

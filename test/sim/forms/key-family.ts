@@ -1,5 +1,5 @@
 /** A family is a set of keys with one journal, on which several clients run random jobs. */
-import type { DumpItem } from '../../../src/backup/dump-item.js';
+import type { DumpItem } from '../../../src/backup/values/dump-item.js';
 import { parse, type RedisValue } from '../../support/redis-client.js';
 import type { NodeWorld } from '../node/sim-node.js';
 import type { SimRandom } from '../random.js';

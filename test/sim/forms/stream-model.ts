@@ -1,5 +1,5 @@
 /** The model of streams with one consumer group. All ids begin with `1-`, so the model needs no clock. */
-import { decodeRows } from '../../../src/backup/dump-item.js';
+import { decodeRows } from '../../../src/backup/values/dump-item.js';
 import type { RedisValue } from '../../support/redis-client.js';
 import type { Draws } from './draws.js';
 import { countChanges, key, toArray, type ModelCommand, type TypeModel } from './type-model.js';

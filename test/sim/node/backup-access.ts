@@ -1,6 +1,6 @@
 /** Connects the backup code to a simulated cluster. */
-import type { ClusterAccess } from '../../../src/backup/cut.js';
-import type { Cut, SlotSource } from '../../../src/backup/slot-source.js';
+import type { ClusterAccess } from '../../../src/backup/cut/cut.js';
+import type { Cut, SlotSource } from '../../../src/backup/cut/slot-source.js';
 import { Unhealthy } from '../../../src/cli/output.js';
 import { KvError } from '../../../src/runtime/errors.js';
 import type { SimRandom } from '../random.js';

@@ -5,11 +5,11 @@
  * backup, which must then hold exactly the records of the cut.
  */
 import { ByteReader } from '../../../src/runtime/bytes.js';
-import { takeClusterSnapshot } from '../../../src/backup/cut.js';
-import { BackupRepository } from '../../../src/backup/repository.js';
-import { SlotChainReader } from '../../../src/backup/slot-chain-reader.js';
-import type { Cut } from '../../../src/backup/slot-source.js';
-import { writeBackup } from '../../../src/backup/write-backup.js';
+import { takeClusterSnapshot } from '../../../src/backup/cut/cut.js';
+import { BackupRepository } from '../../../src/backup/format/repository.js';
+import { SlotChainReader } from '../../../src/backup/format/slot-chain-reader.js';
+import type { Cut } from '../../../src/backup/cut/slot-source.js';
+import { writeBackup } from '../../../src/backup/writing/write-backup.js';
 import { Unhealthy } from '../../../src/cli/output.js';
 import { KvError } from '../../../src/runtime/errors.js';
 import { KeyKind } from '../../../storage/index.js';

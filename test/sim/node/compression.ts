@@ -2,7 +2,7 @@
  * Tracks the blocks of backups that are being compressed in the thread pool. That takes real time, so
  * the simulator waits for them before its next event, or a run would depend on the machine's speed.
  */
-import { PackWriter } from '../../../src/backup/packs.js';
+import { PackWriter } from '../../../src/backup/format/packs.js';
 
 export const compressions = new Set<Promise<unknown>>();
 

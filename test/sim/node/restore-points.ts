@@ -11,9 +11,9 @@ import type {
   ReleaseViewReply,
   ViewRequest,
 } from '../../../proto/messages.js';
-import { chooseSnapshotPerSlot } from '../../../src/backup/cut-slots.js';
-import type { Manifest, ManifestSlot } from '../../../src/backup/manifest.js';
-import { createSlotSources, type OpenSnapshot } from '../../../src/backup/open-snapshots.js';
+import { chooseSnapshotPerSlot } from '../../../src/backup/cut/cut-slots.js';
+import type { Manifest, ManifestSlot } from '../../../src/backup/format/manifest.js';
+import { createSlotSources, type OpenSnapshot } from '../../../src/backup/cut/open-snapshots.js';
 import { materializePoint } from '../../../src/backup/points/materialize.js';
 import { withScratch } from '../../../src/backup/points/scratch.js';
 import { LogTail } from '../../../src/backup/recording/log-tail.js';
@@ -23,10 +23,10 @@ import {
   type BackupPoint,
   type PointContext,
 } from '../../../src/backup/recording/take-point.js';
-import { BackupRepository } from '../../../src/backup/repository.js';
-import { SlotChainReader } from '../../../src/backup/slot-chain-reader.js';
-import type { Cut, SlotMetadata } from '../../../src/backup/slot-source.js';
-import { toManifestEntry, writeBackup } from '../../../src/backup/write-backup.js';
+import { BackupRepository } from '../../../src/backup/format/repository.js';
+import { SlotChainReader } from '../../../src/backup/format/slot-chain-reader.js';
+import type { Cut, SlotMetadata } from '../../../src/backup/cut/slot-source.js';
+import { toManifestEntry, writeBackup } from '../../../src/backup/writing/write-backup.js';
 import { hasFeature } from '../../../src/config/level.js';
 import { noBytes } from '../../../src/runtime/bytes.js';
 import { RecordCursor } from '../../../src/shard/export/backup-records.js';

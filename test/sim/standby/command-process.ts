@@ -4,7 +4,7 @@
  * for it, and the timing of the thread pool never changes a run.
  */
 import type { StandbyTarget } from '../../../proto/messages.js';
-import type { BackupRepository } from '../../../src/backup/repository.js';
+import type { BackupRepository } from '../../../src/backup/format/repository.js';
 import type { FollowerOptions, StandbyClient } from '../../../src/backup/standby/follower.js';
 import { StandbySource } from '../../../src/backup/standby/source.js';
 import type { TargetData } from '../../../src/backup/standby/slot-updates.js';

@@ -9,8 +9,8 @@
 import { setImmediate } from 'node:timers/promises';
 import { expect } from 'chai';
 import type { StandbyTarget } from '../../../proto/messages.js';
-import { pointPath } from '../../../src/backup/points/point-file.js';
-import { manifestPath } from '../../../src/backup/repository.js';
+import { pointPath } from '../../../src/backup/format/point-file.js';
+import { manifestPath } from '../../../src/backup/format/repository.js';
 import { Follower } from '../../../src/backup/standby/follower.js';
 import { readPointDetails } from '../../../src/backup/standby/promotion-goal.js';
 import { Promotion, type Goal } from '../../../src/backup/standby/promotion.js';

@@ -3,7 +3,7 @@
  * up to 0. Each transfer also increments its teller's counter, which shows that it counts once (T7).
  */
 import type { TxnReply } from '../../../proto/messages.js';
-import { takeClusterSnapshot } from '../../../src/backup/cut.js';
+import { takeClusterSnapshot } from '../../../src/backup/cut/cut.js';
 import { decodeValue } from '../../../src/shard/apply/codecs/value-codec.js';
 import { createClusterAccess, isBackupRefusal } from '../node/backup-access.js';
 import { readValueRecords } from '../node/backups.js';

@@ -5,11 +5,11 @@
  * that moves between two lists is in exactly one of them.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
-import { AttachedKeys } from '../../../backup/attached-keys.js';
-import { cutMsMax, retryClusterSnapshot, TransientCutFailure } from '../../../backup/cut.js';
-import { readValues, type ValuePart } from '../../../backup/read-values.js';
-import { listBackupRuns, listCutRuns, type RecordRun } from '../../../backup/record-runs.js';
-import type { Cut } from '../../../backup/slot-source.js';
+import { AttachedKeys } from '../../../backup/values/attached-keys.js';
+import { cutMsMax, retryClusterSnapshot, TransientCutFailure } from '../../../backup/cut/cut.js';
+import { readValues, type ValuePart } from '../../../backup/values/read-values.js';
+import { listBackupRuns, listCutRuns, type RecordRun } from '../../../backup/values/record-runs.js';
+import type { Cut } from '../../../backup/cut/slot-source.js';
 import type { QuorateClient } from '../../../client/index.js';
 import { tuneRuntime } from '../../../config/runtime.js';
 import { KvError } from '../../../runtime/errors.js';

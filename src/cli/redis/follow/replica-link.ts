@@ -9,7 +9,7 @@
 import { connect, isIP, type Socket } from 'node:net';
 import { setTimeout } from 'node:timers/promises';
 import { connect as connectTls } from 'node:tls';
-import { encodeBulkStrings } from '../../../backup/dump-item.js';
+import { encodeBulkStrings } from '../../../backup/values/dump-item.js';
 import { noBytes } from '../../../runtime/bytes.js';
 import { formatAddress } from '../../../config/address.js';
 import { messageOf } from '../../../runtime/errors.js';
