@@ -17,7 +17,7 @@ export const importMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'import-replays-copied-command',
     breaks: 'A following import replays a command that its copy already reflects (D461)',
-    file: 'src/cli/redis/follow/follower.ts',
+    file: 'src/cli/redis/follow/server-mirror.ts',
     find: 'change.offset <= large.offset',
     replace: 'change.offset < large.offset',
     checks: [tests(roundTests, 'D461')],

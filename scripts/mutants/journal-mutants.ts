@@ -25,7 +25,7 @@ export const journalMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'journal-ignores-flush',
     breaks: 'A restore point keeps the keys that a flush has deleted (D680)',
     file: 'src/shard/apply/commands/apply-flush.ts',
-    find: 'state.journalBatch?.markReplaced(slot);',
+    find: 'state.keyJournalBatch?.markReplaced(slot);',
     replace: '',
     checks: [tests('shard/export/journal-model', 'D680')],
   },

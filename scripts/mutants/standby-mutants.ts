@@ -93,7 +93,7 @@ export const standbyMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'standby-stores-unverified-target',
     breaks: 'A damaged point leaves a standby at a target that it cannot complete (D734)',
-    file: 'src/backup/standby/follower.ts',
+    file: 'src/backup/standby/standby-applier.ts',
     find: '    try {\n      // The target is stored only',
     replace:
       '    try {\n      await this.storeTarget(applied, next);\n      // The target is stored only',
@@ -102,7 +102,7 @@ export const standbyMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'standby-applies-foreign-changes',
     breaks: "An agent applies its download to another agent's target (D735)",
-    file: 'src/backup/standby/follower.ts',
+    file: 'src/backup/standby/standby-applier.ts',
     find: ' && start?.id === applied.id',
     replace: '',
     checks: [tests('backup/standby/protocol', 'D735')],
@@ -126,7 +126,7 @@ export const standbyMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'promotion-ignores-key-count',
     breaks: 'A standby that has lost keys is promoted (D738)',
-    file: 'src/backup/standby/follower.ts',
+    file: 'src/backup/standby/standby-applier.ts',
     find: 'found === keys',
     replace: 'found <= keys',
     checks: [tests('backup/standby/protocol')],

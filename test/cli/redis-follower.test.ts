@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { closeSync } from 'node:fs';
 import { RedisConnection } from '../../src/cli/redis/connection.js';
 import { ChangeReader } from '../../src/cli/redis/follow/change-reader.js';
-import { Follower } from '../../src/cli/redis/follow/follower.js';
+import { ServerMirror } from '../../src/cli/redis/follow/server-mirror.js';
 import { KeyCopier } from '../../src/cli/redis/follow/key-copier.js';
 import { ReplicaLink } from '../../src/cli/redis/follow/replica-link.js';
 import { openTemporaryFile } from '../../src/cli/redis/follow/spool.js';
@@ -49,14 +49,14 @@ describe('the rounds of a following import, from one redis-server to another', f
     const offset = await link.start(snapshot, () => undefined);
     closeSync(snapshot);
     const changes = new ChangeReader(link, source.connection, { offset, database: 0 }, () => true);
-    const follower = new Follower({
+    const mirror = new ServerMirror({
       openSource: () => Promise.resolve(source),
       target,
       selection: new KeySelection(new Map([[0, 0]])),
       concurrency: 4,
       onOmission: expect.fail,
     });
-    runRound = (endOffset) => follower.runRound(changes, endOffset);
+    runRound = (endOffset) => mirror.runRound(changes, endOffset);
   });
   afterEach(() => close());
 
@@ -99,7 +99,7 @@ describe('the rounds of a following import, from one redis-server to another', f
     await applyAndCompare(repeatCall(400, `'set',i,i,'pxat',9e12+i`), repeatCall(50, `'del',i`));
     const stats = String(await from.run('INFO commandstats'));
     expect(await countCopies()).to.equal(400);
-    // The follower of these tests copies four keys at a time.
+    // The mirror of these tests copies four keys at a time.
     expect(Number(/cmdstat_exec:calls=(\d+)/.exec(stats)?.[1])).to.be.within(100, 105);
   });
 

@@ -9,7 +9,7 @@ import { PeriodicTask } from '../../runtime/tasks.js';
 import { sleep } from '../../runtime/waits.js';
 import type { BackupRepository } from '../format/repository.js';
 import { planCluster, type RestoreOptions } from '../restoring/restore.js';
-import { Follower, type FollowerOptions } from './follower.js';
+import { StandbyApplier, type ApplierOptions } from './standby-applier.js';
 import { findNewestBase, noLimit, StandbySource } from './source.js';
 
 /** The cluster warns about an agent that has not reported for several of these intervals. */
@@ -19,7 +19,7 @@ const pollMsMax = 2000;
 const firstRetryMs = 500;
 const retryMsMax = 30_000;
 
-export interface AgentOptions extends FollowerOptions {
+export interface AgentOptions extends ApplierOptions {
   readonly source: StandbySource;
   readonly signal: AbortSignal;
   /** The agent applies a point or backup only once it has this age. */
@@ -62,7 +62,7 @@ export function requireStandby({ standby }: TopologyReply): StandbyInfo {
 
 export class StandbyAgent {
   private readonly options: AgentOptions;
-  private readonly follower: Follower;
+  private readonly applier: StandbyApplier;
   private readonly backoff = new Backoff(firstRetryMs, retryMsMax);
   private failure = '';
   /** The last report that the cluster has stored, as JSON. */
@@ -70,7 +70,7 @@ export class StandbyAgent {
 
   constructor(options: AgentOptions) {
     this.options = options;
-    this.follower = new Follower(options);
+    this.applier = new StandbyApplier(options);
   }
 
   /** Follows the source until the promotion, whose record it returns, or until the signal is aborted. */
@@ -96,12 +96,12 @@ export class StandbyAgent {
   async runRound(): Promise<{ readonly pauseMs: number; readonly record?: StandbyInfo }> {
     const { source, delayMs, signal, notify } = this.options;
     try {
-      const record = await this.follower.readRecord();
+      const record = await this.applier.readRecord();
       // Without a delay the times of the points are ignored, so that a source whose clock is ahead causes no lag.
       const timeMs = delayMs === 0 ? Infinity : source.repository.clock.wallMs() - delayMs;
       const isBusy =
         record.state === 'following' &&
-        (await this.follower.advance(record, { ...noLimit, timeMs }));
+        (await this.applier.advance(record, { ...noLimit, timeMs }));
       this.failure = '';
       this.backoff.reset();
       const pollMs = Math.min(source.intervalMs / pollsPerInterval || Infinity, pollMsMax);

@@ -7,7 +7,7 @@ import assert from 'node:assert/strict';
 import type { StandbyInfo, StandbyTarget } from '../../../proto/messages.js';
 import { Unhealthy, UsageError } from '../../runtime/command-errors.js';
 import type { Configuration } from '../format/configuration.js';
-import { exceeds, Follower, type FollowerOptions } from './follower.js';
+import { exceeds, StandbyApplier, type ApplierOptions } from './standby-applier.js';
 import type { Limit } from './source.js';
 
 /** The point at which a standby is to be promoted. */
@@ -27,14 +27,14 @@ export interface PointDetails {
   readonly keys?: number;
 }
 
-export interface PromotionOptions extends FollowerOptions {
+export interface PromotionOptions extends ApplierOptions {
   readonly readDetails: (target: StandbyTarget) => Promise<PointDetails>;
   /** The promotion calls this once its point is fixed, and before any client is served. */
   readonly configure: (configuration: Configuration | undefined) => Promise<void>;
 }
 
 export class Promotion {
-  private readonly follower: Follower;
+  private readonly applier: StandbyApplier;
   private readonly options: PromotionOptions;
   /**
    * The promotion counts the keys only once. A count can take longer than the interval between
@@ -44,13 +44,13 @@ export class Promotion {
 
   constructor(options: PromotionOptions) {
     this.options = options;
-    this.follower = new Follower(options);
+    this.applier = new StandbyApplier(options);
   }
 
   /** Applies the remaining points up to the goal, promotes the standby, and returns its point. */
   async run(goal: Goal): Promise<StandbyTarget> {
     for (;;) {
-      const record = await this.follower.readRecord();
+      const record = await this.applier.readRecord();
       rejectPassedGoal(record, goal);
       if (record.state === 'following' && (await this.catchUp(record, goal))) continue;
       const { applied, state } = record;
@@ -66,7 +66,7 @@ export class Promotion {
       applied?.point === goal.point && applied.id === target?.id && divergence === '';
     if (isAtGoal && goal.acceptsApplied === true) return false;
     try {
-      return await this.follower.advance(record, goal);
+      return await this.applier.advance(record, goal);
     } catch (error) {
       if (!(error instanceof Unhealthy) || !applied || divergence !== '') throw error;
       throw new Unhealthy(
@@ -81,14 +81,14 @@ export class Promotion {
     const { client, readDetails, configure } = this.options;
     const { logTimeMs, configuration, keys } = await readDetails(target);
     if (state === 'following' && keys !== undefined) {
-      this.hasCountedKeys ||= await this.follower.confirmKeyCount(target, keys);
+      this.hasCountedKeys ||= await this.applier.confirmKeyCount(target, keys);
       if (!this.hasCountedKeys) return false;
     }
     const { standby } = await client.promoteStandby({ targetId: target.id, finished: false });
     // No slot may be activated unless this very target has been fixed (D736).
     if (standby?.state !== 'promoting' || standby.target?.id !== target.id) return false;
     await configure(configuration);
-    await (await this.follower.createSteps(target)).activate(logTimeMs, keys);
+    await (await this.applier.createSteps(target)).activate(logTimeMs, keys);
     const finished = await client.promoteStandby({ targetId: target.id, finished: true });
     if (finished.standby?.state === 'promoted') return true;
     throw new Unhealthy(

@@ -181,7 +181,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   private readonly rounds: StoredRounds;
   private readonly roundListeners = new Set<(event: RoundEvent) => void>();
   private readonly sessionBuffer: SessionBuffer;
-  private journal: SlotJournal;
+  private slotJournal: SlotJournal;
   private summary: ShardSummary = emptySummary;
   /** The slots assigned at bootstrap. An entry in `slots` overrides this initial state. */
   protected initialSlots: readonly SlotSpan[] | undefined;
@@ -219,7 +219,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.engine = engine;
     this.prefix = prefix;
     this.range = stateMachineRange(prefix);
-    this.journal = new SlotJournal(prefix);
+    this.slotJournal = new SlotJournal(prefix);
     this.keyIndex = new KeyIndex(prefix);
     this.summaryKey = stateMachineKey(prefix, 'summary');
     this.sessionBuffer = new SessionBuffer(prefix);
@@ -245,8 +245,8 @@ export class ShardMachine implements StateMachine<CommandResult> {
     return this.summary.logTimeMs;
   }
 
-  get hasJournal(): boolean {
-    return this.summary.hasJournal;
+  get hasSlotJournal(): boolean {
+    return this.summary.hasSlotJournal;
   }
 
   /** The number of stored keys. */
@@ -351,7 +351,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.initialSlots = initialSlots === undefined ? undefined : decodeInitialSlots(initialSlots);
     this.summary = summary === undefined ? emptySummary : decodeSummary(summary);
     this.onLogTime(this.logTimeMs);
-    this.journal = new SlotJournal(this.prefix);
+    this.slotJournal = new SlotJournal(this.prefix);
     const { index } = await readAppliedMarker(this.engine, this.prefix);
     const pause = timeSlice(this.clock);
     await this.keyIndex.load(this.engine);
@@ -361,7 +361,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     await this.sessionBuffer.load(this.engine, pause);
     await this.leaseCheckpoints.load(this.engine, pause);
     await pause();
-    const states = await this.journal.load(this.engine, pause);
+    const states = await this.slotJournal.load(this.engine, pause);
     this.removals = new RecentRemovals(states);
     for (const [slot, state] of states) {
       this.storeState(slot, state);
@@ -425,7 +425,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
       removals: this.removals,
       ranks: this.ranks,
       events: this.history.beginBatch(),
-      journalBatch: this.keyJournal?.beginBatch(),
+      keyJournalBatch: this.keyJournal?.beginBatch(),
       rounds: this.rounds,
       keyIndex: this.keyIndex,
       sessionBuffer: this.sessionBuffer,
@@ -461,7 +461,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
         overlay.evictAllClean();
         isLoaded = false;
       }
-      this.journal.add(state.finishCommand(), state, batch);
+      this.slotJournal.add(state.finishCommand(), state, batch);
       if (state.events?.hasRemovedStrings === true) await state.events.addFinalValues(state);
       state.events?.endEntry(entry);
       this.lastCommandIndex = entry.index;
@@ -501,7 +501,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   /** Adds the records that belong to no slot to the batch. */
   private writeMachineRecords(state: WorkingState, hasCommands: boolean): void {
     const { batch, initialSlots } = state;
-    this.journal.writeTo(batch);
+    this.slotJournal.writeTo(batch);
     this.sessionBuffer.writeTo(batch);
     if (hasCommands) batch.put(this.summaryKey, encodeSummary(state));
     if (initialSlots !== undefined && initialSlots !== this.initialSlots)
@@ -532,14 +532,14 @@ export class ShardMachine implements StateMachine<CommandResult> {
   finishBatch(batch: EngineBatch, appliedIndex: LogIndex): void {
     const events = this.unwrittenState?.events;
     if (events !== undefined) this.history.stored?.record(events, batch, appliedIndex);
-    this.keyJournal?.record(this.unwrittenState?.journalBatch, batch, appliedIndex);
+    this.keyJournal?.record(this.unwrittenState?.keyJournalBatch, batch, appliedIndex);
   }
 
   /** Called once the batch is in the engine. Publishes its state together with its data (D23). */
   onWritten(appliedIndex = this.lastCommandIndex): void {
     this.hasUnfinishedBatch = false;
     if (this.unwrittenState === undefined) return;
-    const { logTimeMs, keys, hasLevel4Records, hasJournal, initialSlots, changed, dueTimes } =
+    const { logTimeMs, keys, hasLevel4Records, hasSlotJournal, initialSlots, changed, dueTimes } =
       this.unwrittenState;
     const dropped = this.isFlushing ? 'any' : this.unwrittenState.droppedStreams;
     const { events, leaseChanges, hasLevel5Records, entryTerm, mismatchedSlots } =
@@ -550,7 +550,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.expiringKeys.apply(this.unwrittenState.tallyChanges);
     this.unwrittenState = undefined;
     this.isFlushing = false;
-    this.summary = { logTimeMs, keys, hasLevel4Records, hasJournal, hasLevel5Records };
+    this.summary = { logTimeMs, keys, hasLevel4Records, hasSlotJournal, hasLevel5Records };
     this.onLogTime(logTimeMs);
     if (this.initialSlots !== initialSlots) this.layoutVersion++;
     this.initialSlots = initialSlots;

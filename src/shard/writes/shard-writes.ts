@@ -217,7 +217,7 @@ export class ShardWrites {
    * it. If that entry is lost, it is proposed again after more writes.
    */
   maybeEnableJournal(writes: number): void {
-    if (this.machine.hasJournal || !this.options.features.has('slotJournal')) return;
+    if (this.machine.hasSlotJournal || !this.options.features.has('slotJournal')) return;
     this.writesWithoutJournal += writes;
     if (this.writesWithoutJournal < writesBeforeJournal) return;
     this.writesWithoutJournal = Number.NEGATIVE_INFINITY;

@@ -1,10 +1,10 @@
-/** Tests the follower and the promotion one situation at a time, on the real state machines. */
+/** Tests the applier and the promotion one situation at a time, on the real state machines. */
 import { expect } from 'chai';
 import type { StandbyTarget } from '../../../proto/messages.js';
 import { packDirectory } from '../../../src/backup/format/packs.js';
 import { pointPath } from '../../../src/backup/format/point-file.js';
 import { damageMarkerPath, manifestPath } from '../../../src/backup/format/repository.js';
-import { Follower, type StandbyClient } from '../../../src/backup/standby/follower.js';
+import { StandbyApplier, type StandbyClient } from '../../../src/backup/standby/standby-applier.js';
 import {
   chooseGoal,
   readPointDetails,
@@ -21,17 +21,17 @@ function readFailure(work: Promise<unknown>): Promise<string> {
   return work.then(() => expect.fail('the call has succeeded'), messageOf);
 }
 
-describe('the follower and the promotion of a standby', () => {
+describe('the applier and the promotion of a standby', () => {
   let site: PointSite;
   let cluster: StandbyCluster;
-  let agent: Follower;
+  let agent: StandbyApplier;
   let lines: string[];
 
   const notify = (line: string): unknown => lines.push(line);
   const openSource = (): StandbySource => new StandbySource(site.repository, sourceIdentity);
 
-  function createFollower(overrides: Partial<StandbyClient> = {}): Follower {
-    return new Follower({
+  function createApplier(overrides: Partial<StandbyClient> = {}): StandbyApplier {
+    return new StandbyApplier({
       client: { ...cluster.client, ...overrides },
       source: openSource(),
       notify,
@@ -39,12 +39,12 @@ describe('the follower and the promotion of a standby', () => {
   }
 
   /** Applies all targets within the limit, and returns the point that the standby has reached. */
-  async function follow(limit: Partial<Limit> = {}, follower = agent): Promise<number | undefined> {
+  async function follow(limit: Partial<Limit> = {}, applier = agent): Promise<number | undefined> {
     site.clock.jump(60_000);
     for (let targets = 0; targets < 12; targets++)
-      if (!(await follower.advance(cluster.record, { ...noLimit, ...limit })))
+      if (!(await applier.advance(cluster.record, { ...noLimit, ...limit })))
         return cluster.record.applied?.point;
-    return expect.fail(`the follower does not come to rest: ${lines.join('; ')}`);
+    return expect.fail(`the applier does not come to rest: ${lines.join('; ')}`);
   }
 
   function promote(
@@ -87,13 +87,13 @@ describe('the follower and the promotion of a standby', () => {
       late.push(request);
       return Promise.reject(new Error('killed'));
     };
-    expect(await readFailure(follow({}, createFollower({ stepMigration })))).to.equal('killed');
+    expect(await readFailure(follow({}, createApplier({ stepMigration })))).to.equal('killed');
     return () => Promise.all(late.map((request) => cluster.client.stepMigration(request)));
   }
 
   beforeEach(async () => {
     [site, cluster, lines] = [new PointSite(), new StandbyCluster(), []];
-    agent = createFollower();
+    agent = createApplier();
     await site.put('{a}1', 'old').put('{b}1', 'old').put('{c}1', 'old').backup();
     await follow();
     lines.length = 0;
@@ -177,7 +177,7 @@ describe('the follower and the promotion of a standby', () => {
     await site.put('{a}1', '3').point();
     const outdated = cluster.record;
     await follow({ point: 2 });
-    await createFollower().advance(outdated, noLimit);
+    await createApplier().advance(outdated, noLimit);
     await expectPoint(2);
   });
 
@@ -188,7 +188,7 @@ describe('the follower and the promotion of a standby', () => {
     await follow({ point: 2 });
     const deliverLateStep = await interruptTarget();
     await deliverLateStep();
-    await createFollower().advance(outdated, noLimit);
+    await createApplier().advance(outdated, noLimit);
     expect(cluster.record.applied?.point).to.equal(2);
   });
 

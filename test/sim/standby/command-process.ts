@@ -5,7 +5,7 @@
  */
 import type { StandbyTarget } from '../../../proto/messages.js';
 import type { BackupRepository } from '../../../src/backup/format/repository.js';
-import type { FollowerOptions, StandbyClient } from '../../../src/backup/standby/follower.js';
+import type { ApplierOptions, StandbyClient } from '../../../src/backup/standby/standby-applier.js';
 import { StandbySource } from '../../../src/backup/standby/source.js';
 import type { TargetData } from '../../../src/backup/standby/slot-updates.js';
 import { sourceIdentity } from './standby-cluster.js';
@@ -66,7 +66,7 @@ class ObservedSource extends StandbySource {
   }
 }
 
-export class CommandProcess implements FollowerOptions {
+export class CommandProcess implements ApplierOptions {
   readonly client: StandbyClient;
   readonly source: ObservedSource;
   readonly notify = (): void => undefined;

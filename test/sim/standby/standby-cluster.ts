@@ -6,7 +6,7 @@
 import { expect } from 'chai';
 import type { StepMigrationReply, StepMigrationRequest } from '../../../proto/messages.js';
 import { buildRoutingReply } from '../../../src/api/services/admin-service.js';
-import type { StandbyClient } from '../../../src/backup/standby/follower.js';
+import type { StandbyClient } from '../../../src/backup/standby/standby-applier.js';
 import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
 import { applyCommand } from '../../../src/meta/commands/apply-command.js';
 import { parseMetaCommand } from '../../../src/meta/commands/schema.js';

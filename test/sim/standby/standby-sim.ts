@@ -11,7 +11,7 @@ import { expect } from 'chai';
 import type { StandbyTarget } from '../../../proto/messages.js';
 import { pointPath } from '../../../src/backup/format/point-file.js';
 import { manifestPath } from '../../../src/backup/format/repository.js';
-import { Follower } from '../../../src/backup/standby/follower.js';
+import { StandbyApplier } from '../../../src/backup/standby/standby-applier.js';
 import { readPointDetails } from '../../../src/backup/standby/promotion-goal.js';
 import { Promotion, type Goal } from '../../../src/backup/standby/promotion.js';
 import { noLimit } from '../../../src/backup/standby/source.js';
@@ -150,11 +150,11 @@ export class StandbySimulation {
 
   private startAgent(): void {
     this.start('agent', async (process) => {
-      const follower = new Follower(process);
+      const applier = new StandbyApplier(process);
       while (!process.isKilled)
         try {
-          const record = await follower.readRecord();
-          if (record.state === 'following') await follower.advance(record, noLimit);
+          const record = await applier.readRecord();
+          if (record.state === 'following') await applier.advance(record, noLimit);
         } catch (error) {
           this.judgeError(error);
         }

@@ -15,7 +15,7 @@ import {
   type FollowedServer,
   type FollowProgress,
 } from './followed-server.js';
-import { Follower, type FollowerOptions } from './follower.js';
+import { ServerMirror, type MirrorOptions } from './server-mirror.js';
 import { ReplicaLink } from './replica-link.js';
 import { openTemporaryFile } from './spool.js';
 
@@ -28,8 +28,8 @@ export interface ReplicationSettings {
 
 export class ReplicatedServer implements FollowedServer {
   readonly link: ReplicaLink;
-  private readonly follower: Follower;
-  private readonly options: FollowerOptions;
+  private readonly mirror: ServerMirror;
+  private readonly options: MirrorOptions;
   private readonly snapshot: SnapshotFile;
   /** The replication offset and the selected database at which the replication stream starts. */
   private readonly start = { offset: 0, database: 0 };
@@ -37,17 +37,17 @@ export class ReplicatedServer implements FollowedServer {
   constructor(
     server: ServerOptions,
     session: ImportSession,
-    options: Omit<FollowerOptions, 'openSource'> & ReplicationSettings,
+    options: Omit<MirrorOptions, 'openSource'> & ReplicationSettings,
   ) {
     this.options = { ...options, openSource: createSourceOpener(server, session) };
     this.link = new ReplicaLink(server, options.queueBytesMax, options.psyncCommand);
-    this.follower = new Follower(this.options);
+    this.mirror = new ServerMirror(this.options);
     this.snapshot = { name: `the snapshot of ${this.link.name}`, descriptor: openTemporaryFile() };
   }
 
   get progress(): FollowProgress {
     const { lagMs, receivedOffset, appliedOffset } = this.link;
-    const { updateCount, copier, lastWrite } = this.follower;
+    const { updateCount, copier, lastWrite } = this.mirror;
     const backlog = receivedOffset - appliedOffset;
     return { lagMs, backlog, updateCount, rejected: copier.rejected, lastWrite };
   }
@@ -67,7 +67,7 @@ export class ReplicatedServer implements FollowedServer {
   async copySnapshot(run: SnapshotImport): Promise<void> {
     await run.copy(this.snapshot, (stored, result) => {
       this.link.stream.requireOpen();
-      this.follower.copier.recordCopy(stored.toString('latin1'), result, this.start.offset);
+      this.mirror.copier.recordCopy(stored.toString('latin1'), result, this.start.offset);
     });
     closeSync(this.snapshot.descriptor);
   }
@@ -81,7 +81,7 @@ export class ReplicatedServer implements FollowedServer {
       link.appliedOffset = changes.offset;
       await setTimeout(roundPauseMs);
       link.stream.requireOpen();
-      await this.follower.runRound(changes, link.receivedOffset).catch((error: unknown) => {
+      await this.mirror.runRound(changes, link.receivedOffset).catch((error: unknown) => {
         throw explainSourceError(link.name, error);
       });
     }

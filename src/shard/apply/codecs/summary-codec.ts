@@ -17,17 +17,17 @@ export const emptySummary: ShardSummary = {
   logTimeMs: 0,
   keys: 0,
   hasLevel4Records: false,
-  hasJournal: false,
+  hasSlotJournal: false,
   hasLevel5Records: false,
 };
 
 export function encodeSummary(summary: ShardSummary): Uint8Array {
-  const { hasLevel4Records, hasJournal, hasLevel5Records } = summary;
+  const { hasLevel4Records, hasSlotJournal, hasLevel5Records } = summary;
   const writer = new ByteWriter();
-  writer.u8(summaryVersions[hasLevel5Records ? 3 : hasJournal ? 2 : hasLevel4Records ? 1 : 0]);
+  writer.u8(summaryVersions[hasLevel5Records ? 3 : hasSlotJournal ? 2 : hasLevel4Records ? 1 : 0]);
   writer.u64(summary.logTimeMs);
   writer.u64(summary.keys);
-  if (hasLevel5Records) writer.bool(hasJournal);
+  if (hasLevel5Records) writer.bool(hasSlotJournal);
   return writer.finish();
 }
 
@@ -40,7 +40,7 @@ export function decodeSummary(stored: Uint8Array): ShardSummary {
     logTimeMs: reader.u64(),
     keys: reader.u64(),
     hasLevel4Records: version > 1,
-    hasJournal: version > 3 ? reader.bool() : version > 2,
+    hasSlotJournal: version > 3 ? reader.bool() : version > 2,
     hasLevel5Records: version > 3,
   };
 }

@@ -164,7 +164,7 @@ function resetSlot({ state, removals, dueTimes }: FlushContext, slot: Slot): voi
   removals.addAll(slot, slotState.change);
   dueTimes.remove(slot);
   state.nextChange(slot);
-  state.journalBatch?.markReplaced(slot);
+  state.keyJournalBatch?.markReplaced(slot);
   state.keys -= slotState.keys;
   state.tallyChanges.push({ kind: 'empty', slot });
   Object.assign(slotState, { expiring: false, keys: 0, bytes: 0, checksum: 0 });

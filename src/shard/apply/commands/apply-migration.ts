@@ -353,7 +353,7 @@ export function activateImportedSlot(target: StepContext, args: SlotStepArgs): u
   if (migration.hasTombstones) target.state.dropTombstones(target.slot);
   slot.ownership = SlotOwnership.owned;
   slot.epoch = args.epoch;
-  target.state.journalBatch?.markReplaced(target.slot);
+  target.state.keyJournalBatch?.markReplaced(target.slot);
   markTransfer(target, 'activate', migration);
   slot.lastEndedMigration = target.id;
   slot.migration = undefined;

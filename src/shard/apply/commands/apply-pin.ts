@@ -31,7 +31,7 @@ export function applyPinStep(state: WorkingState, step: PinStep): void {
   // The step may change both slots, so neither may be locked (T2).
   if (listStepSlots(step).some((slot) => state.locks.has(slot))) return;
   // A record keeps its change number when it moves, so a restore point copies both slots whole.
-  for (const slot of listStepSlots(step)) state.journalBatch?.markReplaced(slot);
+  for (const slot of listStepSlots(step)) state.keyJournalBatch?.markReplaced(slot);
   switch (step.kind) {
     case 'pin':
       beginPin(state, step);

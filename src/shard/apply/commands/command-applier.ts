@@ -106,7 +106,7 @@ export class CommandApplier {
         return { logTimeMs, results: [] };
       case 'journal':
         this.state.hasLevel4Records = true;
-        this.state.hasJournal = true;
+        this.state.hasSlotJournal = true;
         return { logTimeMs, results: [] };
       case 'found':
         // Only the first bootstrap command counts, even if a later leader proposes it again (D30).

@@ -59,7 +59,7 @@ interface JournalRecord {
 
 /** The slot states immediately after one command of a batch. */
 interface StatesAfterCommand extends Pick<SlotStates, 'slotState'> {
-  readonly hasJournal: boolean;
+  readonly hasSlotJournal: boolean;
 }
 
 export class SlotJournal {
@@ -105,7 +105,7 @@ export class SlotJournal {
 
   /** Stores the states of the slots that one command changed. */
   add(slots: readonly Slot[], end: StatesAfterCommand, batch: EngineBatch): void {
-    const usesJournal = end.hasJournal && slots.length >= journaledSlotsMin;
+    const usesJournal = end.hasSlotJournal && slots.length >= journaledSlotsMin;
     if (!usesJournal && !slots.some((slot) => this.newestRecordBySlot.get(slot) !== undefined)) {
       for (const slot of slots)
         this.pendingSlotRecords.set(slot, encodeSlotState(end.slotState(slot)));

@@ -75,7 +75,7 @@ export interface ShardSummary {
    */
   readonly hasLevel4Records: boolean;
   /** Whether the slot journal is enabled (see slot-journal.ts). */
-  readonly hasJournal: boolean;
+  readonly hasSlotJournal: boolean;
   /** Whether the shard may have locks or buffered sessions, which older binaries would ignore. */
   readonly hasLevel5Records: boolean;
 }
@@ -96,7 +96,7 @@ export interface WorkingStateOptions {
   readonly removals: Pick<RecentRemovals, 'add'>;
   readonly ranks: RankCache;
   readonly events: EventBatch | undefined;
-  readonly journalBatch: JournalBatch | undefined;
+  readonly keyJournalBatch: JournalBatch | undefined;
   readonly rounds: StoredRounds;
   readonly keyIndex: KeyIndex;
   readonly sessionBuffer: SessionBuffer;
@@ -132,7 +132,7 @@ export class WorkingState {
   /** The number of keys stored in the shard. */
   keys: number;
   hasLevel4Records: boolean;
-  hasJournal: boolean;
+  hasSlotJournal: boolean;
   hasLevel5Records: boolean;
   /** The Raft term of the entry that is being applied. */
   entryTerm = 0;
@@ -159,7 +159,7 @@ export class WorkingState {
   /** Collects the batch's events for watchers. Undefined if this node has no use for them. */
   readonly events: EventBatch | undefined;
   /** Collects the batch's entries for the key journal. It is undefined while restore points are off. */
-  readonly journalBatch: JournalBatch | undefined;
+  readonly keyJournalBatch: JournalBatch | undefined;
   /** The keys that this batch added to a slot. */
   readonly insertedKeys: InsertedKey[] = [];
   readonly leaseChanges: LeaseChange[] = [];
@@ -191,7 +191,7 @@ export class WorkingState {
     this.logTimeMs = summary.logTimeMs;
     this.keys = summary.keys;
     this.hasLevel4Records = summary.hasLevel4Records;
-    this.hasJournal = summary.hasJournal;
+    this.hasSlotJournal = summary.hasSlotJournal;
     this.hasLevel5Records = summary.hasLevel5Records;
     this.rounds = options.rounds;
     this.keyIndex = options.keyIndex;
@@ -204,7 +204,7 @@ export class WorkingState {
     this.removals = options.removals;
     this.ranks = options.ranks;
     this.events = options.events;
-    this.journalBatch = options.journalBatch;
+    this.keyJournalBatch = options.keyJournalBatch;
   }
 
   // ---- slot states
@@ -283,7 +283,7 @@ export class WorkingState {
     if (bytes > 0 || expiring || indexed)
       this.droppedInstances.push({ slot, instance: state.instance });
     if (state.keys > 0) this.keyIndex.requestSweep(this.batch);
-    this.journalBatch?.markReplaced(slot);
+    this.keyJournalBatch?.markReplaced(slot);
     this.keys -= state.keys;
     this.tallyChanges.push({ kind: 'empty', slot });
     Object.assign(state, { instance: 0, expiring: false, keys: 0, bytes: 0, checksum: 0 });
@@ -504,9 +504,9 @@ export class WorkingState {
     key: Uint8Array,
     checksum: number | undefined,
   ): void {
-    if (this.journalBatch === undefined || kind === KeyKind.session) return;
+    if (this.keyJournalBatch === undefined || kind === KeyKind.session) return;
     if (this.slot(slot).ownership !== SlotOwnership.importing)
-      this.journalBatch.add(slot, kind, key, checksum);
+      this.keyJournalBatch.add(slot, kind, key, checksum);
   }
 
   // ---- session records

@@ -437,10 +437,10 @@ describe('the formats of rounds', () => {
       (await engine.getMany([stateMachineKey(prefix, 'summary')]))[0]?.[0];
     await lock('a');
     const restarted = await Replica.load(replica.engine);
-    expect(restarted.machine.hasJournal).to.equal(false);
+    expect(restarted.machine.hasSlotJournal).to.equal(false);
     await restarted.apply([encodeEnableJournalCommand(1000)]);
     expect(await readVersion(restarted)).to.equal(4);
-    expect((await Replica.load(replica.engine)).machine.hasJournal).to.equal(true);
+    expect((await Replica.load(replica.engine)).machine.hasSlotJournal).to.equal(true);
   });
 
   it('keep parts that no replica could apply out of the log', async () => {

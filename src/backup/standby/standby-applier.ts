@@ -30,24 +30,24 @@ export type StandbyClient = Pick<
   'topology' | 'stepMigration' | 'updateStandby' | 'promoteStandby'
 >;
 
-export interface FollowerOptions {
+export interface ApplierOptions {
   readonly client: StandbyClient;
   readonly source: Pick<
     StandbySource,
     'listBackups' | 'findBackup' | 'avoidPack' | 'findNextPoints' | 'withChanges' | 'openBackup'
   >;
   readonly signal?: AbortSignal;
-  /** The follower calls this with a line for the operator when it begins or ends lengthy work. */
+  /** The applier calls this with a line for the operator when it begins or ends lengthy work. */
   readonly notify: (line: string) => void;
-  /** The follower calls this when all slots have reached a target. */
+  /** The applier calls this when all slots have reached a target. */
   readonly onApplied?: (target: StandbyTarget) => void;
 }
 
-export class Follower {
-  private readonly options: FollowerOptions;
+export class StandbyApplier {
+  private readonly options: ApplierOptions;
   private readonly check: DivergenceCheck;
 
-  constructor(options: FollowerOptions) {
+  constructor(options: ApplierOptions) {
     this.options = options;
     this.check = new DivergenceCheck(options.source);
   }

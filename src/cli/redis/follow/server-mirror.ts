@@ -16,7 +16,7 @@ import type { ClientWrite } from './followed-server.js';
 import { KeyCopier, type CopierOptions, type SourceKey } from './key-copier.js';
 import { KeyUpdate } from './key-update.js';
 
-export interface FollowerOptions extends CopierOptions {
+export interface MirrorOptions extends CopierOptions {
   readonly selection: KeySelection;
 }
 
@@ -32,15 +32,15 @@ const roundBytesMax = 16 * MiB;
 /** Redis also sends these commands when a key or field expires, so they do not prove that a client writes. */
 const expiryCommands = /^(del|unlink|hdel)$/;
 
-export class Follower {
+export class ServerMirror {
   readonly copier: KeyCopier;
   /** The number of key updates so far. A key counts once for each round in which it has changed. */
   updateCount = 0;
   /** The latest client write to an imported key. Its position is a replication offset. */
   lastWrite: ClientWrite | undefined;
-  private readonly options: FollowerOptions;
+  private readonly options: MirrorOptions;
 
-  constructor(options: FollowerOptions) {
+  constructor(options: MirrorOptions) {
     this.options = options;
     this.copier = new KeyCopier(options, true);
   }
