@@ -1,27 +1,9 @@
 /** Finds the backup that `restore` and `cat` read, by its name or with `--at`. */
-import { z } from 'zod';
 import type { Manifest } from '../../backup/format/manifest.js';
 import { findBackupBefore } from '../../backup/points/point-in-time.js';
 import type { BackupRepository } from '../../backup/format/repository.js';
 import { formatDuration, Unhealthy, UsageError } from '../output.js';
-
-/**
- * The formats that `--at` accepts. They require a time zone, because a wrong guess could select a
- * backup that was taken after the data was lost.
- */
-const timeSchema = z.union([
-  z.iso.datetime({ offset: true }),
-  z.iso.datetime({ offset: true, precision: z.TimePrecision.Minute }),
-]);
-
-/** Parses the value of `--at` into Unix milliseconds. */
-export function parseTime(at: string): number {
-  if (!timeSchema.safeParse(at).success)
-    throw new UsageError(
-      `--at must be an ISO 8601 time with its zone, such as 2026-05-04T13:30Z or 2026-05-04T15:30:00+02:00, got '${at}'`,
-    );
-  return Date.parse(at);
-}
+import { parseTime } from './parse-time.js';
 
 /**
  * Reads the manifest of the named backup, or of the last backup before the time `at`. In the second
@@ -50,7 +32,7 @@ export function reportGap(
     repository.warn(`using ${subject}`);
     return {};
   }
-  const gapMs = Date.parse(at) - takenMs;
+  const gapMs = parseTime(at) - takenMs;
   repository.warn(
     `using ${subject}, which lacks the writes of the ${formatDuration(gapMs)} before ${at}`,
   );

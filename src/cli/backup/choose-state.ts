@@ -17,7 +17,8 @@ import { readCatalog } from '../../backup/points/survey.js';
 import type { BackupRepository } from '../../backup/format/repository.js';
 import { parseInteger } from '../options.js';
 import { Unhealthy, UsageError } from '../output.js';
-import { chooseBackup, parseTime, reportGap } from './choose-backup.js';
+import { chooseBackup, reportGap } from './choose-backup.js';
+import { parseTime } from './parse-time.js';
 
 export interface StateFlags {
   /** An ISO 8601 time. */

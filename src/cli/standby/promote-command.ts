@@ -10,7 +10,7 @@ import {
 import { describePoint, Promotion, type PointDetails } from '../../backup/standby/promotion.js';
 import { StandbySource } from '../../backup/standby/source.js';
 import type { QuorateClient } from '../../client/index.js';
-import { parseTime } from '../backup/choose-backup.js';
+import { parseTime } from '../backup/parse-time.js';
 import {
   applyConfiguration,
   confirmPermissions,
