@@ -27,6 +27,22 @@ export const standbyMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('meta/standby-commands', 'D722')],
   },
   {
+    name: 'standby-ignores-limit',
+    breaks: 'An agent moves a standby past the state that a promotion has chosen (D770)',
+    file: 'src/meta/commands/standby-commands.ts',
+    find: '  if (update.limit !== standby.limit) return standby;\n',
+    replace: '',
+    checks: [tests('meta/standby-details', 'D770')],
+  },
+  {
+    name: 'standby-keeps-outdated-users',
+    breaks: 'A promotion creates users whom the source has removed (D772)',
+    file: 'src/meta/commands/standby-details.ts',
+    find: '(isCurrent ? stored.configuration : undefined)',
+    replace: 'stored.configuration',
+    checks: [tests('meta/standby-details', 'D772')],
+  },
+  {
     name: 'standby-applies-late-steps',
     breaks: 'A delayed step of an earlier target brings back old values (D723)',
     file: 'src/shard/apply/commands/apply-standby.ts',

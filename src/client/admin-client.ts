@@ -16,6 +16,7 @@ import type {
   ReplicaHashRequest,
   ShardFiguresReply,
   ShardFiguresRequest,
+  StandbyDetailsReply,
   StandbyReply,
   StartCollectionCheckRequest,
   StatusReply,
@@ -32,6 +33,7 @@ import type { RpcMethod } from '../../proto/rpc-method.js';
 import type { Permissions } from '../auth/permissions.js';
 import { unavailableError, type KvError } from '../runtime/errors.js';
 import { rpc } from '../wire/rpc.js';
+import { fitStandbyDetails } from '../wire/standby-details.js';
 import {
   completeEndpoints,
   timeoutMsMax,
@@ -224,7 +226,17 @@ export abstract class AdminClient {
     request: UpdateStandbyRequest,
     options: OperationOptions = {},
   ): Promise<StandbyReply> {
-    return this.calls.call(rpc.updateStandby, request, this.createContext(options));
+    const fitted = { ...request, ...fitStandbyDetails(request) };
+    return this.calls.call(rpc.updateStandby, fitted, this.createContext(options));
+  }
+
+  /**
+   * Returns what a standby has stored about the source's state at its last completed target.
+   * Requires the permission to change the cluster.
+   */
+  async standbyDetails(options: OperationOptions = {}): Promise<StandbyDetailsReply> {
+    const context = { ...this.createContext(options), isRead: true };
+    return this.calls.call(rpc.getStandbyDetails, {}, context);
   }
 
   /** Records the beginning or the end of a promotion. To promote, run `quorate standby promote`. */

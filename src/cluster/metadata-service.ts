@@ -18,6 +18,7 @@ import {
 } from '../runtime/errors.js';
 import { noCheckResults, type CheckResults } from '../meta/commands/check-commands.js';
 import type { CommandOf } from '../meta/commands/schema.js';
+import type { StandbyDetails } from '../meta/commands/standby-details.js';
 import type { Group, ProposeOutcome } from '../group/group.js';
 import type { Host } from '../group/host.js';
 import { unreadableError } from '../group/read-failures.js';
@@ -184,6 +185,14 @@ export class MetadataService implements MetadataReplica {
       const lostVersionRace = result.reason === 'versionMoved' && ifVersion === 0;
       if (!lostVersionRace || attempt === attemptsMax) throw invalid(result.message);
     }
+  }
+
+  /** Reads the details of a standby linearizably. Rejects with the same errors as `run`. */
+  async readStandbyDetails(): Promise<StandbyDetails> {
+    // This command changes nothing. Once it has been applied here, all earlier ones have been too.
+    await this.run({ kind: 'updateStandby', targetId: 0, nowMs: 0 });
+    if (this.machine === undefined) throw this.notLeaderError();
+    return this.machine.standbyDetails;
   }
 
   /**

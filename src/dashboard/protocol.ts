@@ -127,7 +127,11 @@ export interface Overview extends Gathered {
 export interface Standby {
   readonly source: string;
   readonly state: string;
-  readonly applied: { readonly number: number; readonly takenMs: number } | null;
+  readonly applied: {
+    readonly number: number;
+    readonly takenMs: number;
+    readonly backup?: string;
+  } | null;
   readonly copying: string | null;
   readonly lagMs: number | null;
   readonly delayMs: number;

@@ -33,6 +33,15 @@ import {
   permissionKeysStart,
 } from './commands/permission-commands.js';
 import {
+  applyStandbyDetails,
+  decodeStandbyDetails,
+  diffStandbyRecords,
+  noStandbyDetails,
+  standbyKeysEnd,
+  standbyKeysStart,
+  type StandbyDetails,
+} from './commands/standby-details.js';
+import {
   topologyKeysEnd,
   diffTopologyRecords,
   decodeTopology,
@@ -59,6 +68,8 @@ export class MetaMachine implements StateMachine<MetaResult> {
   rights: Permissions = emptyPermissions;
   /** The results of verification change without a new topology, so `onTopology` does not report them. */
   checks: CheckResults = noCheckResults;
+  /** The details of a standby's applied target, which `onTopology` does not report either. */
+  standbyDetails: StandbyDetails = noStandbyDetails;
   /** Called when this replica's leadership status changes. */
   onLeading: (leadership: Leadership) => void = () => undefined;
   /**
@@ -74,6 +85,7 @@ export class MetaMachine implements StateMachine<MetaResult> {
   private pendingTopology: Topology = emptyTopology;
   private pendingPermissions: Permissions = emptyPermissions;
   private pendingChecks: CheckResults = noCheckResults;
+  private pendingStandbyDetails: StandbyDetails = noStandbyDetails;
 
   constructor(engine: Engine, prefix: Uint8Array) {
     this.engine = engine;
@@ -86,6 +98,9 @@ export class MetaMachine implements StateMachine<MetaResult> {
       await this.readRecords(permissionKeysStart, permissionKeysEnd),
     );
     this.pendingChecks = decodeCheckResults(await this.readRecords(checkKeysStart, checkKeysEnd));
+    this.pendingStandbyDetails = decodeStandbyDetails(
+      await this.readRecords(standbyKeysStart, standbyKeysEnd),
+    );
     this.pendingTopology = decodeTopology(
       await this.readRecords(topologyKeysStart, topologyKeysEnd),
     );
@@ -120,10 +135,14 @@ export class MetaMachine implements StateMachine<MetaResult> {
   }
 
   apply(entries: readonly Entry[], batch: EngineBatch): Promise<Applied<MetaResult>> {
-    let { topology, rights, checks } = this;
+    let { topology, rights, checks, standbyDetails } = this;
     const results = entries.map(({ data }): MetaResult => {
       const decoded = decodeMetaCommand(data);
       const application = applyCommand(topology, decoded, rights);
+      if (application.result.kind === 'done') {
+        const change = { before: topology, after: application.topology };
+        standbyDetails = applyStandbyDetails(standbyDetails, decoded.command, change);
+      }
       ({ topology, rights } = application);
       if (application.result.kind === 'done' && isCheckCommand(decoded.command))
         checks = applyCheckCommand(checks, topology, decoded.command);
@@ -132,6 +151,7 @@ export class MetaMachine implements StateMachine<MetaResult> {
     const records = [
       ...diffPermissionRecords(this.rights, rights),
       ...diffCheckRecords(this.checks, checks),
+      ...diffStandbyRecords(this.standbyDetails, standbyDetails),
       ...diffTopologyRecords(this.topology, topology),
     ];
     for (const [name, text] of records) {
@@ -141,6 +161,7 @@ export class MetaMachine implements StateMachine<MetaResult> {
     this.pendingTopology = topology;
     this.pendingPermissions = rights;
     this.pendingChecks = checks;
+    this.pendingStandbyDetails = standbyDetails;
     return Promise.resolve({ results, clears: [] });
   }
 
@@ -158,6 +179,7 @@ export class MetaMachine implements StateMachine<MetaResult> {
 
   private publishPendingState(): void {
     this.checks = this.pendingChecks;
+    this.standbyDetails = this.pendingStandbyDetails;
     if (this.topology === this.pendingTopology) return;
     this.topology = this.pendingTopology;
     this.rights = this.pendingPermissions;

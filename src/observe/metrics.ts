@@ -125,7 +125,8 @@ export const nodeGaugeHelp = {
   restore_point_age_seconds:
     'Time since the newest restorable point was reported, or since restore points were switched on; 0 while they are off',
   standby: '1 if the cluster is a standby whose promotion has not finished',
-  standby_applied_point: 'Number of the last restore point that the standby has applied, or 0',
+  standby_applied_point:
+    'Number of the last restore point that the standby has applied; 0 before the first, and at a backup without a point',
   standby_lag_seconds:
     'Age of the point that the standby has applied, including its delay; 0 before the first point and from the promotion on',
   standby_delay_seconds: 'Time by which the standby stays behind on purpose (--delay)',

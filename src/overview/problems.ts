@@ -43,6 +43,7 @@ const severityByKind = {
   standby_failed: 'warning',
   standby_lagging: 'warning',
   standby_diverged: 'warning',
+  standby_held: 'warning',
   standby_promoting: 'warning',
   replica_repaired: 'warning',
   collections_damaged: 'warning',

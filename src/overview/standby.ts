@@ -11,8 +11,13 @@ export interface StandbySummary extends Pick<
   StandbyInfo,
   'source' | 'state' | 'intervalMs' | 'delayMs' | 'failure' | 'divergence'
 > {
-  /** The last point that all slots have reached, or null during the first copy. */
-  readonly applied: PointLabel | null;
+  /**
+   * The last state that all slots have reached, or null during the first copy. A backup without a
+   * restore point has the number 0, and only it has the field `backup`.
+   */
+  readonly applied: (PointLabel & { readonly backup?: string }) | null;
+  /** The state at which a promotion holds the standby. It is absent if there is none. */
+  readonly limit?: string;
   /** The name of the backup that is being copied, or null if there is none. */
   readonly copying: string | null;
   /** The age of the applied point, including the delay. It is null unless the standby follows. */
@@ -24,7 +29,7 @@ export interface StandbySummary extends Pick<
 }
 
 interface StandbyProblem {
-  readonly kind: `standby_${'diverged' | 'agent_down' | 'failed' | 'lagging' | 'promoting'}`;
+  readonly kind: `standby_${'diverged' | 'agent_down' | 'failed' | 'held' | 'lagging' | 'promoting'}`;
   readonly text: string;
   readonly remedy: string;
 }
@@ -42,7 +47,14 @@ export function measureStandby(record: StandbyInfo, nowMs: number): StandbySumma
   return {
     source,
     state,
-    applied: applied ? { number: applied.point, takenMs: applied.takenMs } : null,
+    applied: applied
+      ? {
+          number: applied.point,
+          takenMs: applied.takenMs,
+          ...(applied.point === 0 && { backup: applied.backup }),
+        }
+      : null,
+    ...(typeof record.limit === 'string' && { limit: record.limit }),
     copying: target && target.backup !== '' && target.id !== applied?.id ? target.backup : null,
     lagMs: state === 'following' ? lagMs : null,
     delayMs,
@@ -66,7 +78,7 @@ export function describeStandby(overview: ClusterOverview): string {
   const summary = summarizeStandby(overview);
   if (summary === null) return '';
   const { source, state, applied, copying, lagMs, delayMs } = summary;
-  const point = applied === null ? 'no point yet' : formatPoint(applied);
+  const point = formatApplied(applied);
   if (state === 'promoted')
     return `This cluster was a standby of ${source}, and was promoted at ${point}.`;
   const delay = delayMs === 0 ? '' : ` (its delay is ${formatDuration(delayMs)})`;
@@ -77,13 +89,22 @@ export function describeStandby(overview: ClusterOverview): string {
   );
 }
 
+function formatApplied(applied: StandbySummary['applied']): string {
+  if (applied === null) return 'no point yet';
+  if (applied.backup === undefined) return formatPoint(applied);
+  return `backup ${applied.backup} from ${new Date(applied.takenMs).toISOString()}`;
+}
+
 export function listStandbyProblems(overview: ClusterOverview): StandbyProblem[] {
   const summary = summarizeStandby(overview);
   if (summary === null || summary.state === 'promoted') return [];
   if (summary.state === 'promoting') return [reportPromotion(summary)];
-  return [checkDivergence(summary), checkAgent(summary), checkLag(summary)].filter(
-    (problem) => problem !== undefined,
-  );
+  return [
+    checkDivergence(summary),
+    checkLimit(summary),
+    checkAgent(summary),
+    checkLag(summary),
+  ].filter((problem) => problem !== undefined);
 }
 
 function reportPromotion({ unchangedMs }: StandbySummary): StandbyProblem {
@@ -102,6 +123,16 @@ function checkDivergence({ divergence }: StandbySummary): StandbyProblem | undef
     remedy:
       'The agent repairs it from a backup, and a promotion must wait for that. To find the cause, ' +
       'run `quorate cluster check` here, and `quorate backup verify` on the location.',
+  };
+}
+
+function checkLimit({ limit }: StandbySummary): StandbyProblem | undefined {
+  if (limit === undefined) return undefined;
+  return {
+    kind: 'standby_held',
+    text: `a promotion holds the standby at ${limit}`,
+    remedy:
+      'Repeat `quorate standby promote`, or let it follow again with `quorate standby follow --resume`.',
   };
 }
 
@@ -132,6 +163,7 @@ function checkLag(summary: StandbySummary): StandbyProblem | undefined {
 }
 
 function suggestLagRemedy(summary: StandbySummary): string {
+  if (summary.limit !== undefined) return 'It does not catch up while a promotion holds it.';
   if (checkAgent(summary) !== undefined) return 'It catches up once its agent works again.';
   if (summary.copying !== null) return 'It catches up once it has copied the backup.';
   return summary.unchangedMs > computePointAgeMsMax(summary.intervalMs)

@@ -88,6 +88,7 @@ export const rpc = {
   initStandby: defineRpc('Admin/InitStandby', { permission: 'operate', audited: true }),
   updateStandby: defineRpc('Admin/UpdateStandby', { permission: 'operate' }),
   promoteStandby: defineRpc('Admin/PromoteStandby', { permission: 'operate', audited: true }),
+  getStandbyDetails: defineRpc('Admin/GetStandbyDetails', { permission: 'operate' }),
   getTopology: defineRpc('Admin/GetTopology', { permission: 'user' }),
   getRights: defineRpc('Admin/GetRights', { permission: 'operate' }),
   changeCluster: defineRpc('Admin/ChangeCluster', { permission: 'operate', audited: true }),

@@ -159,6 +159,17 @@ describe('the status of a standby', () => {
     });
   });
 
+  it('names a backup that has no restore point', async () => {
+    const applied = { ...target, point: 0, basePoint: 0, backup: 'nightly' };
+    const overview = await gather(createStandby({ target: applied, applied }), 0);
+    expect(describeStandby(overview)).to.include('It has applied backup nightly from 1970-01-02');
+  });
+
+  it('warns while a promotion holds it', async () => {
+    const problems = listProblems(await gather(createStandby({ limit: 'point 7' }), 0));
+    expect(problems.map(({ text }) => text)).to.eql(['a promotion holds the standby at point 7']);
+  });
+
   it('warns only of the lag beyond its delay', async () => {
     const applied = { ...target, takenMs: startMs - hourMs };
     await expectProblemAfter(

@@ -531,6 +531,18 @@ export function codesNow(): Codes {
     'metadata command addNode with role': Buffer.from(
       encodeMetaCommand({ ...metaCommands.addNode, role: 'reader' }),
     ).toString(),
+    'metadata command updateStandby with details': Buffer.from(
+      encodeMetaCommand({
+        ...metaCommands.updateStandby,
+        newLimit: 'n',
+        limit: 'l',
+        details: '{}',
+        configuration: 'null',
+      }),
+    ).toString(),
+    'metadata command promoteStandby with flags': Buffer.from(
+      encodeMetaCommand({ ...metaCommands.promoteStandby, isPlanned: true, isDataOnly: false }),
+    ).toString(),
     'metadata command init with restoring': Buffer.from(
       encodeMetaCommand({ ...metaCommands.init, level: 4, restoring: 'backup' }),
     ).toString(),

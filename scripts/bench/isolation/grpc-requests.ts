@@ -454,6 +454,7 @@ export const requestsByRpc: Readonly<Record<RpcKey, readonly HeavyRequest[] | st
   initStandby: topologyOnly,
   updateStandby: topologyOnly,
   promoteStandby: topologyOnly,
+  getStandbyDetails: topologyOnly,
   getTopology: topologyOnly,
   getRights: topologyOnly,
   getConfiguration: topologyOnly,

@@ -108,6 +108,15 @@ function findUnaryBytesMax(path: string, limits: ApiLimits): number {
   return Math.max(limits.requestBytesMax, isInternal ? defaultRequestBytesMax : 0);
 }
 
+/**
+ * Returns the size limit of an admin request. A lowered `--request-bytes-max` must not stop a standby,
+ * whose details arrive in UpdateStandby, and reach the metadata leader in ChangeCluster.
+ */
+function findAdminBytesMax(path: string, limits: ApiLimits): number {
+  const carriesDetails = path === rpc.updateStandby.path || path === rpc.changeCluster.path;
+  return Math.max(getMessageBytesMax(limits), carriesDetails ? defaultRequestBytesMax : 0);
+}
+
 function* listStreamRows(options: MethodTableOptions): Iterable<[string, StreamRow]> {
   const { pipeline, watchKeys, scan, range, watch } = options.streamMethods;
   const messageBytesMax = getMessageBytesMax(options.limits);
@@ -126,7 +135,6 @@ function* listStreamRows(options: MethodTableOptions): Iterable<[string, StreamR
 
 function* listAdminRows(options: MethodTableOptions): Iterable<[string, AdminRow]> {
   const { adminMethods, accessControl, onChange } = options;
-  const messageBytesMax = getMessageBytesMax(options.limits);
   const rows: readonly (RpcMethod<object, object> & RpcOptions)[] = Object.values(rpc);
   for (const { path, request: requests, reply: replies, audited } of rows) {
     const [, name = ''] = /\.(?:Admin|Backup)\/(\w+)$/.exec(path) ?? [];
@@ -138,6 +146,7 @@ function* listAdminRows(options: MethodTableOptions): Iterable<[string, AdminRow
         onChange?.(access?.user, name, request);
       return replies.encode(await method(request, forwarded, access));
     };
+    const messageBytesMax = findAdminBytesMax(path, options.limits);
     yield [path, { kind: 'admin', servedBy: 'grpc-js', messageBytesMax, handle }];
   }
 }

@@ -1,14 +1,22 @@
-/** Implements the Admin RPCs that change the record of a standby cluster. */
-import type { StandbyReply, UpdateStandbyRequest } from '../../../proto/messages.js';
+/** Implements the Admin RPCs that read and change the records of a standby cluster. */
+import type {
+  PromoteStandbyRequest,
+  StandbyReply,
+  UpdateStandbyRequest,
+} from '../../../proto/messages.js';
+import { ClusterFeatures } from '../../config/level.js';
+import { noStandbyDetails } from '../../meta/commands/standby-details.js';
 import type { Topology } from '../../meta/topology/topology.js';
 import type { MetadataCalls } from '../../router/admin/metadata-calls.js';
 import { unavailableError } from '../../runtime/errors.js';
+import { fitStandbyDetails } from '../../wire/standby-details.js';
 import type { AdminHandlers } from './admin-service.js';
 
 export function createStandbyHandlers(
   view: { readonly topology: Topology },
-  metadataCalls: Pick<MetadataCalls, 'submitJsonCommand'>,
-): Pick<AdminHandlers, 'updateStandby' | 'promoteStandby'> {
+  metadataCalls: Pick<MetadataCalls, 'submitJsonCommand' | 'readStandbyDetails'>,
+): Pick<AdminHandlers, 'updateStandby' | 'promoteStandby' | 'getStandbyDetails'> {
+  const features = new ClusterFeatures(() => view.topology.level);
   const submit = async (command: object): Promise<StandbyReply> => {
     const { version } = await metadataCalls.submitJsonCommand(JSON.stringify(command), false);
     // The caller learns the outcome from the record, so the record must include the command.
@@ -17,10 +25,43 @@ export function createStandbyHandlers(
     return { standby: view.topology.standby };
   };
   return {
-    updateStandby: (request) => submit(buildUpdateCommand(request)),
-    promoteStandby: ({ targetId, finished }) =>
-      submit({ kind: 'promoteStandby', targetId, finished }),
+    updateStandby: async (request) => {
+      if (typeof request.newLimit === 'string')
+        features.require('standbyDetails', 'holding a standby at a limit');
+      return submit({
+        ...buildUpdateCommand(request),
+        ...(features.has('standbyDetails') && buildLimitAndDetails(request)),
+      });
+    },
+    promoteStandby: (request) =>
+      submit({
+        kind: 'promoteStandby',
+        targetId: request.targetId,
+        finished: request.finished,
+        ...(features.has('standbyDetails') && buildPromotionFlags(request)),
+      }),
+    getStandbyDetails: async (_request, forwarded) => {
+      // This node may not have heard of an upgrade yet. An empty update brings it up to date.
+      if (!features.has('standbyDetails')) await submit({ kind: 'updateStandby', targetId: 0 });
+      // Below the level nothing is stored, and the leader may not know this RPC.
+      if (!features.has('standbyDetails')) return noStandbyDetails;
+      return metadataCalls.readStandbyDetails(forwarded);
+    },
   };
+}
+
+/** Returns the fields of an update that need level 8. JSON omits those that are undefined. */
+function buildLimitAndDetails(request: UpdateStandbyRequest): object {
+  const limit = request.limit ?? '';
+  return {
+    newLimit: request.newLimit ?? undefined,
+    ...(limit !== '' && { limit }),
+    ...(request.completed === true && fitStandbyDetails(request)),
+  };
+}
+
+function buildPromotionFlags({ isPlanned, isDataOnly }: PromoteStandbyRequest): object {
+  return { isPlanned: isPlanned ?? undefined, isDataOnly: isDataOnly ?? undefined };
 }
 
 function buildUpdateCommand(request: UpdateStandbyRequest): object {

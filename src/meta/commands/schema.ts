@@ -27,8 +27,8 @@ import { messageOf } from '../../runtime/errors.js';
  * requires the cluster level with the same number. Version 5 added `replaceNode`, and `admin` in `init`.
  * Version 6 added `recordBackup`, `manualChange`, `automaticChange`, more settings, and the fields
  * with which the proposer chooses the nodes and slots of new shards. Version 7 added the verification
- * of replicas, leader priorities, read replicas and standby clusters. Version 8 added `requestCheck`
- * and the turns of renewals.
+ * of replicas, leader priorities, read replicas and standby clusters. Version 8 added `requestCheck`,
+ * the turns of renewals, and a standby's limit, details and kind of promotion.
  */
 export const commandVersion = 8;
 
@@ -597,7 +597,7 @@ export function encodeMetaCommand(command: MetaCommand, ifVersion?: number): Uin
 
 /** Returns the lowest format version that can express the command. */
 export function requiredCommandVersion(command: MetaCommand): number {
-  if (['requestCheck', 'beginRenewal', 'endRenewal'].includes(command.kind)) return 8;
+  if (requiresVersion8(command)) return 8;
   if (requiresVersion7(command)) return 7;
   if (requiresVersion6(command)) return 6;
   if (requiresVersion5(command)) return 5;
@@ -606,6 +606,16 @@ export function requiredCommandVersion(command: MetaCommand): number {
   if (command.kind === 'recoverGroup' && command.group === 0) return 3;
   if (commandsAddedInVersion2.has(command.kind)) return 2;
   return command.kind === 'setSetting' ? getSettingVersion(command.name) : 1;
+}
+
+function requiresVersion8(command: MetaCommand): boolean {
+  if (command.kind === 'updateStandby') {
+    const { newLimit, limit, details, configuration } = command;
+    return (newLimit ?? limit ?? details ?? configuration) !== undefined;
+  }
+  if (command.kind === 'promoteStandby')
+    return (command.isPlanned ?? command.isDataOnly) !== undefined;
+  return ['requestCheck', 'beginRenewal', 'endRenewal'].includes(command.kind);
 }
 
 function requiresVersion7(command: MetaCommand): boolean {
@@ -676,7 +686,8 @@ export function decodeMetaCommand(bytes: Uint8Array): DecodedCommand {
       (received.version < 4 && requiresVersion4(received.command)) ||
       (received.version < 5 && requiresVersion5(received.command)) ||
       (received.version < 6 && requiresVersion6(received.command)) ||
-      (received.version < 7 && requiresVersion7(received.command));
+      (received.version < 7 && requiresVersion7(received.command)) ||
+      (received.version < 8 && requiresVersion8(received.command));
     if (isKindTooNew) throw new Error(`version ${received.version} has no command ${kind}`);
     return received;
   } catch (error) {

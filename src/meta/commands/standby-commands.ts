@@ -24,7 +24,7 @@ export function applyStandbyCommand(
       'notStandby',
       `cluster '${clusterId}' is not a standby: run quorate standby follow on nodes with empty data directories`,
     );
-  if (before.state === 'promoted') return unchanged();
+  if (before.state === 'promoted' && command.kind === 'updateStandby') return unchanged();
   const standby =
     command.kind === 'updateStandby'
       ? updateRecord(before, command, next.migration)
@@ -42,6 +42,9 @@ function updateRecord(before: StandbyRecord, update: Update, freshId: number): S
   if (targetId !== (standby.target?.id ?? 0)) return standby;
   if (completed) standby = completeTarget(standby, nowMs);
   if (divergence !== '') standby = withDivergence(standby, divergence);
+  if (update.newLimit !== undefined) standby = withLimit(standby, update.newLimit);
+  // A limit holds every agent that does not work towards it, also one that knows no limits (D770).
+  if (update.limit !== standby.limit) return standby;
   // A backup can replace any data, but a point only holds the changes since an earlier point.
   if (next === undefined || (next.backup === '' && !equalsTarget(standby))) return standby;
   return { ...standby, target: { ...next, id: freshId } };
@@ -58,6 +61,10 @@ function withDivergence(standby: StandbyRecord, divergence: string): StandbyReco
   return { ...standby, divergence, divergedId: standby.target?.id ?? 0 };
 }
 
+function withLimit({ limit: _, ...standby }: StandbyRecord, limit: string): StandbyRecord {
+  return limit === '' ? standby : { ...standby, limit };
+}
+
 /** Returns true if every slot holds the data of the current target. */
 function equalsTarget({ target, applied, divergence }: StandbyRecord): boolean {
   return target !== undefined && applied?.id === target.id && divergence === '';
@@ -66,11 +73,18 @@ function equalsTarget({ target, applied, divergence }: StandbyRecord): boolean {
 /** Begins or finishes the promotion. It begins only while all slots are at the target (D721). */
 function advancePromotion(
   standby: StandbyRecord,
-  { targetId, finished, nowMs }: CommandOf<'promoteStandby'>,
+  { targetId, finished, isPlanned, isDataOnly, nowMs }: CommandOf<'promoteStandby'>,
 ): StandbyRecord {
   if (targetId !== standby.target?.id || !equalsTarget(standby)) return standby;
+  if (standby.state === 'promoted' && finished && isDataOnly === false) {
+    const { isDataOnly: _, ...configured } = standby;
+    return configured;
+  }
   if (standby.state !== (finished ? 'promoting' : 'following')) return standby;
-  return { ...standby, state: finished ? 'promoted' : 'promoting', failure: '', sinceMs: nowMs };
+  const advanced = { ...withLimit(standby, ''), failure: '', sinceMs: nowMs };
+  return finished
+    ? { ...advanced, state: 'promoted', ...(isDataOnly === true && { isDataOnly }) }
+    : { ...advanced, state: 'promoting', ...(isPlanned === true && { isPlanned }) };
 }
 
 /**

@@ -12,12 +12,18 @@ export const standbyCommandSchemas = [
     divergence: standbySchema.shape.divergence.exactOptional(),
     next: standbyTargetSchema.omit({ id: true }).exactOptional(),
     report: standbyReportSchema.exactOptional(),
+    newLimit: z.union([z.literal(''), standbySchema.shape.limit.unwrap()]).exactOptional(),
+    limit: standbySchema.shape.limit,
+    details: z.string().exactOptional(),
+    configuration: z.string().exactOptional(),
     nowMs: uintSchema,
   }),
   z.strictObject({
     kind: z.literal('promoteStandby'),
     targetId: uintSchema,
     finished: z.boolean(),
+    isPlanned: z.boolean().exactOptional(),
+    isDataOnly: z.boolean().exactOptional(),
     nowMs: uintSchema,
   }),
 ] as const;

@@ -36,6 +36,10 @@ export const standbySchema = z.strictObject({
   divergedId: uintSchema,
   sinceMs: uintSchema,
   reportedMs: uintSchema,
+  // The remaining fields are absent unless they are set, because level 7 rejects them.
+  limit: lineSchema.min(1).exactOptional(),
+  isPlanned: z.literal(true).exactOptional(),
+  isDataOnly: z.literal(true).exactOptional(),
 });
 
 export type StandbyRecord = Readonly<z.output<typeof standbySchema>>;

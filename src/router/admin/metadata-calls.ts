@@ -2,7 +2,11 @@
  * RPCs that change the cluster topology. Any node accepts them, and forwards them one hop unless it
  * leads the metadata group.
  */
-import type { ChangeClusterReply, ChangeClusterRequest } from '../../../proto/messages.js';
+import type {
+  ChangeClusterReply,
+  ChangeClusterRequest,
+  StandbyDetailsReply,
+} from '../../../proto/messages.js';
 import type { ClusterView } from '../../cluster/cluster-view.js';
 import type { MetadataService } from '../../cluster/metadata-service.js';
 import { invalid, messageOf, unavailableError, type KvError } from '../../runtime/errors.js';
@@ -18,7 +22,10 @@ const propagationTimeoutMs = 1500;
 const pollIntervalMs = 20;
 
 export interface MetadataCallsOptions {
-  readonly metadata: Pick<MetadataService, 'isLeader' | 'leaderNode' | 'run'>;
+  readonly metadata: Pick<
+    MetadataService,
+    'isLeader' | 'leaderNode' | 'run' | 'readStandbyDetails'
+  >;
   /**
    * Returns a node's possible client addresses, or an empty list. Works before a topology exists.
    */
@@ -26,7 +33,7 @@ export interface MetadataCallsOptions {
   /** This node's current knowledge of the topology. */
   readonly view: ClusterView;
   /** The client for admin RPCs to other nodes. */
-  readonly link: Pick<NodeLink, 'changeCluster'>;
+  readonly link: Pick<NodeLink, 'changeCluster' | 'getStandbyDetails'>;
   readonly clock: Clock;
 }
 
@@ -52,6 +59,18 @@ export class MetadataCalls {
     const reply = await this.submitCommand(command, { command: text, ifVersion }, forwarded);
     await this.waitForVersion(reply.version);
     return reply;
+  }
+
+  /** Reads the details of a standby at the metadata leader. Rejects with KvError. */
+  readStandbyDetails(forwarded: boolean): Promise<StandbyDetailsReply> {
+    const { metadata, link, clock } = this.options;
+    return runAtLeader<StandbyDetailsReply>(clock, {
+      forwarded,
+      executeLocally: () => (metadata.isLeader ? metadata.readStandbyDetails() : undefined),
+      forwardTo: (address) => link.getStandbyDetails(address),
+      addresses: () => this.listMetadataNodeAddresses(),
+      notLeaderError: noLeaderError,
+    });
   }
 
   /**

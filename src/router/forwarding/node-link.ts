@@ -5,6 +5,7 @@ import type {
   DiscoverReply,
   JoinReply,
   JoinRequest,
+  StandbyDetailsReply,
   TopologyReply,
 } from '../../../proto/messages.js';
 import type { RpcMethod } from '../../../proto/rpc-method.js';
@@ -40,6 +41,10 @@ export class NodeLink {
 
   changeCluster(address: string, request: ChangeClusterRequest): Promise<ChangeClusterReply> {
     return this.call(address, rpc.changeCluster, request);
+  }
+
+  getStandbyDetails(address: string): Promise<StandbyDetailsReply> {
+    return this.call(address, rpc.getStandbyDetails, {});
   }
 
   /** Fetches the topology. The reply omits the document if the peer's version is `knownVersion`. */

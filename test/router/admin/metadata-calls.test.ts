@@ -16,11 +16,13 @@ function changeAtNodeOne() {
       isLeader: false,
       leaderNode: nodeId(2),
       run: () => Promise.reject(new Error('not the leader')),
+      readStandbyDetails: () => Promise.reject(new Error('not the leader')),
     },
     listAddresses: (node) => [`node-${node}:7400`],
     view,
     link: {
       changeCluster: () => Promise.resolve({ version: 7, changed: true, issued: '{}' }),
+      getStandbyDetails: () => Promise.reject(new Error('not expected')),
     },
     clock,
   });

@@ -58,6 +58,7 @@ const expected: Readonly<Record<string, RpcPermission>> = {
   'Admin/PromoteStandby': 'operate',
   'Admin/ChangeCluster': 'operate',
   'Admin/GetRights': 'operate',
+  'Admin/GetStandbyDetails': 'operate',
   'Admin/StepMigration': 'operate',
   'Admin/ReplicaSlots': 'node',
   'Admin/AdvanceRevisions': 'operate',

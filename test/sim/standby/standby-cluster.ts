@@ -4,12 +4,21 @@
  * 16,384 slots would take most of a test's time.
  */
 import { expect } from 'chai';
-import type { StepMigrationReply, StepMigrationRequest } from '../../../proto/messages.js';
+import type {
+  StandbyDetailsReply,
+  StepMigrationReply,
+  StepMigrationRequest,
+} from '../../../proto/messages.js';
 import { buildRoutingReply } from '../../../src/api/services/admin-service.js';
 import type { StandbyClient } from '../../../src/backup/standby/standby-applier.js';
 import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
 import { applyCommand } from '../../../src/meta/commands/apply-command.js';
 import { parseMetaCommand } from '../../../src/meta/commands/schema.js';
+import {
+  applyStandbyDetails,
+  noStandbyDetails,
+  type StandbyDetails,
+} from '../../../src/meta/commands/standby-details.js';
 import type { StandbyRecord } from '../../../src/meta/topology/standby.js';
 import type { Topology } from '../../../src/meta/topology/topology.js';
 import { createStandbyHandlers } from '../../../src/api/services/standby-service.js';
@@ -91,15 +100,19 @@ export class StandbyCluster {
   readonly shards = [new StandbyShard(), new StandbyShard()] as const;
   topology = clusterOf(3, { shards: 2, standbyOf: sourceIdentity, level: supportedClusterLevel });
   nodeWithFullDisk: number | undefined;
+  details = noStandbyDetails;
+  /** Holds the details that were last stored beside each topology, for `recoverMetadata`. */
+  private readonly detailsByTopology = new WeakMap<Topology, StandbyDetails>();
   private readonly handlers = createStandbyHandlers(this, {
     submitJsonCommand: (text) => {
       this.submit(JSON.parse(text) as object);
       return Promise.resolve({ version: this.topology.version, changed: true, issued: '{}' });
     },
+    readStandbyDetails: () => Promise.resolve(this.details),
   });
 
   /** This client's calls take effect at once, and never fail. */
-  readonly client: StandbyClient = {
+  readonly client: StandbyClient & { standbyDetails(): Promise<StandbyDetailsReply> } = {
     topology: () =>
       Promise.resolve({
         ...buildRoutingReply(this.topology),
@@ -114,6 +127,7 @@ export class StandbyCluster {
       this.getShard(request.shardId).execute(request, this.nodeWithFullDisk),
     updateStandby: async (request) => this.handlers.updateStandby(request, false),
     promoteStandby: async (request) => this.handlers.promoteStandby(request, false),
+    standbyDetails: async () => this.handlers.getStandbyDetails({}, false),
   };
 
   get record(): StandbyRecord {
@@ -138,6 +152,7 @@ export class StandbyCluster {
   /** Recovers the metadata group by force, from a replica that has only this topology. */
   recoverMetadata(topology: Topology): void {
     this.topology = topology;
+    this.details = this.detailsByTopology.get(topology) ?? noStandbyDetails;
     this.submit({ kind: 'recoverGroup', group: 0, generation: 1, members: topology.metadata });
   }
 
@@ -163,6 +178,9 @@ export class StandbyCluster {
     const command = parseMetaCommand(fields, 5000);
     const { topology, result } = applyCommand(this.topology, { command });
     if (result.kind !== 'done') expect.fail(JSON.stringify(result));
+    const change = { before: this.topology, after: topology };
+    this.details = applyStandbyDetails(this.details, command, change);
+    this.detailsByTopology.set(topology, this.details);
     this.topology = topology;
   }
 }

@@ -12,7 +12,9 @@ export function StandbyCard(): JSX.Element | null {
   const { source, state, applied, copying, lagMs, delayMs, silentMs } = standby;
   const facts = {
     Source: escapeText(source),
-    'Applied point': applied?.number ?? 'None yet',
+    ...(applied?.backup === undefined
+      ? { 'Applied point': applied?.number ?? 'None yet' }
+      : { Applied: `backup ${applied.backup}` }),
     'Taken at': formatIfKnown(
       applied?.takenMs,
       (ms) => `${new Date(ms).toISOString().slice(0, 19)}Z`,
