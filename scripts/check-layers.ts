@@ -113,6 +113,7 @@ const importRules: readonly ImportRule[] = [
       'proto',
       'storage',
       'src/overview/backup-report.ts',
+      'src/overview/format.ts',
       'src/shard/base/time-scale.ts',
       'src/shard/export/backup-records.ts',
       'src/shard/migration',

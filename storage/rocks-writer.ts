@@ -5,7 +5,7 @@
  * then keeps the unsynced writes, which the Raft log can replay, so that the engine loses none that it has accepted.
  */
 import type { RocksBatch, RocksLevel } from 'rocksdb';
-import { isStateDamaged } from './engine.js';
+import { findStateDamage } from './engine.js';
 import { hashKey } from './key-hash.js';
 import type { EngineOperation } from './operation-list.js';
 import { writeBackWal } from './wal-write-back.js';
@@ -49,7 +49,7 @@ export class RocksWriter {
     } catch (cause) {
       for (const operation of operations) this.buffer.add(operation, hashKey(operation.key));
       const error = this.host.fail(cause);
-      if (!isStateDamaged(error)) throw error;
+      if (findStateDamage(error) === undefined) throw error;
     }
   }
 

@@ -139,10 +139,8 @@ export class MetaMachine implements StateMachine<MetaResult> {
     const results = entries.map(({ data }): MetaResult => {
       const decoded = decodeMetaCommand(data);
       const application = applyCommand(topology, decoded, rights);
-      if (application.result.kind === 'done') {
-        const change = { before: topology, after: application.topology };
-        standbyDetails = applyStandbyDetails(standbyDetails, decoded.command, change);
-      }
+      if (application.result.kind === 'done')
+        standbyDetails = applyStandbyDetails(standbyDetails, decoded.command, application.topology);
       ({ topology, rights } = application);
       if (application.result.kind === 'done' && isCheckCommand(decoded.command))
         checks = applyCheckCommand(checks, topology, decoded.command);

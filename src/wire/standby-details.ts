@@ -27,7 +27,6 @@ export function fitStandbyDetails({ details, configuration }: UpdateStandbyReque
     !fits(details)
   )
     return { details: undefined, configuration: undefined };
-  if (typeof configuration !== 'string') return { details, configuration: undefined };
-  // Omitting the configuration would keep the users of an earlier target. An empty one removes them.
-  return { details, configuration: fits(details, configuration) ? configuration : '' };
+  const isKept = typeof configuration === 'string' && fits(details, configuration);
+  return { details, configuration: isKept ? configuration : undefined };
 }

@@ -4,7 +4,7 @@ import { encodeManifest, type Manifest } from '../../src/backup/format/manifest.
 import { pruneBackups } from '../../src/backup/retention/prune.js';
 import { manifestPath } from '../../src/backup/format/repository.js';
 import { scrubPeriodMs, verifyAndMark } from '../../src/backup/retention/scrub.js';
-import { chooseBackup } from '../../src/cli/backup/choose-backup.js';
+import { withChosenState } from '../../src/cli/backup/choose-state.js';
 import { decodeBackupHealth } from '../../src/overview/backup-report.js';
 import { intervalMs, SimulatedSite } from './support/simulated-site.js';
 
@@ -26,8 +26,8 @@ describe('a damaged backup', () => {
     packPath = `data/${damaged.packs[0]?.sha256}`;
   });
 
-  const choose = async (name?: string, at?: string): Promise<string> =>
-    (await chooseBackup(site.repository, name, at)).manifest.id;
+  const choose = (name?: string, at?: string): Promise<string> =>
+    withChosenState(site.repository, { name, at }, ({ manifest }) => Promise.resolve(manifest.id));
   const chooseByTime = (): Promise<string> =>
     choose(undefined, new Date(damaged.takenMs).toISOString());
 

@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { rejects } from 'node:assert/strict';
 import type { Manifest } from '../../src/backup/format/manifest.js';
 import { BackupRepository, manifestPath } from '../../src/backup/format/repository.js';
-import { chooseBackup } from '../../src/cli/backup/choose-backup.js';
+import { withChosenState, type ChosenState } from '../../src/cli/backup/choose-state.js';
 import { MemoryStore } from './support/memory-store.js';
 
 describe('the backup that --at chooses', () => {
@@ -31,8 +31,10 @@ describe('the backup that --at chooses', () => {
     return id;
   }
 
+  const chooseBackup = (name: string | undefined, at: string): Promise<ChosenState> =>
+    withChosenState(repository, { name, at }, (state) => Promise.resolve(state));
   const choose = async (timeMs: number): Promise<number> =>
-    (await chooseBackup(repository, undefined, new Date(timeMs).toISOString())).manifest.takenMs;
+    (await chooseBackup(undefined, new Date(timeMs).toISOString())).manifest.takenMs;
 
   it('D363: is the newest consistent one whose cut had ended', async () => {
     await add(1000);
@@ -58,13 +60,13 @@ describe('the backup that --at chooses', () => {
 
   it('is printed with the gap', async () => {
     const [id, at] = [await add(0), '1970-01-01T02:30+02:00'];
-    expect((await chooseBackup(repository, undefined, at)).gapMs).to.equal(1_800_000);
+    expect((await chooseBackup(undefined, at)).gapMs).to.equal(1_800_000);
     expect(lines).to.eql([`using backup ${id}, which lacks the writes of the 30 min before ${at}`]);
   });
 
   it('needs a real time with its zone, and no name', async () => {
     for (const at of ['', '1', 'yesterday', '2026-05-04', '2026-05-04T13:30', '2026-02-30T00:00Z'])
-      await rejects(chooseBackup(repository, undefined, at), /--at must be/);
-    await rejects(chooseBackup(repository, 'latest', '2026-05-04T13:30Z'), /either/);
+      await rejects(chooseBackup(undefined, at), /--at must be/);
+    await rejects(chooseBackup('latest', '2026-05-04T13:30Z'), /either/);
   });
 });

@@ -124,10 +124,10 @@ describe("a standby's limit and details", () => {
     expect(await standby.read()).to.eql({ targetId: 1, details: '1', configuration: '"secret"' });
   });
 
-  it('D772: an omitted configuration is kept only from the previously applied target', async () => {
+  it('D772: a configuration never outlives its target', async () => {
     const standby = await Standby.create();
     await standby.complete(1, { details: '1', configuration: 'null' });
-    await standby.complete(2, { details: '2' });
+    await standby.complete(2, { details: '2', configuration: 'null' });
     await standby.complete(2, { details: 'late', configuration: 'late' });
     await standby.complete(9, { details: 'wrong', configuration: 'wrong' });
     await standby.complete(3);

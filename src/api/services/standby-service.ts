@@ -60,8 +60,12 @@ function buildLimitAndDetails(request: UpdateStandbyRequest): object {
   };
 }
 
-function buildPromotionFlags({ isPlanned, isDataOnly }: PromoteStandbyRequest): object {
-  return { isPlanned: isPlanned ?? undefined, isDataOnly: isDataOnly ?? undefined };
+function buildPromotionFlags({ isPlanned, isExact, isDataOnly }: PromoteStandbyRequest): object {
+  return {
+    isPlanned: isPlanned ?? undefined,
+    isExact: isExact ?? undefined,
+    isDataOnly: isDataOnly ?? undefined,
+  };
 }
 
 function buildUpdateCommand(request: UpdateStandbyRequest): object {

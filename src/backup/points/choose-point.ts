@@ -41,7 +41,8 @@ export class PointChooser {
 
   async chooseByNumber(number: number): Promise<RestorablePoint> {
     const base = this.bases.findLast((each) => each.number <= number);
-    if (base?.isDetached === true && base.number === number)
+    const lacksLog = base?.isDetached === true || this.catalog.numbers.length === 0;
+    if (lacksLog && base?.number === number)
       return { number, header: undefined, base, damage: undefined, isSuspect: false };
     const points = await this.survey(base);
     const earlier = points.filter((each) => each.number <= number);
@@ -118,29 +119,17 @@ export class PointChooser {
   ): Promise<boolean> {
     if (backup.point !== undefined) return backup.point.number > number;
     const isLater = backup.takenMs > (header?.takenMs ?? base?.cutEndMs ?? Infinity);
-    if (base === undefined) return isLater;
-    const lead = await this.countChangesAhead(backup, base, number).catch(ignoreUnreadable);
+    const lead = await this.countChangesAhead(backup, number).catch(ignoreUnreadable);
     return lead === undefined || lead === 0 ? isLater : lead > 0;
   }
 
   /** Returns by how much the change numbers of `backup` exceed those of point `number`, in total. */
-  private async countChangesAhead(
-    backup: Manifest,
-    base: PointBackup,
-    number: number,
-  ): Promise<number> {
-    const changes = new Map<number, number>();
-    const addSlots = (slots: readonly Pick<ManifestSlot, 'slot' | 'change'>[]): void => {
-      for (const { slot, change } of slots) changes.set(slot, change);
-    };
-    addSlots((await this.repository.readListedManifest(base.name)).slots);
-    for await (const { slots } of new PointLog(this.repository.store).walk(base, number))
-      addSlots(slots);
+  private async countChangesAhead(backup: Manifest, number: number): Promise<number> {
+    const { slots } = await new PointLog(this.repository.store).readState(number);
     // Pins are left out, because removing a pin would lower the sum.
-    return (
-      sumBy(backup.slots, ({ slot, change }) => (slot < slotCount ? change : 0)) -
-      sumBy([...changes], ([slot, change]) => (slot < slotCount ? change : 0))
-    );
+    const count = (all: readonly Pick<ManifestSlot, 'slot' | 'change'>[]): number =>
+      sumBy(all, ({ slot, change }) => (slot < slotCount ? change : 0));
+    return count(backup.slots) - count([...slots.values()]);
   }
 
   private survey(base?: PointBackup): Promise<readonly SurveyedPoint[]> {

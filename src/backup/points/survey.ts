@@ -12,6 +12,7 @@ import { createChainError, PointLog, type LogListing } from './point-log.js';
 /** A backup that was taken from the same consistent cut as a point. */
 export interface PointBackup extends PointId {
   readonly name: string;
+  readonly takenMs: number;
   readonly cutEndMs: number;
   readonly damage: string | undefined;
   /** True for an older backup, such as a daily one, whose following points have been pruned. */
@@ -48,7 +49,7 @@ export async function readCatalog(repository: BackupRepository): Promise<PointCa
     latest ??= name;
     const { point, takenMs, cutEndMs = takenMs } = backup.manifest;
     if (point !== undefined)
-      found.push({ name, damage, cutEndMs, number: point.number, hash: point.sha256 });
+      found.push({ name, damage, takenMs, cutEndMs, number: point.number, hash: point.sha256 });
   }
   // The log is listed last, so that it has the points of all these backups.
   const listing = await new PointLog(repository.store).list();

@@ -10,7 +10,8 @@ import { sleep } from '../../runtime/waits.js';
 import type { BackupRepository } from '../format/repository.js';
 import { planCluster, type RestoreOptions } from '../restoring/restore.js';
 import { StandbyApplier, type ApplierOptions } from './standby-applier.js';
-import { findNewestBase, noLimit, StandbySource } from './source.js';
+import { findNewestBase, noLimit, OtherCluster, StandbySource } from './source.js';
+import type { StandbyRecord } from './targets.js';
 
 /** The cluster warns about an agent that has not reported for several of these intervals. */
 const reportIntervalMs = 20_000;
@@ -20,10 +21,9 @@ const firstRetryMs = 500;
 const retryMsMax = 30_000;
 
 export interface AgentOptions extends ApplierOptions {
-  readonly source: StandbySource;
   readonly signal: AbortSignal;
-  /** The agent applies a point or backup only once it has this age. */
-  readonly delayMs: number;
+  /** The agent applies a point or backup only once it has this age. Without it, the agent keeps the stored delay (D769). */
+  readonly delayMs: number | undefined;
 }
 
 /**
@@ -48,8 +48,13 @@ export async function openStandby(
       });
   }
   const record = requireStandby(topology);
-  if (record.state === 'following')
-    await new StandbySource(repository, record.source).requireSameCluster();
+  await new StandbySource(repository, record.source)
+    .requireSameCluster()
+    .catch((error: unknown) => {
+      // A promoted cluster no longer needs the location, which may have been lost.
+      if (record.state === 'following' || error instanceof OtherCluster) throw error;
+      repository.warn(`warning: ${messageOf(error)}`);
+    });
   return record;
 }
 
@@ -65,6 +70,8 @@ export class StandbyAgent {
   private readonly applier: StandbyApplier;
   private readonly backoff = new Backoff(firstRetryMs, retryMsMax);
   private failure = '';
+  /** The record of the last round. */
+  private record: StandbyRecord | undefined;
   /** The last report that the cluster has stored, as JSON. */
   private reported = '';
 
@@ -94,13 +101,22 @@ export class StandbyAgent {
 
   /** Applies at most one target, and returns the pause before the next round. It never rejects. */
   async runRound(): Promise<{ readonly pauseMs: number; readonly record?: StandbyInfo }> {
-    const { source, delayMs, signal, notify } = this.options;
+    const { source, signal, notify } = this.options;
     try {
-      const record = await this.applier.readRecord();
+      const record = await this.applier.records.read();
+      if (record.limit !== undefined && record.limit !== this.record?.limit)
+        notify(
+          `a promotion holds the standby at ${record.limit}: finish it, or restart this agent with --resume`,
+        );
+      this.record = record;
+      const { delayMs = record.delayMs } = this.options;
+      // The delay is stored before the first target, so that no later agent can miss it.
+      if (delayMs !== record.delayMs) await this.report({ evenIfUnchanged: true });
       // Without a delay the times of the points are ignored, so that a source whose clock is ahead causes no lag.
       const timeMs = delayMs === 0 ? Infinity : source.repository.clock.wallMs() - delayMs;
       const isBusy =
         record.state === 'following' &&
+        record.limit === undefined &&
         (await this.applier.advance(record, { ...noLimit, timeMs }));
       this.failure = '';
       this.backoff.reset();
@@ -118,7 +134,8 @@ export class StandbyAgent {
   }
 
   private async report({ evenIfUnchanged }: { readonly evenIfUnchanged: boolean }): Promise<void> {
-    const { client, source, delayMs, signal, notify } = this.options;
+    const { client, source, delayMs = this.record?.delayMs, signal, notify } = this.options;
+    if (delayMs === undefined) return;
     const report = { intervalMs: source.intervalMs, delayMs, failure: this.failure };
     if (signal.aborted || (!evenIfUnchanged && JSON.stringify(report) === this.reported)) return;
     try {

@@ -18,7 +18,7 @@ interface BackupDigest {
 }
 
 export class DivergenceCheck {
-  private readonly source: Pick<StandbySource, 'listBackups' | 'findBackup'>;
+  private readonly source: Pick<StandbySource, 'listBackups' | 'findBackup' | 'findMismatch'>;
   /**
    * Maps the number of a restore point to the digest of the standby's data at that point.
    * `basePoint` identifies the last backup that the standby had copied by then.
@@ -37,13 +37,12 @@ export class DivergenceCheck {
   }
 
   /** Describes a difference that has arisen since the standby last copied a backup, if one is known. */
-  async findDivergence({ point, basePoint }: StandbyTarget): Promise<string | undefined> {
-    const { manifests, markedPoints } = await this.source.listBackups();
-    for (const { kind, first, last } of markedPoints)
-      if (kind === 'mismatched' && Math.max(first, basePoint + 1) <= Math.min(last, point))
-        return `points ${first} to ${last} do not match the backup that follows them`;
+  async findDivergence(applied: StandbyTarget): Promise<string | undefined> {
+    const mismatch = await this.source.findMismatch(applied);
+    if (mismatch !== undefined) return mismatch;
+    const { manifests } = await this.source.listBackups();
     for (const [number, each] of this.own)
-      if (each.basePoint !== basePoint) this.own.delete(number);
+      if (each.basePoint !== applied.basePoint) this.own.delete(number);
     const listed = new Set(manifests);
     for (const name of this.backups.keys()) if (!listed.has(name)) this.backups.delete(name);
     return this.own.size === 0 ? undefined : this.compareWithBackups(manifests);

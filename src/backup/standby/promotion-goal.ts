@@ -1,161 +1,177 @@
-/** Chooses the point of a promotion from the operator's options, and reads what the promotion needs of it. */
-import type { StandbyInfo, StandbyTarget } from '../../../proto/messages.js';
-import { sumBy } from '../../runtime/collections.js';
+/** Turns the options of `quorate standby promote` into its goal, and refuses those that are likely slips. It changes nothing. */
+import type { StandbyTarget } from '../../../proto/messages.js';
+import { formatDuration } from '../../overview/format.js';
 import { Unhealthy, UsageError } from '../../runtime/command-errors.js';
-import { messageOf } from '../../runtime/errors.js';
+import { asError } from '../../runtime/errors.js';
 import { pollUntil } from '../../runtime/retry.js';
-import { countUp, createChainError } from '../points/point-log.js';
-import { UnreadablePoint } from '../format/point-file.js';
-import { rejectPassedGoal, type Goal, type PointDetails } from './promotion.js';
-import type { StandbySource } from './source.js';
+import type { Choice } from '../points/choose-point.js';
+import { chooseState, type GivenTime, type StateRequest } from '../points/choose-state.js';
+import { waitForFinalPoint } from './planned.js';
+import { OtherCluster, type StandbySource } from './source.js';
+import {
+  askForApplied,
+  describeState,
+  nameState,
+  toBackupTarget,
+  type StandbyRecord,
+} from './targets.js';
 
 const pollIntervalMs = 200;
-/** A planned promotion waits for its points for this many intervals, plus `plannedWaitMs`. */
-const plannedWaitIntervals = 6;
-const plannedWaitMs = 120_000;
+/** `--at` may lie this many intervals after the newest state, or `beyondNewestMs` if that is longer. */
+const beyondNewestIntervals = 6;
+const beyondNewestMs = 60_000;
 
 /** The options of `quorate standby promote`. */
-export interface PromotionRequest {
+export interface PromotionRequest extends Omit<StateRequest, 'name'> {
   readonly planned?: boolean;
   readonly force?: boolean;
-  readonly point?: number | undefined;
-  readonly atMs?: number | undefined;
+  readonly rewind?: boolean;
   readonly dataOnly?: boolean;
+  readonly dryRun?: boolean;
 }
 
-/** Checks the request against the location and the standby, and changes neither. */
+/** The state at which a standby is to be promoted. */
+export interface Goal {
+  readonly state: StandbyTarget;
+  /** How the state was chosen from the location. Without it, the goal is the applied state, and the location is not needed. */
+  readonly choice?: Choice;
+  /** The newest point of the location, if the command must make sure that no later one arrives. */
+  readonly lastPoint?: number | undefined;
+}
+
+export function isExact({ at, point }: PromotionRequest): boolean {
+  return (at ?? point) !== undefined;
+}
+
+/** Without a source, the command names no location. */
 export async function chooseGoal(
-  source: StandbySource,
-  record: StandbyInfo,
-  { planned = false, force = false, dataOnly = false, point, atMs }: PromotionRequest,
+  source: StandbySource | undefined,
+  record: StandbyRecord,
+  request: PromotionRequest,
 ): Promise<Goal> {
-  const goal = {
-    point: point ?? Infinity,
-    timeMs: atMs ?? Infinity,
-    isExact: (point ?? atMs) !== undefined,
-  };
-  rejectPassedGoal(record, goal);
-  const isApplied = point !== undefined && point === record.applied?.point;
-  if (record.state !== 'following') return goal;
-  if (isApplied && force) {
-    // If the location is unreachable, `readPointDetails` reports that together with the remedy.
-    const listing = dataOnly ? undefined : await source.listBackups().catch(() => undefined);
-    return { ...goal, acceptsApplied: listing === undefined };
-  }
-  const newest = await source.requireSameCluster();
-  if (point !== undefined && point > newest && !isApplied)
-    throw new UsageError(
-      `point ${point} does not exist: the standby can be promoted at points ${record.applied?.point ?? 1} to ${newest}`,
-    );
+  if (source === undefined) return { state: requireApplied(record, request) };
+  const { applied, state } = record;
+  const { planned = false, force = false, point, at } = request;
+  const isAppliedAsked = point !== undefined && point === applied?.point && request.rewind !== true;
+  const isWatching = state === 'following' && !planned && !force;
+  const newest = await openLocation(source, record, isAppliedAsked && !isWatching);
+  const lastPoint = isWatching ? newest : undefined;
+  if (
+    isAppliedAsked &&
+    (newest === undefined || request.dataOnly === true || !(await source.holds(applied)))
+  )
+    return { state: applied, lastPoint };
+  const ownBase = await source.findOwnBase(record);
+  const choose = (repository = source.repository): Promise<Choice> =>
+    chooseState(repository, { at, point }, ownBase);
   const intervalMs = source.intervalMs || record.intervalMs;
-  if (!planned && !force) await rejectLiveSource(source, newest, intervalMs);
-  const last = planned ? await waitForFinalPoint(source, newest, intervalMs) : newest;
-  // The numbers of a lost or replaced log cannot limit the promotion, because the standby would
-  // seem to have passed them, and would ignore all newer data.
-  const isLogReplaced = newest < (record.applied?.point ?? 1);
-  return goal.isExact || isLogReplaced ? goal : { ...goal, point: last };
+  const choice = await (planned && state === 'following'
+    ? waitForFinalPoint({ source, newest: newest ?? 0, intervalMs, chooseNewest: choose })
+    : choose());
+  const goal = toTarget(source, choice);
+  if (newest === 0 && point === undefined) rejectLostLog(goal, applied);
+  if (at !== undefined) await rejectUnreachedTime(source, at, goal, intervalMs);
+  return { state: goal, choice, lastPoint };
 }
 
-/**
- * Returns the number of a point that has every write acknowledged before this command began. That is
- * the second new point, because the cut of the first may have begun earlier (D737).
- */
-async function waitForFinalPoint(
-  source: StandbySource,
-  newest: number,
-  intervalMs: number,
-): Promise<number> {
-  const final = newest + 2;
-  source.repository.warn(`waiting for point ${final}, which has all writes until now`);
-  if (await waitForPoint(source, final, plannedWaitIntervals * intervalMs + plannedWaitMs))
-    return final;
-  throw new Unhealthy(
-    `point ${final} has not arrived: keep the source and quorate backup run running for a planned promotion, or omit --planned`,
+function requireApplied(
+  { applied, state }: StandbyRecord,
+  request: PromotionRequest,
+): StandbyTarget {
+  if (applied === undefined)
+    throw new UsageError('the standby has no data yet, so its promotion needs the location');
+  const { planned = false, force = false, at, point = applied.point } = request;
+  if (!planned && at === undefined && point === applied.point && (force || state !== 'following'))
+    return applied;
+  throw new UsageError(
+    `without the location, the standby can only be promoted at ${describeState(applied)}, and nothing shows whether ` +
+      'the source still runs: name the location, or use --force and no other point',
   );
 }
 
-async function rejectLiveSource(
+/** Returns the number of the location's newest point, or undefined if an optional location cannot be read. */
+async function openLocation(
   source: StandbySource,
-  newest: number,
+  { applied }: StandbyRecord,
+  isOptional: boolean,
+): Promise<number | undefined> {
+  try {
+    return await source.requireSameCluster();
+  } catch (cause) {
+    if (cause instanceof OtherCluster || applied === undefined) throw cause;
+    const error = asError(cause);
+    if (isOptional) return void source.repository.warn(`warning: ${error.message}`);
+    error.message += `; if the location is lost, omit it and use --force, which promotes the standby at ${describeState(applied)}`;
+    throw error;
+  }
+}
+
+function toTarget(source: StandbySource, choice: Choice): StandbyTarget {
+  if (choice.kind === 'point') {
+    const { number: point, header, base } = choice.point;
+    const { hash, cutEndMs: takenMs } = header ?? base;
+    return { id: 0, point, basePoint: base.number, backup: '', takenMs, hash };
+  }
+  const { id, identity } = choice.manifest;
+  if (identity === source.identity) return toBackupTarget(choice.manifest);
+  throw new UsageError(
+    `backup ${id} is not known to be of the cluster that the standby follows: name a point with --point`,
+  );
+}
+
+/** The lost points may have had later writes, so their loss needs the operator's consent (D694). */
+function rejectLostLog(goal: StandbyTarget, applied: StandbyTarget | undefined): void {
+  if (goal.point === 0) return;
+  const last = applied !== undefined && applied.point > goal.point ? applied : goal;
+  throw new Unhealthy(
+    `the location has lost its points, and the last intact one is ${describeState(last)}: to accept the loss of all ` +
+      `later writes, use ${askForApplied(last)}`,
+  );
+}
+
+/** Such a time is usually in the wrong zone, and would apply the very writes that it was to exclude (D765). */
+async function rejectUnreachedTime(
+  { repository, log }: StandbySource,
+  at: GivenTime,
+  goal: StandbyTarget,
   intervalMs: number,
 ): Promise<void> {
-  source.repository.warn(`watching for new points for ${(2 * intervalMs) / 1000} s`);
-  if (await waitForPoint(source, newest + 1, 2 * intervalMs))
-    throw new UsageError(
-      'new points still arrive, so the source cluster is running, and a promotion does not stop it: ' +
-        'stop its writers and use --planned, or use --force to accept the loss of its later writes',
-    );
-}
-
-async function waitForPoint(
-  { log, repository }: StandbySource,
-  number: number,
-  timeoutMs: number,
-): Promise<boolean> {
-  const polling = { intervalMs: pollIntervalMs, timeoutMs };
-  return (await pollUntil(repository.clock, polling, () => log.has(number))) === true;
-}
-
-/**
- * Reads the log time, the key count and the configuration of an applied point. With `dataOnly`, a failure is only a
- * warning, so that a standby can be promoted even if the location is lost.
- */
-export async function readPointDetails(
-  source: StandbySource,
-  target: StandbyTarget,
-  { dataOnly = false }: PromotionRequest,
-): Promise<PointDetails> {
-  try {
-    await warnIfSuspect(source, target);
-    return await (target.backup === ''
-      ? readFromPoint(source, target)
-      : readFromBackup(source, target));
-  } catch (error) {
-    if (!dataOnly)
-      throw new Unhealthy(
-        `${messageOf(error)}: repeat the command, or add --data-only to promote without the source's settings and users`,
-        { cause: error },
-      );
-    source.repository.warn(`warning: ${messageOf(error)}`);
-    return { logTimeMs: target.takenMs, configuration: undefined };
-  }
-}
-
-async function readFromPoint({ log }: StandbySource, target: StandbyTarget): Promise<PointDetails> {
-  const { hash, keys, shards, configuration, configurationPoint } = await log.read(target.point);
-  if (hash !== target.hash) throw createChainError(target.point);
-  return {
-    keys,
-    logTimeMs: findLatestLogTime(shards),
-    configuration: configuration ?? (await log.read(configurationPoint)).configuration,
+  const aheadMs = at.ms - repository.clock.wallMs();
+  const gapMs = at.ms - goal.takenMs;
+  const isFar = gapMs > Math.max(beyondNewestIntervals * intervalMs, beyondNewestMs);
+  const hasLaterPoint = async (): Promise<boolean> => {
+    const { numbers } = await log.list();
+    const last = numbers.at(-1) ?? 0;
+    return last > goal.point && (await log.readHeader(last)).cutEndMs > at.ms;
   };
+  if (aheadMs <= 0 && (!isFar || (await hasLaterPoint()))) return;
+  const place =
+    aheadMs > 0
+      ? `${formatDuration(aheadMs)} in the future`
+      : `${formatDuration(gapMs)} after the newest state`;
+  const option = goal.point > 0 ? `--point ${goal.point}` : 'neither --at nor --point';
+  throw new UsageError(
+    `${at.text} lies ${place}: check its zone. If you do want ${describeState(goal)}, use ${option}`,
+  );
 }
 
-async function readFromBackup(
-  { repository }: StandbySource,
-  { backup }: StandbyTarget,
-): Promise<PointDetails> {
-  const { slots, configuration } = await repository.readListedManifest(backup);
-  const keys = sumBy(slots, (slot) => slot.keys);
-  return { keys, logTimeMs: findLatestLogTime(slots), configuration };
-}
-
-function findLatestLogTime(items: readonly { readonly logTimeMs: number }[]): number {
-  return items.reduce((latest, { logTimeMs }) => Math.max(latest, logTimeMs), 0);
-}
-
-/** Warns if a later point says that a damaged replica of the source may have supplied this one. */
-async function warnIfSuspect(
-  { log, repository }: StandbySource,
-  { point, takenMs }: StandbyTarget,
+/** Rejects with UsageError if a point follows `lastPoint` within two intervals. */
+export async function rejectLiveSource(
+  source: StandbySource,
+  { lastPoint, state }: Goal,
+  { intervalMs }: StandbyRecord,
+  request: PromotionRequest,
 ): Promise<void> {
-  if (!(await log.has(point + 1))) return;
-  for await (const header of log.readHeaders(countUp(point + 1, Infinity))) {
-    if (header instanceof UnreadablePoint) return;
-    if ((header.suspectSinceMs ?? Infinity) > takenMs) continue;
-    repository.warn(
-      `warning: point ${point} is suspect, because a replica of the source was found damaged before point ${header.number}`,
-    );
-    return;
-  }
+  if (lastPoint === undefined) return;
+  const { clock, warn } = source.repository;
+  const timeoutMs = 2 * (source.intervalMs || intervalMs);
+  warn(`watching for new points for ${timeoutMs / 1000} s`);
+  const polling = { intervalMs: pollIntervalMs, timeoutMs };
+  if ((await pollUntil(clock, polling, () => source.log.has(lastPoint + 1))) !== true) return;
+  const remedy = isExact(request)
+    ? `add --force to accept the loss of all writes after ${nameState(state)}`
+    : 'stop its writers and use --planned, or use --force to accept the loss of its later writes';
+  throw new UsageError(
+    `new points still arrive, so the source cluster is running, and a promotion does not stop it: ${remedy}`,
+  );
 }

@@ -1,41 +1,65 @@
 /**
- * Promotes a standby, so that it serves exactly one restore point. The commit point is a
+ * Promotes a standby, so that it serves exactly one state of its source. The commit point is a
  * compare-and-swap in the metadata group, which fixes a target that all slots have reached. The
  * steps after it are idempotent, so a repeated command finishes an interrupted promotion.
+ *
+ * Invariant (D768): a promotion reports success only for a state that meets its request.
  */
 import assert from 'node:assert/strict';
-import type { StandbyInfo, StandbyTarget } from '../../../proto/messages.js';
+import type { StandbyTarget } from '../../../proto/messages.js';
+import { systemClock } from '../../runtime/clock.js';
 import { Unhealthy, UsageError } from '../../runtime/command-errors.js';
+import { messageOf } from '../../runtime/errors.js';
 import type { Configuration } from '../format/configuration.js';
-import { exceeds, StandbyApplier, type ApplierOptions } from './standby-applier.js';
-import type { Limit } from './source.js';
+import { reportChoice } from '../points/choose-state.js';
+import { describeLogTimeSpreads } from '../restoring/log-times.js';
+import { Approach } from './approach.js';
+import { decodeDetails, unknownDetails, type PointDetails } from './point-details.js';
+import {
+  chooseGoal,
+  isExact,
+  rejectLiveSource,
+  type Goal,
+  type PromotionRequest,
+} from './promotion-goal.js';
+import type { StandbySource } from './source.js';
+import { StandbyRecords, type StandbyClient } from './standby-records.js';
+import {
+  askForApplied,
+  describeState,
+  findCompleteState,
+  isSameState,
+  type StandbyRecord,
+} from './targets.js';
 
-/** The point at which a standby is to be promoted. */
-export interface Goal extends Limit {
-  /** True if the operator has chosen the point. Otherwise the promotion also accepts a later one that an agent has applied. */
-  readonly isExact: boolean;
-  /** True if the standby may be promoted at its applied point without checking the location for damage markers. */
-  readonly acceptsApplied?: boolean;
+export interface PromotionOptions {
+  readonly client: StandbyClient;
+  /** Undefined if the command names no location. */
+  readonly source: StandbySource | undefined;
+  readonly request: PromotionRequest;
+  /** The promotion calls this with each line for the operator. */
+  readonly notify: (line: string) => void;
+  /**
+   * The promotion calls this once its state is fixed, and before any client is served. A repeated
+   * command calls it again, with `hasServed` if the settings and users must stay as they are.
+   */
+  readonly configure: (
+    configuration: Configuration | undefined,
+    hasServed: boolean,
+  ) => Promise<void>;
+  /** True if a repeated command needs the configuration although the settings and users stay. */
+  readonly needsTokens?: boolean;
 }
 
-/** What a promotion needs to know about its point, apart from the records. */
-export interface PointDetails {
-  /** The highest log time of the source's shards. Keys that had expired by then must stay expired. */
-  readonly logTimeMs: number;
-  readonly configuration: Configuration | undefined;
-  /** The number of keys in the whole cluster. It is absent if the location cannot be read. */
-  readonly keys?: number;
-}
-
-export interface PromotionOptions extends ApplierOptions {
-  readonly readDetails: (target: StandbyTarget) => Promise<PointDetails>;
-  /** The promotion calls this once its point is fixed, and before any client is served. */
-  readonly configure: (configuration: Configuration | undefined) => Promise<void>;
+export interface PromotionResult {
+  readonly state: StandbyTarget;
+  /** When an earlier command has finished the promotion, in Unix milliseconds. */
+  readonly promotedMs?: number;
 }
 
 export class Promotion {
-  private readonly applier: StandbyApplier;
   private readonly options: PromotionOptions;
+  private readonly records: StandbyRecords;
   /**
    * The promotion counts the keys only once. A count can take longer than the interval between
    * points, so an agent could otherwise overtake every attempt.
@@ -44,68 +68,159 @@ export class Promotion {
 
   constructor(options: PromotionOptions) {
     this.options = options;
-    this.applier = new StandbyApplier(options);
+    this.records = new StandbyRecords(options.client);
   }
 
-  /** Applies the remaining points up to the goal, promotes the standby, and returns its point. */
-  async run(goal: Goal): Promise<StandbyTarget> {
+  /** Chooses and prints the goal, takes the standby there, and promotes it. A dry run stops before its first change. */
+  async run(): Promise<PromotionResult> {
+    const { source, request } = this.options;
+    let record = await this.records.read();
+    const goal = await chooseGoal(source, record, request);
+    const approach = source && goal.choice && new Approach({ ...this.options, source }, goal.state);
+    if (record.state === 'following') {
+      await this.prepare(await this.records.read(), goal, approach);
+      if (request.dryRun === true) return { state: goal.state };
+    }
     for (;;) {
-      const record = await this.applier.readRecord();
-      rejectPassedGoal(record, goal);
-      if (record.state === 'following' && (await this.catchUp(record, goal))) continue;
-      const { applied, state } = record;
-      assert(applied, 'a standby that has caught up has a point');
-      if (state === 'promoted' || (await this.promoteAt(record, applied))) return applied;
+      record = await this.records.read();
+      if (record.state !== 'following') return this.finishFixed(record, goal);
+      if ((await approach?.step(record)) === true) continue;
+      const state = approach === undefined ? requireComplete(record, goal.state) : record.applied;
+      assert(state, 'a standby that has reached its goal has a state');
+      const details = await this.readDetails(state);
+      if (await this.fix(state, details)) return this.activate(state, details);
     }
   }
 
-  /** Applies one target. Returns false if the standby has reached the goal. */
-  private async catchUp(record: StandbyInfo, goal: Goal): Promise<boolean> {
-    const { target, applied, divergence } = record;
-    const isAtGoal =
-      applied?.point === goal.point && applied.id === target?.id && divergence === '';
-    if (isAtGoal && goal.acceptsApplied === true) return false;
-    try {
-      return await this.applier.advance(record, goal);
-    } catch (error) {
-      if (!(error instanceof Unhealthy) || !applied || divergence !== '') throw error;
-      throw new Unhealthy(
-        `${error.message}; the last intact point is ${describePoint(applied)}: to accept the loss of all later writes, use --point ${applied.point}`,
-        { cause: error },
-      );
-    }
+  /** Prints the choice, and makes every check that can precede the first change. */
+  private async prepare(record: StandbyRecord, goal: Goal, approach?: Approach): Promise<void> {
+    const { source, request, notify } = this.options;
+    if (record.state !== 'following') return;
+    if (approach === undefined) requireComplete(record, goal.state);
+    else await approach.plan(record);
+    if (goal.choice === undefined) notify(`using the applied ${describeState(goal.state)}`);
+    else reportChoice({ warn: notify }, goal.choice, request.at);
+    if (source !== undefined) await rejectLiveSource(source, goal, record, request);
+    if (approach !== undefined) await approach.verify();
+    else if (request.dryRun === true) await this.readDetails(goal.state);
   }
 
-  /** Promotes the standby at `target`. Returns false if an agent has stored a later target first. */
-  private async promoteAt({ state }: StandbyInfo, target: StandbyTarget): Promise<boolean> {
-    const { client, readDetails, configure } = this.options;
-    const { logTimeMs, configuration, keys } = await readDetails(target);
-    if (state === 'following' && keys !== undefined) {
-      this.hasCountedKeys ||= await this.applier.confirmKeyCount(target, keys);
+  /** The commit point. Returns false if an agent has stored a later target first. */
+  private async fix(target: StandbyTarget, { keys }: PointDetails): Promise<boolean> {
+    const { client, request } = this.options;
+    if (keys !== undefined) {
+      this.hasCountedKeys ||= await this.records.confirmKeyCount(target, keys);
       if (!this.hasCountedKeys) return false;
     }
-    const { standby } = await client.promoteStandby({ targetId: target.id, finished: false });
+    const { standby } = await client.promoteStandby({
+      targetId: target.id,
+      finished: false,
+      isPlanned: request.planned === true,
+      isExact: isExact(request),
+    });
     // No slot may be activated unless this very target has been fixed (D736).
-    if (standby?.state !== 'promoting' || standby.target?.id !== target.id) return false;
-    await configure(configuration);
-    await (await this.applier.createSteps(target)).activate(logTimeMs, keys);
-    const finished = await client.promoteStandby({ targetId: target.id, finished: true });
-    if (finished.standby?.state === 'promoted') return true;
+    return standby?.state === 'promoting' && standby.target?.id === target.id;
+  }
+
+  private async activate(state: StandbyTarget, details: PointDetails): Promise<PromotionResult> {
+    const { client, source, request, configure, notify } = this.options;
+    await configure(details.configuration, false);
+    const steps = await this.records.createSteps(state);
+    const nowMs = (source?.repository.clock ?? systemClock).wallMs();
+    for (const line of describeLogTimeSpreads(steps.topology, details.logTimes, nowMs))
+      notify(line);
+    await steps.activate(details);
+    const isDataOnly = request.dataOnly === true;
+    const finished = await client.promoteStandby({
+      targetId: state.id,
+      finished: true,
+      isDataOnly,
+    });
+    if (finished.standby?.state === 'promoted') return { state };
     throw new Unhealthy(
       'the cluster has refused to finish the promotion: see quorate cluster status',
     );
   }
+
+  /** Finishes or confirms a promotion whose state another command has fixed. */
+  private async finishFixed(record: StandbyRecord, goal: Goal): Promise<PromotionResult> {
+    const { client, request, configure, notify, needsTokens = false } = this.options;
+    const { applied: state, sinceMs } = record;
+    assert(state, 'a promotion begins only at an applied state');
+    if (!(await this.isMetBy(record, state, goal))) throw createUnmetError(record, state, goal);
+    const isPromoted = record.state === 'promoted';
+    const result = { state, ...(isPromoted && { promotedMs: sinceMs }) };
+    if (!isPromoted) notify(`using ${describeState(state)}, whose promotion has already begun`);
+    if (request.dryRun === true) return result;
+    if (!isPromoted) return this.activate(state, await this.readDetails(state));
+    const lacksSettings = record.isDataOnly === true && request.dataOnly !== true;
+    if (lacksSettings || needsTokens)
+      await configure((await this.readDetails(state)).configuration, !lacksSettings);
+    if (lacksSettings)
+      await client.promoteStandby({ targetId: state.id, finished: true, isDataOnly: false });
+    return result;
+  }
+
+  /** A repeated command may find later points of a running source, which the first one could not know. */
+  private async isMetBy(record: StandbyRecord, fixed: StandbyTarget, goal: Goal): Promise<boolean> {
+    const { source, request } = this.options;
+    if (isSameState(fixed, goal.state) && request.planned !== true) return true;
+    if (isExact(request) || source === undefined) return false;
+    if (request.planned === true ? record.isPlanned : request.force === true && !record.isExact)
+      return true;
+    const { changes = Infinity } = await source.readDetails(goal.state);
+    return changes <= ((await this.readDetails(fixed)).changes ?? -1);
+  }
+
+  /** Reads the details from the standby, or else from the location. With `dataOnly`, a failure is only a warning. */
+  private async readDetails(state: StandbyTarget): Promise<PointDetails> {
+    const { client, source, request, notify } = this.options;
+    if (await this.records.storesDetails()) {
+      const reply = await client.standbyDetails();
+      const stored = reply.targetId === state.id ? decodeDetails(reply) : undefined;
+      if (stored !== undefined) return stored;
+    }
+    try {
+      if (source !== undefined) return await source.readDetails(state);
+      throw new Unhealthy('no location is named');
+    } catch (error) {
+      // An error that may pass is no reason to give up the settings and users.
+      if (request.dataOnly !== true && !(error instanceof Unhealthy)) throw error;
+      const problem = `the standby has not stored the source's settings and users, and ${messageOf(error)}`;
+      if (request.dataOnly !== true)
+        throw new Unhealthy(`${problem}: name a location that has them, or add --data-only`, {
+          cause: error,
+        });
+      notify(`warning: ${problem}`);
+      return unknownDetails;
+    }
+  }
 }
 
-/** Throws UsageError if the standby can no longer be promoted at the point that the operator chose. */
-export function rejectPassedGoal({ applied }: StandbyInfo, goal: Goal): void {
-  if (goal.isExact && applied && exceeds(applied, goal))
+/** Returns the applied state, which a promotion without the location can neither complete nor change. */
+function requireComplete(record: StandbyRecord, goal: StandbyTarget): StandbyTarget {
+  const state = findCompleteState(record);
+  if (state !== undefined && isSameState(state, goal)) return state;
+  if (state !== undefined)
     throw new UsageError(
-      `the standby has applied point ${describePoint(applied)}, and cannot go back: use quorate backup restore for an earlier point`,
+      `an agent has meanwhile applied ${describeState(state)}: name the location`,
     );
+  throw new Unhealthy(
+    `${record.divergence || 'the standby has applied its target only in part'}: its promotion needs a location ` +
+      'that has its points, and no --data-only. If an agent is running, repeat this command',
+  );
 }
 
-/** Returns a text such as "48211, taken at 2027-01-05T14:03:20.000Z". */
-export function describePoint({ point, takenMs }: StandbyTarget): string {
-  return `${point}, taken at ${new Date(takenMs).toISOString()}`;
+function createUnmetError(record: StandbyRecord, fixed: StandbyTarget, goal: Goal): UsageError {
+  const since = new Date(record.sinceMs).toISOString();
+  const [what, remedy] =
+    record.state === 'promoted'
+      ? [
+          'this cluster was already promoted',
+          'check --endpoints, or restore that state into new nodes',
+        ]
+      : ['the promotion of this cluster began', `finish it with ${askForApplied(fixed)}`];
+  return new UsageError(
+    `${what} on ${since} at ${describeState(fixed)}, which cannot be changed to ${describeState(goal.state)}: ${remedy}`,
+  );
 }

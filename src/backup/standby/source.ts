@@ -8,11 +8,25 @@ import { Unhealthy, UsageError } from '../../runtime/command-errors.js';
 import type { Manifest } from '../format/manifest.js';
 import { describeMarkedPoint } from '../format/point-markers.js';
 import { mergeChanges } from '../points/merge-changes.js';
-import { pointPath, UnreadablePoint, type PointHeader } from '../format/point-file.js';
+import {
+  ignoreUnreadable,
+  pointPath,
+  UnreadablePoint,
+  type PointHeader,
+} from '../format/point-file.js';
 import { countUp, createChainError, PointLog } from '../points/point-log.js';
 import { withScratch } from '../points/scratch.js';
 import type { BackupListing, BackupRepository } from '../format/repository.js';
+import { applyPoint, type PointState } from '../points/point-state.js';
+import type { PointBackup } from '../points/survey.js';
+import {
+  describeBackup,
+  describeLonePoint,
+  describePointState,
+  type PointDetails,
+} from './point-details.js';
 import { presentBackup, presentChanges, type TargetData } from './slot-updates.js';
+import type { StandbyRecord } from './targets.js';
 
 /** A standby that is behind merges up to this many points, and applies only their net changes. */
 const mergedPointsMax = 64;
@@ -36,6 +50,9 @@ export type BaseBackup = Manifest & Required<Pick<Manifest, 'point'>>;
 /** Thrown if the point log ends before the applied point, as it does after the location has been emptied. */
 export class LogReplaced extends Unhealthy {}
 
+/** Thrown if the location belongs to another cluster than the one that the standby follows. */
+export class OtherCluster extends UsageError {}
+
 export class StandbySource {
   readonly repository: BackupRepository;
   readonly log: PointLog;
@@ -51,6 +68,8 @@ export class StandbySource {
   private newestSeenMs = -Infinity;
   /** Maps the hash of each pack that could not be read to the backup whose copy needed it. */
   private readonly unreadablePacks = new Map<string, string>();
+  /** The state at the last point whose details were read. The next ones are derived from it. */
+  private lastState: PointState | undefined;
 
   constructor(repository: BackupRepository, identity: string) {
     this.repository = repository;
@@ -68,9 +87,9 @@ export class StandbySource {
     // The first search for points must list the log itself, or it would not notice a replaced one.
     this.newestSeenMs = -Infinity;
     if (identity === this.identity) return this.newest;
-    throw new UsageError(
+    throw new OtherCluster(
       `${this.repository.store.name} holds another cluster ('${clusterId}', ${identity ?? ''}) than the standby follows ` +
-        `(${this.identity}): name the right location, or start nodes with empty data directories`,
+        `(${this.identity}): check the location and --endpoints, or start nodes with empty data directories`,
     );
   }
 
@@ -81,6 +100,60 @@ export class StandbySource {
       this.listedMs = this.repository.clock.monotonicMs();
     }
     return this.listing;
+  }
+
+  /** Returns true if a target is a state of this location, and not only one with the same point number. */
+  async holds({ point, hash, backup }: StandbyTarget): Promise<boolean> {
+    if (backup !== '' && (await this.repository.list()).manifests.includes(backup)) return true;
+    if (point === 0) return false;
+    const read = (number: number): Promise<PointHeader | undefined> =>
+      this.log.readHeader(number).catch(ignoreUnreadable);
+    return ((await read(point))?.hash ?? (await read(point + 1))?.previousHash) === hash;
+  }
+
+  /** Returns the applied point as a base for later points, which then need none of the files before it. */
+  async findOwnBase({
+    target,
+    applied,
+    divergence,
+  }: StandbyRecord): Promise<PointBackup | undefined> {
+    const isCopying = target?.id !== applied?.id && target?.backup !== '';
+    if (!applied || applied.point === 0 || isCopying || divergence !== '') return undefined;
+    if (await this.findMismatch(applied)) return undefined;
+    // A backup can outlive its points, and the chooser then treats it in its own way.
+    if (!(await this.holds({ ...applied, backup: '' }))) return undefined;
+    const { point: number, hash, takenMs } = applied;
+    const name = 'of the standby';
+    return { name, number, hash, takenMs, cutEndMs: takenMs, damage: undefined, isDetached: false };
+  }
+
+  /** Describes a marker which says that one of the points since the standby's last backup is wrong. */
+  async findMismatch({ point, basePoint }: StandbyTarget): Promise<string | undefined> {
+    for (const { kind, first, last } of (await this.listBackups()).markedPoints)
+      if (kind === 'mismatched' && Math.max(first, basePoint + 1) <= Math.min(last, point))
+        return `points ${first} to ${last} do not match the backup that follows them`;
+    return undefined;
+  }
+
+  /** Rejects with Unhealthy if a file of the state is missing or damaged. */
+  async readDetails({ point, hash, backup }: StandbyTarget): Promise<PointDetails> {
+    const { log, repository } = this;
+    if (backup !== '') return describeBackup(await repository.readListedManifest(backup));
+    const state = await this.readState(point).catch(ignoreUnreadable);
+    const own = state?.point ?? (await log.read(point));
+    if (own.hash !== hash) throw createChainError(point);
+    if (state !== undefined) return describePointState(state);
+    return describeLonePoint(own, (await log.read(own.configurationPoint)).configuration);
+  }
+
+  private async readState(number: number): Promise<PointState> {
+    let state = this.lastState;
+    this.lastState = undefined;
+    const distance = number - (state?.point.number ?? Infinity);
+    if (state === undefined || distance < 0 || distance > mergedPointsMax)
+      state = await this.log.readState(number);
+    for await (const point of this.log.walk(state.point, number)) state = applyPoint(state, point);
+    return (this.lastState = state);
   }
 
   /** Returns the newest undamaged backup within the limit (D732), from all backups or the named ones. */

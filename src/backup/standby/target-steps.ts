@@ -27,6 +27,8 @@ import {
   sendSteps,
   sourceShardId,
 } from '../restoring/import-steps.js';
+import { expandLogTimes } from '../restoring/log-times.js';
+import type { PointDetails } from './point-details.js';
 import { forEachSlotBatch } from '../restoring/restore.js';
 import type { SlotUpdate, TargetData, UpdateReader } from './slot-updates.js';
 
@@ -45,7 +47,7 @@ interface StandbySlot {
 
 export class TargetSteps {
   private readonly client: Pick<QuorateClient, 'stepMigration'>;
-  private readonly topology: TopologyReply;
+  readonly topology: TopologyReply;
   private readonly id: number;
   private readonly signal: AbortSignal | undefined;
 
@@ -97,7 +99,7 @@ export class TargetSteps {
   }
 
   /** Returns all hash slots, in order. */
-  private async readSlots(): Promise<readonly StandbySlot[]> {
+  async readSlots(): Promise<readonly StandbySlot[]> {
     const all = Array.from({ length: slotCount }, (_, slot) => ({ slot: slot as Slot }));
     const slots: StandbySlot[] = [];
     await forEachSlotBatch(this.topology, all, async (shardId, batch) => {
@@ -115,16 +117,14 @@ export class TargetSteps {
     return states;
   }
 
-  /**
-   * Activates all slots. Each shard raises their change numbers, and its log time to `logTimeMs`.
-   * `pointKeys` is the number of keys that the point has, if that is known.
-   */
-  async activate(logTimeMs: number, pointKeys: number | undefined): Promise<void> {
+  /** Activates all slots. Each shard raises their change numbers, and its log time to the highest of theirs. */
+  async activate({ keys: pointKeys, logTimes }: PointDetails): Promise<void> {
+    const times = expandLogTimes(logTimes);
     const slots = await this.readSlots();
     if (pointKeys !== undefined) this.rejectDamagedLeader(slots, pointKeys);
     await forEachSlotBatch(this.topology, slots, async (shardId, batch) => {
       const args = batch.map(({ slot, state: { keys, checksum } }) =>
-        buildStepArgs(slot, { epoch: 1, keys, checksum, logTimeMs }),
+        buildStepArgs(slot, { epoch: 1, keys, checksum, logTimeMs: times[slot] ?? 0 }),
       );
       const step = { kind: 'promote', id: this.id, peer: sourceShardId, slots: args } as const;
       for (const [{ slot }, state] of await this.send(shardId, step, batch))

@@ -2,7 +2,7 @@
 import type { StandbyInfo, StandbyTarget } from '../../../proto/messages.js';
 import type { BackupRepository } from '../../backup/format/repository.js';
 import { openStandby, StandbyAgent } from '../../backup/standby/agent.js';
-import { describePoint } from '../../backup/standby/promotion.js';
+import { describeState } from '../../backup/standby/targets.js';
 import { StandbySource } from '../../backup/standby/source.js';
 import { KvError, type QuorateClient } from '../../client/index.js';
 import { processClock } from '../../runtime/clock.js';
@@ -13,7 +13,7 @@ import { enablePermissions, parseLayout, type LayoutFlags } from '../backup/new-
 import { openRepository } from '../backup/repository-commands.js';
 import { dayMs, parseDurationMs } from '../duration.js';
 import { withClient } from '../options.js';
-import { printJson } from '../output.js';
+import { formatDuration, printJson } from '../output.js';
 
 export const delaySecondsMax = 30 * 86_400;
 const startRetryMs = 1000;
@@ -21,21 +21,20 @@ const startRetryMs = 1000;
 const transientCodes = ['KV_UNAVAILABLE', 'KV_DEADLINE', 'KV_NOT_LEADER', 'KV_UNKNOWN_OUTCOME'];
 
 export interface FollowFlags extends LayoutFlags {
-  readonly delay: string;
+  readonly delay?: string;
+  readonly resume?: boolean;
   readonly idleAfterPromotion?: boolean;
 }
 
 export async function runFollow(path: string, flags: FollowFlags): Promise<void> {
-  const delayMs = parseDurationMs('--delay', flags.delay, {
-    unit: 's',
-    min: 0,
-    max: delaySecondsMax,
-  });
+  const limits = { unit: 's', min: 0, max: delaySecondsMax } as const;
+  const delayMs =
+    flags.delay === undefined ? undefined : parseDurationMs('--delay', flags.delay, limits);
   // With JSON output, standard output has one object for each applied point, and nothing else.
   const log = flags.output === 'json' ? console.error : console.log;
   const onApplied = (target: StandbyTarget): void => {
     const { point, takenMs, backup } = target;
-    if (flags.output !== 'json') log(`applied point ${describePoint(target)}`);
+    if (flags.output !== 'json') log(`applied ${describeState(target)}`);
     else
       printJson({
         point,
@@ -46,6 +45,8 @@ export async function runFollow(path: string, flags: FollowFlags): Promise<void>
   await withAbortOnSignal(async (signal) => {
     const repository = await openRepository(path, signal);
     const { record, authToken } = await prepareStandby(repository, flags, signal);
+    if (delayMs === undefined && record.delayMs > 0 && record.state === 'following')
+      console.error(`keeping the stored delay of ${formatDuration(record.delayMs)}`);
     const source = new StandbySource(repository, record.source);
     const options = { source, signal, delayMs, onApplied, notify: console.error };
     const promoted =
@@ -56,7 +57,7 @@ export async function runFollow(path: string, flags: FollowFlags): Promise<void>
           );
     if (!promoted?.applied) return;
     log(
-      `the cluster was promoted at point ${describePoint(promoted.applied)}, so this agent is no longer needed`,
+      `the cluster was promoted at ${describeState(promoted.applied)}, so this agent is no longer needed`,
     );
     while (flags.idleAfterPromotion === true && !signal.aborted)
       await sleep(processClock, dayMs, signal);
@@ -70,8 +71,12 @@ function prepareStandby(
   signal: AbortSignal,
 ): Promise<{ readonly record: StandbyInfo; readonly authToken?: string | undefined }> {
   const layout = parseLayout(flags);
-  const open = (client: QuorateClient): Promise<StandbyInfo> =>
-    openStandby(client, repository, layout);
+  const open = async (client: QuorateClient): Promise<StandbyInfo> => {
+    const record = await openStandby(client, repository, layout);
+    if (flags.resume === true && typeof record.limit === 'string')
+      await client.updateStandby({ targetId: record.target?.id ?? 0, newLimit: '' });
+    return record;
+  };
   return retry(
     processClock,
     async () => {

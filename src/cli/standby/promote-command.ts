@@ -1,80 +1,74 @@
 /** Implements `quorate standby promote`. */
-import type { StandbyInfo, StandbyTarget } from '../../../proto/messages.js';
 import type { Configuration } from '../../backup/format/configuration.js';
 import { requireStandby } from '../../backup/standby/agent.js';
-import {
-  chooseGoal,
-  readPointDetails,
-  type PromotionRequest,
-} from '../../backup/standby/promotion-goal.js';
-import { describePoint, Promotion, type PointDetails } from '../../backup/standby/promotion.js';
+import { isExact, type PromotionRequest } from '../../backup/standby/promotion-goal.js';
+import { Promotion, type PromotionResult } from '../../backup/standby/promotion.js';
 import { StandbySource } from '../../backup/standby/source.js';
-import type { QuorateClient } from '../../client/index.js';
-import { parseTime } from '../backup/parse-time.js';
+import { describeState } from '../../backup/standby/targets.js';
+import { parseStateFlags, type StateFlags } from '../backup/choose-state.js';
 import {
   applyConfiguration,
   confirmPermissions,
   type ConfigurationFlags,
 } from '../backup/new-cluster.js';
 import { openRepository } from '../backup/repository-commands.js';
-import { parseInteger, withClient, type ClientFlags } from '../options.js';
-import { formatDuration, printJson } from '../output.js';
+import { withClient, type ClientFlags } from '../options.js';
+import { printJson, UsageError } from '../output.js';
 
-export interface PromoteFlags extends ClientFlags, ConfigurationFlags {
-  readonly planned?: boolean;
-  readonly force?: boolean;
-  readonly at?: string;
-  readonly point?: string;
-}
+export type PromoteFlags = ClientFlags &
+  ConfigurationFlags &
+  StateFlags &
+  Omit<PromotionRequest, keyof StateFlags>;
 
-export async function runPromote(path: string, flags: PromoteFlags): Promise<void> {
-  const atMs = flags.at === undefined ? undefined : parseTime(flags.at);
-  const point =
-    flags.point === undefined
-      ? undefined
-      : parseInteger('--point', flags.point, 1, Number.MAX_SAFE_INTEGER);
-  const repository = await openRepository(path);
+export async function runPromote(path: string | undefined, flags: PromoteFlags): Promise<void> {
+  const { at, point } = parseStateFlags(flags);
+  const request = { ...flags, at, point };
+  if (flags.rewind === true && !isExact(request))
+    throw new UsageError('--rewind needs --at or --point');
+  const repository = path === undefined ? undefined : await openRepository(path);
   await withClient(flags, async (client) => {
     const topology = await client.topology();
     const record = requireStandby(topology);
-    const source = new StandbySource(repository, record.source);
-    const target = await promote(client, source, record, { ...flags, atMs, point });
-    const gap = atMs === undefined ? undefined : { gapMs: atMs - target.takenMs };
-    if (gap !== undefined)
-      console.error(
-        `point ${target.point} lacks the writes of the ${formatDuration(gap.gapMs)} before ${flags.at ?? ''}`,
-      );
-    const takenAt = new Date(target.takenMs).toISOString();
-    if (flags.output === 'json')
-      printJson({ clusterId: topology.clusterId, point: target.point, takenAt, ...gap });
-    else console.log(`promoted at point ${describePoint(target)}`);
-    console.error('the old primary is not stopped by this command: keep clients away from it');
+    const source = repository && new StandbySource(repository, record.source);
+    const configure = async (
+      saved: Configuration | undefined,
+      hasServed: boolean,
+    ): Promise<void> => {
+      await confirmPermissions(client, flags, saved);
+      if (saved !== undefined && flags.dataOnly !== true)
+        await applyConfiguration(client, saved, flags, hasServed);
+    };
+    const needsTokens = flags.withTokens === true;
+    const options = { client, source, request, configure, needsTokens, notify: console.error };
+    const result = await new Promotion(options).run();
+    if (flags.output === 'json') printResult(topology.clusterId, result, request);
+    else console.log(describeResult(result, request));
+    if (flags.dryRun !== true)
+      console.error('the old primary is not stopped by this command: keep clients away from it');
   });
 }
 
-async function promote(
-  client: QuorateClient,
-  source: StandbySource,
-  record: StandbyInfo,
-  request: PromotionRequest & ClientFlags & ConfigurationFlags,
-): Promise<StandbyTarget> {
-  const hasServed = record.state === 'promoted';
-  const readDetails = (target: StandbyTarget): Promise<PointDetails> =>
-    readPointDetails(source, target, request);
-  const configure = async (configuration: Configuration | undefined): Promise<void> => {
-    await confirmPermissions(client, request, configuration);
-    if (configuration !== undefined && request.dataOnly !== true)
-      await applyConfiguration(client, configuration, request, hasServed);
-  };
-  const promotion = new Promotion({
-    client,
-    source,
-    readDetails,
-    configure,
-    notify: console.error,
+function describeResult(
+  { state, promotedMs }: PromotionResult,
+  { dryRun }: PromotionRequest,
+): string {
+  if (promotedMs !== undefined)
+    return `promoted at ${describeState(state)}; the cluster was already promoted on ${new Date(promotedMs).toISOString()}`;
+  return `${dryRun === true ? 'would be promoted' : 'promoted'} at ${describeState(state)}`;
+}
+
+function printResult(
+  clusterId: string,
+  { state: { point, backup, takenMs }, promotedMs }: PromotionResult,
+  { at, dryRun }: PromotionRequest,
+): void {
+  printJson({
+    clusterId,
+    point,
+    takenAt: new Date(takenMs).toISOString(),
+    ...(point === 0 && { backup }),
+    ...(at && { gapMs: at.ms - takenMs }),
+    ...(promotedMs !== undefined && { alreadyPromotedAt: new Date(promotedMs).toISOString() }),
+    ...(dryRun === true && { dryRun }),
   });
-  const target = await promotion.run(await chooseGoal(source, record, request));
-  if (hasServed && request.withTokens === true)
-    await configure((await readDetails(target)).configuration);
-  return target;
 }

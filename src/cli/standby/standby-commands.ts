@@ -14,7 +14,9 @@ The directory is that of quorate backup run --point-every, and may be s3://BUCKE
 Examples:
   quorate standby follow /backup -e dr1:7400,dr2:7400     keep these nodes at the newest restore point
   quorate standby promote /backup -e dr1:7400             serve clients after the loss of the primary
-  quorate standby promote /backup -e dr1:7400 --planned   move without loss, after the writers have stopped`,
+  quorate standby promote /backup -e dr1:7400 --planned   move without loss, after the writers have stopped
+  quorate standby promote /backup -e dr1:7400 --at 2026-05-04T13:30Z --rewind --force
+                                                          undo a mistake that the standby has already applied`,
   );
   addFollowCommand(standby);
   addPromoteCommand(standby);
@@ -26,7 +28,11 @@ function addFollowCommand(standby: Command): void {
     .description('create a standby cluster, and apply each new restore point until stopped')
     .option('--shards <n>', shardsHelp, '8')
     .option('--replicas <n>', 'replicas of each shard, 1 to 7, each on a different host', '3')
-    .option('--delay <duration>', 'stay this far behind the primary, up to 30d', '0s')
+    .option(
+      '--delay <duration>',
+      'stay this far behind the primary, up to 30d (default: the stored delay, at first 0s)',
+    )
+    .option('--resume', 'follow again after a promotion was abandoned while it went back')
     .option(
       '--idle-after-promotion',
       'do not exit once the cluster is promoted, for containers that always restart',
@@ -43,7 +49,7 @@ apply only to the first start. The command keeps no state, so it can be killed a
 }
 
 function addPromoteCommand(standby: Command): void {
-  withClientFlags(standby.command('promote <directory>'))
+  withClientFlags(standby.command('promote [directory]'))
     .description('make a standby serve clients, at the newest restore point')
     .addOption(
       new Option('--planned', 'wait for a point that has all writes until now').conflicts([
@@ -60,6 +66,12 @@ function addPromoteCommand(standby: Command): void {
       ).conflicts('point'),
     )
     .option('--point <n>', 'use the point with this number')
+    .addOption(
+      new Option('--rewind', 'allow an --at or --point before the applied point').conflicts(
+        'planned',
+      ),
+    )
+    .option('--dry-run', 'print the point and make all checks, but change nothing')
     .option('--with-tokens', 'also restore the tokens, including those revoked since the point')
     .addOption(
       new Option('--data-only', 'do not restore the settings, roles and users').conflicts(
@@ -70,9 +82,10 @@ function addPromoteCommand(standby: Command): void {
       'after',
       `
 A promotion cannot be undone, and does not stop the old primary: keep clients away from that cluster.
-Repeat the same command to finish an interrupted promotion.`,
+Repeat the same command to finish an interrupted promotion.
+If the directory is lost, omit it and add --force, which promotes the standby at its applied point.`,
     )
-    .action(async (location: string, flags: PromoteFlags) =>
+    .action(async (location: string | undefined, flags: PromoteFlags) =>
       (await import('./promote-command.js')).runPromote(location, flags),
     );
 }

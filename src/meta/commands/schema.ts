@@ -614,7 +614,7 @@ function requiresVersion8(command: MetaCommand): boolean {
     return (newLimit ?? limit ?? details ?? configuration) !== undefined;
   }
   if (command.kind === 'promoteStandby')
-    return (command.isPlanned ?? command.isDataOnly) !== undefined;
+    return (command.isPlanned ?? command.isExact ?? command.isDataOnly) !== undefined;
   return ['requestCheck', 'beginRenewal', 'endRenewal'].includes(command.kind);
 }
 

@@ -73,7 +73,7 @@ function equalsTarget({ target, applied, divergence }: StandbyRecord): boolean {
 /** Begins or finishes the promotion. It begins only while all slots are at the target (D721). */
 function advancePromotion(
   standby: StandbyRecord,
-  { targetId, finished, isPlanned, isDataOnly, nowMs }: CommandOf<'promoteStandby'>,
+  { targetId, finished, isPlanned, isExact, isDataOnly, nowMs }: CommandOf<'promoteStandby'>,
 ): StandbyRecord {
   if (targetId !== standby.target?.id || !equalsTarget(standby)) return standby;
   if (standby.state === 'promoted' && finished && isDataOnly === false) {
@@ -84,7 +84,12 @@ function advancePromotion(
   const advanced = { ...withLimit(standby, ''), failure: '', sinceMs: nowMs };
   return finished
     ? { ...advanced, state: 'promoted', ...(isDataOnly === true && { isDataOnly }) }
-    : { ...advanced, state: 'promoting', ...(isPlanned === true && { isPlanned }) };
+    : {
+        ...advanced,
+        state: 'promoting',
+        ...(isPlanned === true && { isPlanned }),
+        ...(isExact === true && { isExact }),
+      };
 }
 
 /**

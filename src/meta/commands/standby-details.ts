@@ -3,9 +3,6 @@
  * the backup location. The record includes the source's users and token hashes, so it is kept beside
  * the topology, which every user can read (D771). The cluster never interprets it, and it grants
  * nothing.
- *
- * For example, an agent completes target 7 with a configuration, and target 8 without one, because
- * it has not changed. The record then names target 8, and still has that configuration.
  */
 import { z } from 'zod';
 import type { RecordChanges } from '../topology/storage-format.js';
@@ -31,24 +28,18 @@ const configurationKey = `${standbyKeysStart}configuration`;
 
 const detailsSchema = z.strictObject({ targetId: z.number().int(), details: z.string() });
 
-/** Returns the details after an accepted command, which has turned the topology `before` into `after`. */
+/** Returns the details after an accepted command, which has led to the topology `after`. */
 export function applyStandbyDetails(
   stored: StandbyDetails,
   command: MetaCommand,
-  { before, after }: { readonly before: Topology; readonly after: Topology },
+  after: Topology,
 ): StandbyDetails {
   if (command.kind !== 'updateStandby' || command.completed !== true) return stored;
-  const { targetId, details } = command;
+  const { targetId, details, configuration } = command;
   if (details === undefined || targetId !== after.standby?.applied?.id) return stored;
   if (after.standby.state === 'promoted') return stored;
   if (stored.targetId === targetId && stored.configuration !== undefined) return stored;
-  // The sender omits a configuration that equals that of the previous target. One that was stored
-  // for an older target may have users who have been removed since (D772).
-  const isCurrent = stored.targetId === before.standby?.applied?.id;
-  const configuration = command.configuration ?? (isCurrent ? stored.configuration : undefined);
-  return configuration === undefined || configuration === ''
-    ? { targetId, details }
-    : { targetId, details, configuration };
+  return { targetId, details, ...(configuration !== undefined && { configuration }) };
 }
 
 /** Returns the engine records to write or delete when the details change from `before` to `after`. */

@@ -23,6 +23,7 @@ export const standbyCommandSchemas = [
     targetId: uintSchema,
     finished: z.boolean(),
     isPlanned: z.boolean().exactOptional(),
+    isExact: z.boolean().exactOptional(),
     isDataOnly: z.boolean().exactOptional(),
     nowMs: uintSchema,
   }),

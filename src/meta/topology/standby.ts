@@ -39,6 +39,7 @@ export const standbySchema = z.strictObject({
   // The remaining fields are absent unless they are set, because level 7 rejects them.
   limit: lineSchema.min(1).exactOptional(),
   isPlanned: z.literal(true).exactOptional(),
+  isExact: z.literal(true).exactOptional(),
   isDataOnly: z.literal(true).exactOptional(),
 });
 

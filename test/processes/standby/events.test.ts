@@ -79,9 +79,9 @@ describe('a standby whose commands and files fail', function () {
     const { standby: before } = await standby.client.topology();
     await standby.quorate.expect(argv`standby follow ${location}`, 2, /holds another cluster/);
     await standby.quorate.expect(argv`standby promote ${location}`, 2, /holds another cluster/);
-    await standby.quorate.expect(promote('--at', '2020-01-01T00:00Z'), 2, /cannot go back/);
-    await standby.quorate.expect(promote('--point', '1'), 2, /cannot go back/);
-    await standby.quorate.expect(promote('--point', '999999'), 2, /does not exist/);
+    await standby.quorate.expect(promote('--at', '2020-01-01T00:00Z'), 2, /no consistent backup/);
+    await standby.quorate.expect(promote('--point', '1'), 2, /add --rewind/);
+    await standby.quorate.expect(promote('--point', '999999'), 2, /has no point 999999/);
     expect((await standby.client.topology()).standby).to.eql(before);
   });
 
@@ -169,16 +169,22 @@ describe('a standby whose commands and files fail', function () {
       new RegExp(`last intact point is ${intact}, .*--point ${intact}`),
     );
 
+    agent = follow(sites, standby, 1);
+    await waitUntilApplied(standby, agent, intact);
+    await agent.stop();
     // This is the state that a command leaves if it is killed after it has fixed the point.
     const targetId = (await standby.client.topology()).standby?.target?.id ?? 0;
     await standby.client.promoteStandby({ targetId, finished: false });
     await standby.quorate.expect('cluster status', 0, /promotion of this standby began/);
     const accept = promote('--point', String(intact));
     renameSync(sites.location, `${sites.location}-away`);
-    await standby.quorate.expect(accept, 3, /repeat the command, or add --data-only/);
+    await standby.quorate.expect(accept, 0, new RegExp(`^promoted at point ${intact},`));
     renameSync(`${sites.location}-away`, sites.location);
-    for (let turn = 0; turn < 2; turn++)
-      await standby.quorate.expect(accept, 0, new RegExp(`^promoted at point ${intact},`));
+    await standby.quorate.expect(accept, 0, /^promoted at point .* was already promoted on /);
+    // An operator who forgets --endpoints in a failback must not see a success.
+    const other = join(sites.directory, 'other-backups');
+    for (const command of [argv`promote ${other} --planned`, argv`follow ${other}`])
+      await standby.quorate.expect(['standby', ...command], 2, /holds another cluster/);
 
     const keys = ['key:0', 'key:1', 'key:2', 'key:3', 'added', 'kept', 'lost'];
     const values = await Promise.all(keys.map((key) => get(standby, key)));

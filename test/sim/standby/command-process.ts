@@ -5,7 +5,8 @@
  */
 import type { StandbyTarget } from '../../../proto/messages.js';
 import type { BackupRepository } from '../../../src/backup/format/repository.js';
-import type { ApplierOptions, StandbyClient } from '../../../src/backup/standby/standby-applier.js';
+import type { ApplierOptions } from '../../../src/backup/standby/standby-applier.js';
+import type { StandbyClient } from '../../../src/backup/standby/standby-records.js';
 import { StandbySource } from '../../../src/backup/standby/source.js';
 import type { TargetData } from '../../../src/backup/standby/slot-updates.js';
 import { sourceIdentity } from './standby-cluster.js';
@@ -81,6 +82,7 @@ export class CommandProcess implements ApplierOptions {
       topology: () => this.call(0, () => cluster.topology()),
       updateStandby: (request) => this.call(0, () => cluster.updateStandby(request)),
       promoteStandby: (request) => this.call(0, () => cluster.promoteStandby(request)),
+      standbyDetails: () => this.call(0, () => cluster.standbyDetails()),
       stepMigration: (request) => this.call(request.shardId, () => cluster.stepMigration(request)),
     };
   }

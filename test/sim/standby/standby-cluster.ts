@@ -4,13 +4,9 @@
  * 16,384 slots would take most of a test's time.
  */
 import { expect } from 'chai';
-import type {
-  StandbyDetailsReply,
-  StepMigrationReply,
-  StepMigrationRequest,
-} from '../../../proto/messages.js';
+import type { StepMigrationReply, StepMigrationRequest } from '../../../proto/messages.js';
 import { buildRoutingReply } from '../../../src/api/services/admin-service.js';
-import type { StandbyClient } from '../../../src/backup/standby/standby-applier.js';
+import type { StandbyClient } from '../../../src/backup/standby/standby-records.js';
 import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
 import { applyCommand } from '../../../src/meta/commands/apply-command.js';
 import { parseMetaCommand } from '../../../src/meta/commands/schema.js';
@@ -112,7 +108,7 @@ export class StandbyCluster {
   });
 
   /** This client's calls take effect at once, and never fail. */
-  readonly client: StandbyClient & { standbyDetails(): Promise<StandbyDetailsReply> } = {
+  readonly client: StandbyClient = {
     topology: () =>
       Promise.resolve({
         ...buildRoutingReply(this.topology),
@@ -178,8 +174,7 @@ export class StandbyCluster {
     const command = parseMetaCommand(fields, 5000);
     const { topology, result } = applyCommand(this.topology, { command });
     if (result.kind !== 'done') expect.fail(JSON.stringify(result));
-    const change = { before: this.topology, after: topology };
-    this.details = applyStandbyDetails(this.details, command, change);
+    this.details = applyStandbyDetails(this.details, command, topology);
     this.detailsByTopology.set(topology, this.details);
     this.topology = topology;
   }

@@ -12,8 +12,8 @@ import type { StandbyTarget } from '../../../proto/messages.js';
 import { pointPath } from '../../../src/backup/format/point-file.js';
 import { manifestPath } from '../../../src/backup/format/repository.js';
 import { StandbyApplier } from '../../../src/backup/standby/standby-applier.js';
-import { readPointDetails } from '../../../src/backup/standby/promotion-goal.js';
-import { Promotion, type Goal } from '../../../src/backup/standby/promotion.js';
+import type { PromotionRequest } from '../../../src/backup/standby/promotion-goal.js';
+import { Promotion } from '../../../src/backup/standby/promotion.js';
 import { noLimit } from '../../../src/backup/standby/source.js';
 import type { StandbyRecord } from '../../../src/meta/topology/standby.js';
 import { KiB } from '../../../src/runtime/bytes.js';
@@ -42,6 +42,11 @@ export const situations = [
   'killed promotion',
 ] as const;
 export type Situation = (typeof situations)[number];
+
+interface Goal {
+  readonly point: number;
+  readonly isExact: boolean;
+}
 
 export class StandbySimulation {
   readonly seen = new Set<Situation>();
@@ -114,7 +119,7 @@ export class StandbySimulation {
     const point = this.site.contents.size;
     while (this.reported.length === 0) {
       expect(this.event, 'events until the promotion').to.be.below(faultyEvents + calmEventsMax);
-      if (this.count('promotion') === 0) this.startPromotion({ ...noLimit, point, isExact: false });
+      if (this.count('promotion') === 0) this.startPromotion({ point, isExact: false });
       await this.runEvent(() => this.deliverCalls());
     }
   }
@@ -153,8 +158,9 @@ export class StandbySimulation {
       const applier = new StandbyApplier(process);
       while (!process.isKilled)
         try {
-          const record = await applier.readRecord();
-          if (record.state === 'following') await applier.advance(record, noLimit);
+          const record = await applier.records.read();
+          if (record.state === 'following' && record.limit === undefined)
+            await applier.advance(record, noLimit);
         } catch (error) {
           this.judgeError(error);
         }
@@ -163,26 +169,19 @@ export class StandbySimulation {
 
   private chooseGoal(): Goal {
     const newest = this.site.contents.size;
-    if (this.random.chance(0.6)) return { ...noLimit, point: newest, isExact: false };
+    if (this.random.chance(0.6)) return { point: newest, isExact: false };
     const point = this.random.integer(this.cluster.record.applied?.point ?? 1, newest);
-    return { ...noLimit, point, isExact: true };
+    return { point, isExact: true };
   }
 
   private startPromotion(goal: Goal): void {
     this.goals.push(goal);
     this.start('promotion', async ({ client, source, notify }) => {
-      let attempts = 0;
-      const promotion = new Promotion({
-        client,
-        source,
-        notify,
-        readDetails: (target) => {
-          if (++attempts > 1) this.seen.add('promotion overtaken by an agent');
-          return readPointDetails(source, target, { dataOnly: true });
-        },
-        configure: () => Promise.resolve(),
-      });
-      this.reported.push(await promotion.run(goal));
+      const point = goal.isExact ? goal.point : this.fixed?.point;
+      const request: PromotionRequest = { force: true, point };
+      const configure = (): Promise<void> => Promise.resolve();
+      const { state } = await new Promotion({ client, source, notify, request, configure }).run();
+      this.reported.push(state);
     });
   }
 

@@ -90,10 +90,10 @@ spec:
             - follow
             - {{ quote $standby.from }}
             - --replicas={{ .Values.bootstrap.replicas }}
-            {{- range $name, $value := pick $standby "delay" "shards" }}
-            {{- with $value }}
-            - --{{ $name }}={{ . }}
-            {{- end }}
+            # An agent without this option would keep the delay that an earlier one has stored.
+            - --delay={{ $standby.delay | default "0s" }}
+            {{- with $standby.shards }}
+            - --shards={{ . }}
             {{- end }}
             # Kubernetes would keep restarting an agent that exits after the promotion.
             - --idle-after-promotion

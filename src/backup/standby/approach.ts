@@ -1,0 +1,108 @@
+/**
+ * Takes a standby to the goal of its promotion, beside any running agents. If the way leads through an
+ * earlier backup, a limit in the standby's record holds all agents, which would otherwise pass the goal again.
+ */
+import type { StandbyTarget } from '../../../proto/messages.js';
+import { Unhealthy, UsageError } from '../../runtime/command-errors.js';
+import type { Manifest } from '../format/manifest.js';
+import { isExact, type PromotionRequest } from './promotion-goal.js';
+import { findDetour, verifyDetour } from './route.js';
+import { noLimit, type StandbySource } from './source.js';
+import { StandbyApplier, type ApplierOptions } from './standby-applier.js';
+import {
+  askForApplied,
+  describeState,
+  findCompleteState,
+  isSameState,
+  nameState,
+  toBackupTarget,
+  type StandbyRecord,
+} from './targets.js';
+
+interface ApproachOptions extends ApplierOptions {
+  readonly source: StandbySource;
+  readonly request: PromotionRequest;
+}
+
+export class Approach {
+  private readonly options: ApproachOptions;
+  private readonly applier: StandbyApplier;
+  private goal: StandbyTarget;
+  /** The backup that the standby must copy first, if there is one. */
+  private detour: Manifest | undefined;
+  /** The id of the last backup whose way to the goal has been verified. */
+  private verified: string | undefined;
+  private hasStoredLimit = false;
+
+  constructor(options: ApproachOptions, goal: StandbyTarget) {
+    this.options = options;
+    this.applier = new StandbyApplier(options);
+    this.goal = goal;
+  }
+
+  /** Finds the way from this record. Rejects with UsageError if the request does not allow it. */
+  async plan(record: StandbyRecord): Promise<void> {
+    const { source, request } = this.options;
+    const { target } = record;
+    // The newest state is still the newest if an agent has gone on to a later point of the same log.
+    const isOvertaken =
+      target !== undefined && this.goal.point > 0 && target.point > this.goal.point;
+    if (!isExact(request) && isOvertaken && (await source.holds(target))) this.goal = target;
+    const { records } = this.applier;
+    const mayRewind = request.rewind === true;
+    this.detour = await findDetour({ source, records, mayRewind }, record, this.goal);
+    if (record.target === undefined) this.verified = this.detour?.id;
+    if (mayRewind && this.detour !== undefined && !(await records.storesDetails()))
+      throw new UsageError(
+        '--rewind needs cluster level 8 on the standby: install this version on its nodes, and run quorate cluster upgrade',
+      );
+  }
+
+  /** Verifies the files of the planned detour. */
+  async verify(): Promise<void> {
+    const { detour, goal } = this;
+    if (detour === undefined || detour.id === this.verified) return;
+    await verifyDetour(this.options.source, detour, goal);
+    this.verified = detour.id;
+  }
+
+  /** Makes one change towards the goal. Returns false if the standby is there. */
+  async step(record: StandbyRecord): Promise<boolean> {
+    await this.plan(record);
+    await this.verify();
+    const { detour, goal, applier } = this;
+    const [targetId, limit] = [record.target?.id ?? 0, nameState(goal)];
+    const needsLimit = record.limit !== undefined || (detour !== undefined && targetId > 0);
+    if (needsLimit && record.limit !== limit && (await applier.records.storesDetails())) {
+      if (this.hasStoredLimit)
+        throw new UsageError(
+          'another command has taken over the standby: see quorate cluster status',
+        );
+      const stored = await applier.records.update({ targetId, newLimit: limit });
+      this.hasStoredLimit = stored.limit === limit;
+      return true;
+    }
+    this.hasStoredLimit = record.limit !== undefined;
+    if (detour === undefined) return this.advance(record);
+    await applier.records.storeTarget(record, toBackupTarget(detour));
+    return true;
+  }
+
+  private async advance(record: StandbyRecord): Promise<boolean> {
+    const { goal, options } = this;
+    const { applied, divergence } = record;
+    try {
+      if (await this.applier.advance(record, { ...noLimit, point: goal.point })) return true;
+    } catch (error) {
+      const mayAdvise =
+        applied !== undefined && divergence === '' && options.request.planned !== true;
+      if (!(error instanceof Unhealthy) || !mayAdvise) throw error;
+      throw new Unhealthy(
+        `${error.message}; the last intact state is ${describeState(applied)}: to accept the loss of all later writes, use ${askForApplied(applied)}`,
+        { cause: error },
+      );
+    }
+    if (isSameState(goal, findCompleteState(record))) return false;
+    throw new Unhealthy(`the location no longer has ${describeState(goal)}: repeat this command`);
+  }
+}

@@ -1,0 +1,86 @@
+/**
+ * What a promotion needs to know about its state, apart from the records. The details come from the
+ * location. From cluster level 8 the standby stores those of its applied state, because the site that
+ * is lost may have held the location.
+ */
+import { z } from 'zod';
+import type { StandbyDetailsReply, UpdateStandbyRequest } from '../../../proto/messages.js';
+import { groupBy, sumBy } from '../../runtime/collections.js';
+import { slotCount } from '../../slots/slot.js';
+import { configurationSchema, type Configuration } from '../format/configuration.js';
+import { findHashSlot, type Manifest, type ManifestSlot } from '../format/manifest.js';
+import type { Point } from '../format/point-file.js';
+import { findLogTimeMs, type PointState } from '../points/point-state.js';
+import { joinLogTimes } from '../restoring/log-times.js';
+
+const count = z.number().int().nonnegative();
+/** The standby stores this as JSON, so the schema must keep accepting what earlier versions wrote. */
+const detailsSchema = z.object({
+  /** The number of keys in the whole cluster. */
+  keys: count.exactOptional(),
+  /** The sum of the change numbers of all hash slots. Every write raises it, so it orders the states of one cluster. */
+  changes: z.number().exactOptional(),
+  logTimes: z.array(z.tuple([count, count, count]).readonly()).readonly(),
+});
+
+export type PointDetails = z.output<typeof detailsSchema> & {
+  readonly configuration: Configuration | undefined;
+};
+
+/** These details stand in for unreadable ones. The standby's own clocks then decide which keys have expired. */
+export const unknownDetails: PointDetails = { logTimes: [], configuration: undefined };
+
+type SlotFacts = Pick<ManifestSlot, 'slot' | 'pin' | 'change' | 'keys' | 'logTimeMs'>;
+
+export function describeBackup({
+  slots,
+  configuration,
+}: Pick<Manifest, 'configuration'> & { readonly slots: readonly SlotFacts[] }): PointDetails {
+  const hashSlots = Array.from(groupBy(slots, findHashSlot), ([slot, parts]) => ({
+    slot,
+    change: Math.max(...parts.map(({ change }) => change)),
+    logTimeMs: Math.max(...parts.map(({ logTimeMs }) => logTimeMs)),
+  }));
+  return {
+    keys: sumBy(slots, ({ keys }) => keys),
+    changes: sumBy(hashSlots, ({ change }) => change),
+    logTimes: joinLogTimes(hashSlots.sort((a, b) => a.slot - b.slot)),
+    configuration,
+  };
+}
+
+export function describePointState({ point, slots, configuration }: PointState): PointDetails {
+  const timed = Array.from(slots.values(), (slot) => ({
+    ...slot,
+    logTimeMs: findLogTimeMs(point, slot),
+  }));
+  return { ...describeBackup({ slots: timed }), configuration };
+}
+
+/** Describes a point without its predecessors, which name the shards of its slots. The lowest log time expires no key early. */
+export function describeLonePoint(
+  { keys, shards }: Point,
+  configuration: Configuration | undefined,
+): PointDetails {
+  const lowestMs = Math.min(...shards.map(({ logTimeMs }) => logTimeMs));
+  return { keys, logTimes: [[0, slotCount - 1, lowestMs]], configuration };
+}
+
+export function encodeDetails({
+  configuration,
+  ...details
+}: PointDetails): Pick<UpdateStandbyRequest, 'details' | 'configuration'> {
+  return { details: JSON.stringify(details), configuration: JSON.stringify(configuration ?? null) };
+}
+
+/** Returns undefined if the standby has not stored the configuration. */
+export function decodeDetails({
+  details,
+  configuration,
+}: StandbyDetailsReply): PointDetails | undefined {
+  if (typeof configuration !== 'string') return undefined;
+  return {
+    ...detailsSchema.parse(JSON.parse(details)),
+    configuration: configurationSchema.nullable().parse(JSON.parse(configuration)) ?? undefined,
+  };
+}
