@@ -7,7 +7,7 @@ import { pathToFileURL } from 'node:url';
 import { S3Store } from '../../src/backup/stores/s3-store.js';
 import { UsageError } from '../../src/runtime/command-errors.js';
 import { resetAwsEnvironment } from '../support/aws-environment.js';
-import { BucketServer } from './support/bucket-server.js';
+import { BucketServer, formatErrorXml } from './support/bucket-server.js';
 import { credentialLifetimeMs, roleKinds, RoleServer } from './support/role-server.js';
 
 describe('the credentials for S3', () => {
@@ -67,6 +67,12 @@ describe('the credentials for S3', () => {
         expect([...roles.expiries.keys()]).to.deep.equal(['key2']);
       });
 
+      it('D775: are fetched only once more for a request that lacks a permission', async () => {
+        bucket.fault = () => ({ status: 403, body: formatErrorXml('AccessDenied') });
+        await rejects(upload(open(roles.getVariables(kind))), /403 AccessDenied/);
+        expect([roles.expiries.size, warnings]).to.deep.equal([2, []]);
+      });
+
       it('D583: cause no usage error while their source fails, and return afterwards', async () => {
         const first = open(roles.getVariables(kind));
         await upload(first);
@@ -81,6 +87,26 @@ describe('the credentials for S3', () => {
         }
       });
     });
+
+  it('D775: are read again from a profile after any refusal, by the same store', async () => {
+    const file = join(roles.directory, 'credentials');
+    const setKey = (id: string): void => {
+      writeFileSync(file, `[backup]\naws_access_key_id=${id}\naws_secret_access_key=secret\n`);
+    };
+    const store = open({ AWS_SHARED_CREDENTIALS_FILE: file, AWS_PROFILE: 'backup' });
+    setKey('first');
+    for (const code of ['InvalidAccessKeyId', 'AccessDenied', 'SignatureDoesNotMatch']) {
+      const id = `after${code}`;
+      bucket.fault = ({ headers }) =>
+        headers.authorization?.includes(id) === true
+          ? undefined
+          : { status: 403, body: formatErrorXml(code) };
+      await rejects(upload(store), new RegExp(`403 ${code}`));
+      setKey(id);
+      await Promise.all([upload(store), upload(store)]);
+    }
+    expect(warnings).to.deep.equal([]);
+  });
 
   it('are reported with the source that refused them', async () => {
     roles.isRefusing = true;

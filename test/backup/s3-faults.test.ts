@@ -114,6 +114,13 @@ describe('the S3 client', () => {
     expect(() => open('s3://bucket/a/../b')).to.throw(/must be s3:/);
   });
 
+  it('accepts an underscore in the name of a bucket, and knows the domain of the regions in China', () => {
+    expect(parseS3Settings('s3://my_bucket/p', { AWS_REGION: 'cn-north-1' }).bucketUrl).to.equal(
+      'https://s3.cn-north-1.amazonaws.com.cn/my_bucket',
+    );
+    expect(() => parseS3Settings('s3://my bucket', {})).to.throw(/BUCKET has only lower-case/);
+  });
+
   it('rejects malformed settings before it sends anything', () => {
     for (const [environment, message] of [
       [{ QUORATE_S3_ADDRESSING: 'dns' }, /must be one of path, virtual/],
@@ -243,6 +250,44 @@ describe('the S3 client', () => {
     expect(nowMs).to.be.within(300_000, 340_000);
     expect(warnings.at(-1)).to.match(/\.begun stays/);
   });
+
+  it('retries for five minutes again once a request has succeeded after an outage', async () => {
+    const store = open();
+    for (let outage = 0; outage < 2; outage++) {
+      server.fault = () => transient['SlowDown'];
+      await rejects(store.read('file'), /given up after 3\d\d s/);
+      server.fault = () => undefined;
+      await store.read('file');
+    }
+  });
+
+  const gatewayPages: readonly Exclude<Fault, 'reset'>[] = [
+    { status: 404, body: '404 page not found' },
+    { status: 403, body: '<html>Forbidden</html>' },
+    { status: 302, body: '', headers: { location: '/login' } },
+    { status: 200, body: 'no healthy upstream', headers: { 'content-type': 'text/plain' } },
+    {
+      status: 200,
+      body: '<html>Back soon</html>',
+      headers: { 'content-type': 'text/html', etag: '"1"' },
+    },
+  ];
+  for (const fault of gatewayPages)
+    it(`D773: retries every kind of request after a gateway's ${fault.status} '${fault.body}'`, async () => {
+      const store = open();
+      const content = Buffer.from('content');
+      let requests = 0;
+      server.fault = () => (requests++ % 2 === 0 ? fault : undefined);
+      await store.write('a', content);
+      expect(await store.create('b', content)).to.equal(true);
+      expect(await store.read('a')).to.deep.equal(content);
+      expect(String(await store.read('a', { from: 1, length: 2 }))).to.equal('on');
+      await store.measureAgeMs('a');
+      await store.remove('a');
+      expect(await store.read('a')).to.equal(undefined);
+      expect([...(await store.list('')).keys()]).to.deep.equal(['b']);
+      expect(warnings).to.have.length(requests / 2);
+    });
 
   it('gives up after 13 seconds if the service has never replied', async () => {
     server.fault = () => 'reset';

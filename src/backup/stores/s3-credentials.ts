@@ -32,6 +32,8 @@ export class CredentialSource {
   private readonly region: string;
   private readonly http: HttpClient;
   private readonly warn: (line: string) => void;
+  /** The credentials that `get` has last returned from the current chain. */
+  private current: Credentials | undefined;
   private chain: Promise<() => Promise<Credentials>> | undefined;
 
   /** Throws UsageError if the environment has half of an access key. The chain itself reads `process.env`. */
@@ -58,6 +60,7 @@ export class CredentialSource {
     try {
       const credentials = await provide();
       hasFoundCredentials = true;
+      this.current = credentials;
       return credentials;
     } catch (error) {
       this.discard();
@@ -65,10 +68,25 @@ export class CredentialSource {
     }
   }
 
-  /** Makes the next `get` fetch new credentials. Returns false if they are fixed. */
-  discard(): boolean {
-    this.chain = undefined;
+  /** False if the credentials come from the environment, which cannot change. */
+  get isRenewable(): boolean {
     return this.fixed === undefined;
+  }
+
+  /**
+   * Asks the source again after S3 has refused these credentials, because the SDK keeps a key without an
+   * expiry for ever (D775). Returns undefined if the source has no others. Rejects like `get`.
+   */
+  async replace(refused: Credentials): Promise<Credentials | undefined> {
+    // Requests that are refused together share one new chain.
+    if (this.current !== undefined && areEqual(this.current, refused)) this.discard();
+    const credentials = await this.get();
+    return areEqual(credentials, refused) ? undefined : credentials;
+  }
+
+  private discard(): void {
+    this.chain = undefined;
+    this.current = undefined;
   }
 
   private explainFailure(error: unknown): Error {
@@ -103,6 +121,14 @@ export class CredentialSource {
       parentClientConfig: { requestHandler, region: this.region },
     });
   }
+}
+
+function areEqual(a: Credentials, b: Credentials): boolean {
+  return (
+    a.accessKeyId === b.accessKeyId &&
+    a.secretAccessKey === b.secretAccessKey &&
+    a.sessionToken === b.sessionToken
+  );
 }
 
 function findSourceVariable(environment: Environment): string | undefined {

@@ -84,7 +84,35 @@ export function parseErrorCode({ body }: S3Reply): string | undefined {
   return readElementText(findElements(body.toString(), 'Error')[0] ?? '', 'Code');
 }
 
+/**
+ * Throws unless a reply to a GET has an object. Gateways also send their own pages with status 200
+ * (D773). Such a page is HTML, or is text without the headers that describe a stored object.
+ */
+export function requireObject(reply: S3Reply): void {
+  const { status, headers } = reply;
+  if (status !== 200 && status !== 206) throw createServiceFailure(reply);
+  if (headers.has('x-amz-request-id') || headers.has('content-range')) return;
+  const type = headers.get('content-type') ?? '';
+  const isStored = headers.has('etag') || headers.has('last-modified');
+  if (/html/i.test(type) || (!isStored && /text|json|xml/i.test(type)))
+    throw new S3Failure(`${status} with a page of type ${type}: ${gatewayHint}`, true);
+}
+
+/** Throws unless the service has executed a PUT or DELETE, which it confirms without a body (D773). */
+export function requireConfirmation(reply: S3Reply): void {
+  if (reply.status >= 300 || reply.body.toString().trim() !== '') throw createServiceFailure(reply);
+}
+
+/** Only the service's own code proves that an object is absent, because gateways send 404 too (D773). */
+export function isObjectNotFound(reply: S3Reply): boolean {
+  return reply.status === 404 && parseErrorCode(reply) === 'NoSuchKey';
+}
+
+const gatewayHint = 'if this persists, check AWS_ENDPOINT_URL, and any gateway before the service';
+
 const transientCodes: ReadonlySet<string | undefined> = new Set([
+  // A reply without a code comes from a gateway, and not from the service.
+  undefined,
   'RequestTimeout',
   'SlowDown',
   'InternalError',
@@ -98,6 +126,7 @@ const transientCodes: ReadonlySet<string | undefined> = new Set([
 ]);
 
 const hintsByErrorCode: ReadonlyMap<string | undefined, string> = new Map([
+  [undefined, gatewayHint],
   ['NoSuchBucket', 'create the bucket, or check its name and AWS_ENDPOINT_URL'],
   ['SignatureDoesNotMatch', 'check AWS_SECRET_ACCESS_KEY'],
   ['InvalidAccessKeyId', 'check AWS_ACCESS_KEY_ID; temporary credentials need AWS_SESSION_TOKEN'],

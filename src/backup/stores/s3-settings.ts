@@ -17,10 +17,13 @@ export interface S3Settings {
 
 /** Throws UsageError if the location or a variable is malformed. */
 export function parseS3Settings(location: string, environment: Environment): S3Settings {
-  const [, bucket, path = ''] = /^s3:\/\/([a-z0-9][a-z0-9.-]+)(?:\/(.*))?$/.exec(location) ?? [];
+  const [, bucket, path = ''] = /^s3:\/\/([a-z0-9][a-z0-9._-]+)(?:\/(.*))?$/.exec(location) ?? [];
   // Paths with '.' or '..' are rejected, because URLs resolve these segments and listings do not.
   if (bucket === undefined || /(^|\/)\.\.?(\/|$)|^\//.test(path))
-    throw new UsageError(`'${hideCredentials(location)}' must be s3://BUCKET or s3://BUCKET/PATH`);
+    throw new UsageError(
+      `'${hideCredentials(location)}' must be s3://BUCKET or s3://BUCKET/PATH, where BUCKET has only lower-case letters, ` +
+        "digits, '.', '-' and '_', and PATH has no '.' or '..' as a directory",
+    );
   const region = readVariable(environment, 'AWS_REGION', 'AWS_DEFAULT_REGION') ?? 'us-east-1';
   return {
     bucketUrl: buildBucketUrl(bucket, region, environment),
@@ -55,9 +58,10 @@ function readChoice(
 }
 
 function buildBucketUrl(bucket: string, region: string, environment: Environment): string {
+  const domain = region.startsWith('cn-') ? 'amazonaws.com.cn' : 'amazonaws.com';
   const service =
     readVariable(environment, 'AWS_ENDPOINT_URL_S3', 'AWS_ENDPOINT_URL') ??
-    `s3.${region}.amazonaws.com`;
+    `s3.${region}.${domain}`;
   const endpoint = parseHttpUrl(service, 'https');
   if (endpoint === undefined)
     throw new UsageError(

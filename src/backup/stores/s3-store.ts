@@ -7,26 +7,30 @@ import { HttpClient } from './s3-http.js';
 import {
   parseErrorCode,
   extractRange,
+  isObjectNotFound,
   parseListingPage,
+  requireConfirmation,
+  requireObject,
   S3Failure,
-  createServiceFailure,
   type S3Reply,
 } from './s3-replies.js';
 import { parseS3Settings, type Environment, type S3Settings } from './s3-settings.js';
-import { escapeUri, signRequest } from './s3-signature.js';
-import { createAndReadBack, type BackupStore } from './store.js';
+import { escapeUri, signRequest, type Credentials } from './s3-signature.js';
+import { createAndReadBack, type BackupStore, type FilePart } from './store.js';
 
 /** How long a request is retried after its first failure. */
 const retryMsMax = 5 * 60_000;
 /**
- * A shorter retry period. It applies until the service has replied once, and to the cleanup after
- * another request has run out of retries.
+ * A shorter retry period. It applies until the service has replied once, and after a request has
+ * run out of retries until another one succeeds, so that a cleanup does not wait as long again.
  */
 const shortRetryMsMax = 10_000;
 /** The pause before a retry starts at this length, and doubles with each failure. */
 const firstBackoffMs = 100;
 /** The maximum backoff between retries, which bounds the delay after the S3 service has recovered. */
 const backoffMsMax = 15_000;
+/** S3 refuses credentials with one of these statuses. The error codes differ between services. */
+const refusalStatuses: readonly number[] = [400, 401, 403];
 
 /** The clock, timer and warning output that the retry loop uses. Tests replace them. */
 export interface RetryEnvironment {
@@ -105,27 +109,24 @@ export class S3Store implements BackupStore {
     }
   }
 
-  read(
-    path: string,
-    part?: { readonly from: number; readonly length: number },
-  ): Promise<Buffer | undefined> {
+  read(path: string, part?: FilePart): Promise<Buffer | undefined> {
     const { from = 0, length = Infinity } = part ?? {};
     // HTTP cannot express an empty range.
     const last = from + Math.max(length, 1) - 1;
     const headers = part === undefined ? {} : { range: `bytes=${from}-${last}` };
     return this.sendWithRetries({ method: 'GET', path, headers }, (reply) => {
-      if (reply.status === 200 || reply.status === 206) return extractRange(reply, from, length);
       // Status 416 means that the object ends before the requested range.
       if (reply.status === 416) return Buffer.alloc(0);
       if (isObjectNotFound(reply)) return undefined;
-      throw createServiceFailure(reply);
+      requireObject(reply);
+      return extractRange(reply, from, length);
     });
   }
 
   measureAgeMs(path: string): Promise<number | undefined> {
     return this.sendWithRetries({ method: 'GET', path }, (reply) => {
       if (isObjectNotFound(reply)) return undefined;
-      requireSuccess(reply);
+      requireObject(reply);
       const parseTime = (header: string): number => Date.parse(reply.headers.get(header) ?? '');
       const ageMs = parseTime('date') - parseTime('last-modified');
       return Number.isNaN(ageMs) ? undefined : ageMs;
@@ -133,7 +134,7 @@ export class S3Store implements BackupStore {
   }
 
   write(path: string, body: Uint8Array): Promise<void> {
-    return this.sendWithRetries(this.createPutRequest(path, body), requireSuccess);
+    return this.sendWithRetries(this.createPutRequest(path, body), requireConfirmation);
   }
 
   create(path: string, body: Uint8Array): Promise<boolean> {
@@ -156,7 +157,7 @@ export class S3Store implements BackupStore {
       const { status } = reply;
       if (isUnsupported(reply)) return false;
       // Status 412, or 304 on some services, means that the object exists.
-      if (status !== 412 && status !== 304) requireSuccess(reply);
+      if (status !== 412 && status !== 304) requireConfirmation(reply);
       return true;
     });
   }
@@ -179,7 +180,7 @@ export class S3Store implements BackupStore {
 
   remove(path: string): Promise<void> {
     return this.sendWithRetries({ method: 'DELETE', path }, (reply) => {
-      if (!isObjectNotFound(reply)) requireSuccess(reply);
+      if (!isObjectNotFound(reply)) requireConfirmation(reply);
     });
   }
 
@@ -194,7 +195,9 @@ export class S3Store implements BackupStore {
     const backoff = new Backoff(firstBackoffMs, backoffMsMax);
     for (;;)
       try {
-        return accept(await this.send(request));
+        const result = accept(await this.send(request));
+        this.hasExhaustedRetries = false;
+        return result;
       } catch (error) {
         if (!(error instanceof S3Failure)) throw error;
         const text = `${this.name}: ${action} ${request.path || '/'}: ${error.message}`;
@@ -216,21 +219,35 @@ export class S3Store implements BackupStore {
       }
   }
 
-  private async send({ method, path, query, headers = {}, body }: S3Request): Promise<S3Reply> {
+  /**
+   * Sends a request. After a refusal, it is sent once more if the credentials have changed (D775). Only
+   * once, because a role gets new credentials on every call, even if it lacks the permission.
+   */
+  private async send(request: S3Request): Promise<S3Reply> {
+    const credentials = await this.credentials.get();
+    let reply = await this.sendSigned(request, credentials);
+    if (!refusalStatuses.includes(reply.status)) return reply;
+    const replacement = await this.credentials.replace(credentials);
+    if (replacement !== undefined) reply = await this.sendSigned(request, replacement);
+    // The program that renews the temporary key in a profile may be late.
+    if (isTokenExpired(reply) && this.credentials.isRenewable)
+      throw new S3Failure('the credentials of the profile or role have expired', true);
+    return reply;
+  }
+
+  private async sendSigned(
+    { method, path, query, headers = {}, body }: S3Request,
+    credentials: Credentials,
+  ): Promise<S3Reply> {
     const { bucketUrl, objectKeyPrefix, region } = this.settings;
     const key = (objectKeyPrefix + path).split('/').map(escapeUri).join('/');
     const pairs = Object.entries(query ?? {}).map(([name, value]) => `${name}=${escapeUri(value)}`);
     const url = new URL(`${bucketUrl}/${query ? `?${pairs.join('&')}` : key}`);
     const request = { method, url, headers, body };
-    const credentials = await this.credentials.get();
     const signed = await signRequest(request, { ...credentials, region }, Date.now());
-    const reply = await this.http.send({ ...request, headers: Object.fromEntries(signed) }, () => {
+    return this.http.send({ ...request, headers: Object.fromEntries(signed) }, () => {
       this.hasServiceReplied = true;
     });
-    // Credentials can expire unnoticed, for example if this machine's clock is behind.
-    if (isTokenExpired(reply) && this.credentials.discard())
-      throw new S3Failure('the credentials of the profile or role have expired', true);
-    return reply;
   }
 }
 
@@ -244,12 +261,4 @@ function isTokenExpired(reply: S3Reply): boolean {
 function isUnsupported(reply: S3Reply): boolean {
   const codes = ['NotImplemented', 'InvalidArgument', 'InvalidRequest', 'UnsupportedHeader'];
   return reply.status === 501 || codes.includes(parseErrorCode(reply) ?? '');
-}
-
-function isObjectNotFound(reply: S3Reply): boolean {
-  return reply.status === 404 && parseErrorCode(reply) !== 'NoSuchBucket';
-}
-
-function requireSuccess(reply: S3Reply): void {
-  if (reply.status >= 300 || parseErrorCode(reply) !== undefined) throw createServiceFailure(reply);
 }
