@@ -140,7 +140,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'prune-ignores-heartbeat',
     breaks: 'Prune takes a long backup for a killed one (D563)',
     file: 'src/backup/writing/attempt.ts',
-    find: 'await store.read(heartbeatPath(id));',
+    find: 'await repository.readTimestamp(heartbeatPath(id));',
     replace: 'undefined;',
     checks: [tests('backup/attempts', 'D563')],
   },

@@ -114,12 +114,14 @@ describe('a backup directory', () => {
       let listings = 0;
       store.list = async (directory) => {
         const found = new Map(await list(directory));
-        if (directory === 'backups' && ++listings === wrong) found.delete(`${latest.id}.json`);
+        // The repository asks the store twice for each listing, and both replies are wrong here.
+        if (directory === 'backups' && Math.ceil(++listings / 2) === wrong)
+          found.delete(`${latest.id}.json`);
         return found;
       };
       const pruning = pruneBackups(repository, 1);
       await (wrong <= 2 ? pruning : rejects(pruning, /has stopped listing backup/));
-      expect(listings).to.be.at.least(wrong);
+      expect(listings).to.be.at.least(2 * wrong);
       await verifyBackup(repository, await repository.read(latest.id));
     });
 

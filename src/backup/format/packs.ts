@@ -17,7 +17,8 @@ import { Unhealthy } from '../../runtime/command-errors.js';
 import type { Pack, Extent } from './manifest.js';
 import { runWorkers } from '../../runtime/parallel.js';
 import { decodeStoredGzip, encodeStoredGzip } from './stored-gzip.js';
-import type { BackupStore } from '../stores/store.js';
+import { isBadSector, listConfirmed, readAndDecode } from '../stores/reread.js';
+import type { BackupStore, FilePart } from '../stores/store.js';
 
 export const packDirectory = 'data';
 
@@ -221,7 +222,29 @@ export class PackReader {
         await this.prefetchExtents(this.selectExtentsToPrefetch(extent));
       const bytes = this.prefetchedExtents.get(extent);
       if (bytes === undefined) throw new Error('the requested extent is not in the read plan');
-      yield* decompressBlocks(bytes, this.getPackName(extent[0]));
+      yield* this.decompressExtent(extent, bytes);
+    }
+  }
+
+  /**
+   * Yields the blocks of an extent. A part of a pack has no hash, so a wrong reply shows only here. The
+   * extent is then fetched again, and continues after the blocks that have passed their CRC (D774).
+   */
+  private async *decompressExtent(
+    [pack, from, length]: Extent,
+    prefetched: Buffer,
+  ): AsyncGenerator<Buffer> {
+    const sha256 = this.getPackName(pack);
+    let passed = 0;
+    try {
+      for await (const block of decompressBlocks(prefetched, sha256)) {
+        yield block;
+        passed++;
+      }
+    } catch (error) {
+      if (!(error instanceof UnreadablePack)) throw error;
+      const bytes = await readPack(this.store, sha256, { from, length });
+      for await (const block of decompressBlocks(bytes, sha256)) if (passed-- <= 0) yield block;
     }
   }
 
@@ -242,7 +265,6 @@ export class PackReader {
       for (const { pack, from, end, extents: inside } of ranges) {
         const sha256 = this.getPackName(pack);
         const bytes = await readPack(this.store, sha256, { from, length: end - from });
-        if (bytes.byteLength < end - from) throw createMissingPackError(sha256);
         for (const extent of inside) {
           const start = extent[1] - from;
           // The extent is copied, so that the rest of the fetched buffer can be garbage collected.
@@ -291,10 +313,8 @@ export async function* decompressBlocks(bytes: Buffer, sha256: string): AsyncGen
 }
 
 /** Reads a whole pack, and verifies its content against the SHA-256 in its name. */
-export async function readAndVerifyPack(store: BackupStore, sha256: string): Promise<Buffer> {
-  const bytes = await readPack(store, sha256);
-  if (sha256Hex(bytes) !== sha256) throw createDamagedPackError(sha256);
-  return bytes;
+export function readAndVerifyPack(store: BackupStore, sha256: string): Promise<Buffer> {
+  return readPack(store, sha256);
 }
 
 export function isPackName(name: string): boolean {
@@ -323,25 +343,36 @@ export async function isPackOf(
   return prefix !== undefined && attemptIds.some((id) => prefix.equals(computeSaltPrefix(id)));
 }
 
+/** Returns the sizes of the files in `data/`. It lists them again if one of `expected` is lacking. */
+export function listPacks(
+  store: BackupStore,
+  expected: readonly Pack[],
+): Promise<ReadonlyMap<string, number>> {
+  return listConfirmed(store, packDirectory, (files) => hasPacks(files, expected));
+}
+
+export function hasPacks(files: ReadonlyMap<string, number>, packs: readonly Pack[]): boolean {
+  return packs.every(({ sha256, bytes }) => files.get(sha256) === bytes);
+}
+
 /** Throws Unhealthy unless the listing of `data/` contains every pack with its expected length. */
 export function requirePacks(files: ReadonlyMap<string, number>, packs: readonly Pack[]): void {
   for (const { sha256, bytes } of packs)
     if (files.get(sha256) !== bytes) throw createMissingPackError(sha256);
 }
 
-async function readPack(
-  store: BackupStore,
-  sha256: string,
-  part?: { readonly from: number; readonly length: number },
-): Promise<Buffer> {
-  const bytes = await store.read(`${packDirectory}/${sha256}`, part).catch((error: unknown) => {
+/** Reads a whole pack and checks its hash, or reads a part and checks its length. */
+function readPack(store: BackupStore, sha256: string, part?: FilePart): Promise<Buffer> {
+  const check = (bytes: Buffer | undefined): Buffer => {
+    if (bytes === undefined || bytes.byteLength < (part?.length ?? 0))
+      throw createMissingPackError(sha256);
+    if (part === undefined && sha256Hex(bytes) !== sha256) throw createDamagedPackError(sha256);
+    return bytes;
+  };
+  return readAndDecode(store, `${packDirectory}/${sha256}`, check, part).catch((error: unknown) => {
     // A bad sector would otherwise fail every later backup that reads this pack.
-    throw (error as NodeJS.ErrnoException).code === 'EIO'
-      ? createPackError(sha256, 'unreadable (EIO)')
-      : error;
+    throw isBadSector(error) ? createPackError(sha256, 'unreadable (EIO)') : error;
   });
-  if (bytes === undefined) throw createMissingPackError(sha256);
-  return bytes;
 }
 
 /** Thrown if a pack is missing, truncated or damaged. */

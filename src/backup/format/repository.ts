@@ -18,9 +18,10 @@ import { messageOf } from '../../runtime/errors.js';
 import { Unhealthy, UsageError } from '../../runtime/command-errors.js';
 import { systemClock, type Clock } from '../../runtime/clock.js';
 import { decodeManifest, encodeManifest, type Manifest } from './manifest.js';
-import { isPackName, packDirectory } from './packs.js';
+import { hasPacks, isPackName, packDirectory } from './packs.js';
 import { formatPointMarker, parsePointMarker, type PointMarker } from './point-markers.js';
 import { logDirectory, parseLogFileName } from './point-file.js';
+import { listConfirmed, readAndDecode, readExpecting } from '../stores/reread.js';
 import { stripTemporarySuffix, type BackupStore } from '../stores/store.js';
 
 const manifestDirectory = 'backups';
@@ -108,8 +109,9 @@ export class BackupRepository {
     this.clock = clock;
   }
 
+  /** Lists `backups/` twice, because nothing else would reveal an omitted manifest or marker (D774). */
   async list(): Promise<BackupListing> {
-    const sizes = await this.store.list(manifestDirectory);
+    const sizes = await listConfirmed(this.store, manifestDirectory);
     const files = [...sizes.keys()].sort();
     const namesWith = (suffix: string): readonly string[] =>
       files.filter((file) => file.endsWith(suffix)).map((file) => file.slice(0, -suffix.length));
@@ -146,7 +148,8 @@ export class BackupRepository {
     const { manifests, pending, mismatched, damagedPacks } = await this.list();
     // The packs are listed after the manifests, and before those are read. So a concurrent backup
     // or prune cannot make a pack seem lost.
-    const files = await this.store.list(packDirectory);
+    let files = await this.store.list(packDirectory);
+    let hasListedTwice = false;
     const reported = new Set<string>();
     const describeDamage = ({ id, packs }: Manifest): string | undefined => {
       for (const { sha256, bytes } of packs) {
@@ -161,6 +164,10 @@ export class BackupRepository {
     for (const name of [...all.filter(isBackupId), ...all.filter((each) => !isBackupId(each))])
       try {
         const manifest = await this.readListedManifest(name);
+        if (!hasListedTwice && !hasPacks(files, manifest.packs)) {
+          files = new Map([...files, ...(await this.store.list(packDirectory))]);
+          hasListedTwice = true;
+        }
         for (const earlier of manifest.damagedBackups ?? []) reported.add(earlier);
         const kind = manifest.id === name ? 'original' : 'copy';
         const isConfirmed = !pending.includes(name);
@@ -201,13 +208,14 @@ export class BackupRepository {
   /**
    * Reads a manifest that `list` has returned. Rejects with Unhealthy if it is missing or damaged.
    */
-  async readListedManifest(name: string): Promise<Manifest> {
-    const text = await this.store.read(manifestPath(name));
-    if (text !== undefined) return decodeManifest(text.toString(), name);
-    throw new Unhealthy(
-      `${this.store.name} lists ${manifestPath(name)}, but the file cannot be found: if quorate backup prune has ` +
-        'removed it meanwhile, repeat this command',
-    );
+  readListedManifest(name: string): Promise<Manifest> {
+    return readAndDecode(this.store, manifestPath(name), (text) => {
+      if (text !== undefined) return decodeManifest(text.toString(), name);
+      throw new Unhealthy(
+        `${this.store.name} lists ${manifestPath(name)}, but the file cannot be found: if quorate backup prune has ` +
+          'removed it meanwhile, repeat this command',
+      );
+    });
   }
 
   /**
@@ -276,9 +284,20 @@ export class BackupRepository {
     await this.store.write(path, Buffer.from(new Date(this.clock.wallMs()).toISOString()));
   }
 
+  /** Returns the time that `writeTimestamp` has stored, NaN for other content, or undefined without a file. */
+  async readTimestamp(path: string): Promise<number | undefined> {
+    const parse = (bytes: Buffer | undefined): number => {
+      const text = bytes?.toString() ?? '';
+      // `Date.parse` alone accepts many texts, such as the first half of a time.
+      return /^[\d-]{10}T[\d:.]{12}Z$/.test(text) ? Date.parse(text) : NaN;
+    };
+    const bytes = await readExpecting(this.store, path, (found) => !Number.isNaN(parse(found)));
+    return bytes && parse(bytes);
+  }
+
   /** Rejects with Unhealthy if `prune` has removed the backup's in-progress marker. */
   async requireInProgress(name: string): Promise<void> {
-    if ((await this.store.read(inProgressMarkerPath(name))) === undefined)
+    if ((await this.readTimestamp(inProgressMarkerPath(name))) === undefined)
       throw createRevokedError();
   }
 
@@ -318,13 +337,13 @@ export class BackupRepository {
     // The in-progress marker is checked after the manifest is written. Thus either a concurrent
     // `prune` sees the manifest and keeps the data, or this read detects that `prune` has removed
     // the marker.
-    if ((await store.read(inProgressMarkerPath(manifest.id))) !== undefined) {
+    if ((await this.readTimestamp(inProgressMarkerPath(manifest.id))) !== undefined) {
       await this.clearMarker(pendingMarkerPath(manifest.id));
       return this.removeInProgressMarker(manifest.id);
     }
     // If the manifest is gone too, `prune` saw a complete backup and deleted it in favour of newer
     // ones.
-    if ((await store.read(path)) === undefined) return;
+    if ((await readExpecting(store, path, (found) => found !== undefined)) === undefined) return;
     await store.remove(path);
     throw createRevokedError();
   }

@@ -7,10 +7,17 @@ import { groupBy } from '../../runtime/collections.js';
 import { Unhealthy } from '../../runtime/command-errors.js';
 import type { BackupRepository } from './repository.js';
 import type { Extent, Manifest, ManifestSlot, Pack } from './manifest.js';
-import { decompressBlocks, packDirectory, readAndVerifyPack, requirePacks } from './packs.js';
+import {
+  decompressBlocks,
+  listPacks,
+  packDirectory,
+  readAndVerifyPack,
+  requirePacks,
+} from './packs.js';
 import { addTotals, areTotalsEqual, computeTotals, emptyTotals } from './records.js';
 import type { RecordTotals } from './records.js';
 import { SlotChainReader } from './slot-chain-reader.js';
+import { hasContent } from '../stores/reread.js';
 import type { BackupStore } from '../stores/store.js';
 
 /** Thrown if the packs of a backup are intact, but a slot's content differs from the manifest. */
@@ -26,7 +33,7 @@ export async function verifyBackup(
   onProgress: (slots: number) => void = () => undefined,
 ): Promise<void> {
   const { packs, slots } = manifest;
-  requirePacks(await store.list(packDirectory), packs);
+  requirePacks(await listPacks(store, packs), packs);
   const found = new Map<ManifestSlot, RecordTotals>();
   const countBlock = (slot: ManifestSlot, block: Buffer): void => {
     found.set(slot, addTotals(found.get(slot) ?? emptyTotals, computeTotals(block)));
@@ -66,7 +73,7 @@ export async function verifyWrittenRuns(
   { id, packs }: Manifest,
   runs: readonly WrittenRun[],
 ): Promise<void> {
-  requirePacks(await store.list(packDirectory), packs);
+  requirePacks(await listPacks(store, packs), packs);
   const written = new Set(runs.flatMap(({ places }) => places.map(([pack]) => pack)));
   const newPacks = [...packs.entries()].filter(([index]) => written.has(index));
   const found = new Map<WrittenRun, number>();
@@ -108,8 +115,8 @@ async function readPacks<Run extends Pick<WrittenRun, 'places'>>(
  * The error is not Unhealthy, because the backup itself is intact.
  */
 async function verifyRangeRead(store: BackupStore, path: string, content: Buffer): Promise<void> {
-  const range = await store.read(path, { from: 1, length: content.length - 1 });
-  if (range?.equals(content.subarray(1)) !== true)
+  const part = { from: 1, length: content.length - 1 };
+  if (!(await hasContent(store, path, content.subarray(1), part)))
     throw new Error(
       `${store.name} cannot serve a restore, because it returns ${path} correctly as a whole, but not in parts: ` +
         'check that the service and any proxy support range requests, or copy the files to another location',

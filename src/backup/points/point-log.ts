@@ -4,7 +4,8 @@
  * Every file name begins with the point's number, so pruning needs only a listing.
  */
 import type { Pack } from '../format/manifest.js';
-import type { BackupStore } from '../stores/store.js';
+import { isBadSector, listConfirmed, readAndDecode, readExpecting } from '../stores/reread.js';
+import type { BackupStore, FilePart } from '../stores/store.js';
 import {
   decodePoint,
   decodePointHeader,
@@ -26,6 +27,8 @@ import { readAhead } from './read-ahead.js';
 
 const concurrentHeaderReads = 32;
 const concurrentPointReads = 8;
+/** The file of every point begins with these bytes. */
+const pointPrefix = Buffer.from('{"hash":"');
 
 /** The result of one listing of `log/`. */
 export interface LogListing {
@@ -43,10 +46,11 @@ export class PointLog {
     this.store = store;
   }
 
+  /** Lists `log/` twice, because nothing else would reveal that the newest point was omitted (D774). */
   async list(): Promise<LogListing> {
     const numbers: number[] = [];
     const packs: LogListing['packs'][number][] = [];
-    for (const [name, bytes] of await this.store.list(logDirectory)) {
+    for (const [name, bytes] of await listConfirmed(this.store, logDirectory)) {
       const file = parseLogFileName(name);
       if (file === undefined) continue;
       if (file.sha256 === undefined) numbers.push(file.number);
@@ -63,18 +67,33 @@ export class PointLog {
       : undefined;
   }
 
-  /** Returns whether a point has a file. Polling with this method is much cheaper than a listing. */
+  /**
+   * Polls for a point's file, with one small read. A wrong reply can hide the file from one call, so
+   * a caller that acts on its absence uses `isMissing`.
+   */
   async has(number: number): Promise<boolean> {
-    return (await this.store.read(pointPath(number), { from: 0, length: 1 })) !== undefined;
+    const isPlausible = (bytes: Buffer | undefined): boolean => bytes?.equals(pointPrefix) ?? true;
+    const part = { from: 0, length: pointPrefix.length };
+    return (await readExpecting(this.store, pointPath(number), isPlausible, part)) !== undefined;
   }
 
-  async read(number: number): Promise<Point> {
-    return decodePoint(await this.readFile(number, pointPath(number)), number);
+  /** Returns true if two reads find no file of this point. */
+  async isMissing(number: number): Promise<boolean> {
+    return !(await this.has(number)) && !(await this.has(number));
   }
 
-  async readHeader(number: number): Promise<PointHeader> {
+  read(number: number): Promise<Point> {
+    return this.readFile(number, pointPath(number), (bytes) => decodePoint(bytes, number));
+  }
+
+  readHeader(number: number): Promise<PointHeader> {
     const part = { from: 0, length: headerBytesMax };
-    return decodePointHeader(await this.readFile(number, pointPath(number), part), number);
+    return this.readFile(
+      number,
+      pointPath(number),
+      (bytes) => decodePointHeader(bytes, number),
+      part,
+    );
   }
 
   /** Yields the header of each of these points in order, or the reason why it cannot be read. */
@@ -88,11 +107,12 @@ export class PointLog {
   }
 
   /** Reads a whole pack of a point, and verifies its SHA-256. */
-  async readPack(number: number, { sha256 }: Pick<Pack, 'sha256'>): Promise<Buffer> {
+  readPack(number: number, { sha256 }: Pick<Pack, 'sha256'>): Promise<Buffer> {
     const path = pointPackPath(number, sha256);
-    const bytes = await this.readFile(number, path);
-    if (hashBytes(bytes) !== sha256) throw new UnreadablePoint(number, `${path} is damaged`);
-    return bytes;
+    return this.readFile(number, path, (bytes) => {
+      if (hashBytes(bytes) !== sha256) throw new UnreadablePoint(number, `${path} is damaged`);
+      return bytes;
+    });
   }
 
   /**
@@ -128,16 +148,19 @@ export class PointLog {
     return state;
   }
 
-  private async readFile(
+  private readFile<T>(
     number: number,
-    ...[path, part]: Parameters<BackupStore['read']>
-  ): Promise<Buffer> {
-    const bytes = await this.store.read(path, part).catch((error: unknown) => {
-      const isBadSector = (error as NodeJS.ErrnoException).code === 'EIO';
-      throw isBadSector ? new UnreadablePoint(number, `${path} is unreadable (EIO)`) : error;
+    path: string,
+    decode: (bytes: Buffer) => T,
+    part?: FilePart,
+  ): Promise<T> {
+    const decodeFound = (bytes: Buffer | undefined): T => {
+      if (bytes === undefined) throw new UnreadablePoint(number, `${path} is missing`);
+      return decode(bytes);
+    };
+    return readAndDecode(this.store, path, decodeFound, part).catch((error: unknown) => {
+      throw isBadSector(error) ? new UnreadablePoint(number, `${path} is unreadable (EIO)`) : error;
     });
-    if (bytes === undefined) throw new UnreadablePoint(number, `${path} is missing`);
-    return bytes;
   }
 }
 

@@ -107,7 +107,7 @@ export class LogTail {
  */
 async function commitPoint(log: PointLog, draft: NewPoint): Promise<Point | undefined> {
   const { number, previousHash } = draft;
-  if (previousHash !== undefined && !(await log.has(number - 1))) return undefined;
+  if (previousHash !== undefined && (await log.isMissing(number - 1))) return undefined;
   const point = await log.append(draft);
   if (point === undefined || (await log.has(number - 1))) return point;
   if ((await log.list()).numbers.every((each) => each <= number)) return point;

@@ -20,6 +20,7 @@ import {
 } from '../format/point-file.js';
 import { PointLog } from '../points/point-log.js';
 import { pointMarkerPath, type BackupRepository } from '../format/repository.js';
+import { listConfirmed } from '../stores/reread.js';
 import { stripTemporarySuffix } from '../stores/store.js';
 
 const concurrentRemovals = 16;
@@ -135,7 +136,7 @@ export class PointPruner {
 /** Returns the files in `log/` that have the names of Quorate's files, oldest first. */
 async function listLogFiles({ store }: BackupRepository): Promise<readonly LogFile[]> {
   const files: LogFile[] = [];
-  for (const [name, bytes] of await store.list(logDirectory)) {
+  for (const [name, bytes] of await listConfirmed(store, logDirectory)) {
     const number = parseLogFileName(stripTemporarySuffix(name))?.number;
     if (number === undefined) continue;
     const path = `${logDirectory}/${name}`;

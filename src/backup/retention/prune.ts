@@ -34,6 +34,7 @@ import {
   hasPackHeader,
   isPackName,
   isPackOf,
+  listPacks,
   packDirectory,
   requirePacks,
 } from '../format/packs.js';
@@ -80,7 +81,10 @@ export async function pruneBackups(
     pointPruner,
   );
   const kept = all.filter((backup) => !old.includes(backup));
-  const files = await store.list(packDirectory);
+  const files = await listPacks(
+    store,
+    all.flatMap(({ packs }) => packs),
+  );
   // Older backups must not be deleted if the latest one cannot be restored.
   requirePacks(files, originals.at(-1)?.packs ?? []);
   const unused = await findUnusedPacks(repository, [...files.keys()], first.pending, { old, kept });

@@ -7,7 +7,7 @@
 import { addToGroup } from '../../runtime/collections.js';
 import { messageOf } from '../../runtime/errors.js';
 import type { Manifest } from '../format/manifest.js';
-import { packDirectory, readAndVerifyPack, UnreadablePack } from '../format/packs.js';
+import { listPacks, readAndVerifyPack, UnreadablePack } from '../format/packs.js';
 import { damageMarkerPath, type BackupRepository } from '../format/repository.js';
 import { PointChecker } from './check-points.js';
 import { isPackDue, type RunInterval } from '../format/rotation.js';
@@ -97,7 +97,7 @@ export async function verifyAndMark(
   onProgress?: (slots: number) => void,
 ): Promise<void> {
   const { damagedPacks, mismatched } = await repository.list();
-  const files = await repository.store.list(packDirectory);
+  const files = await listPacks(repository.store, manifest.packs);
   try {
     await verifyBackup(repository, manifest, onProgress);
   } catch (error) {

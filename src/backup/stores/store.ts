@@ -17,10 +17,18 @@ import {
 } from 'node:fs/promises';
 import { dirname, join, resolve } from 'node:path';
 import { runWorkers } from '../../runtime/parallel.js';
+import { readExpecting } from './reread.js';
+
+/** A byte range of a file. */
+export interface FilePart {
+  readonly from: number;
+  readonly length: number;
+}
 
 /**
  * Calls that overlap take effect in any order. A write or removal is durable once it resolves, and may
- * also have taken effect if it rejects.
+ * also have taken effect if it rejects. A read or a listing can be wrong once, so callers use reread.ts
+ * before they conclude that a file is missing or damaged.
  */
 export interface BackupStore {
   /** The store's path or URL, as the user gave it. */
@@ -35,10 +43,7 @@ export interface BackupStore {
    * Reads a whole file or a range of it, which is cut short at the end of the file. Returns
    * undefined if the file does not exist.
    */
-  read(
-    path: string,
-    part?: { readonly from: number; readonly length: number },
-  ): Promise<Buffer | undefined>;
+  read(path: string, part?: FilePart): Promise<Buffer | undefined>;
   /**
    * Returns the time since a file was last written, by the clock of the storage service alone. Returns
    * undefined if the file does not exist, or if the service cannot tell.
@@ -67,7 +72,11 @@ export async function createAndReadBack(
   bytes: Uint8Array,
   writeIfAbsent: () => Promise<void>,
 ): Promise<boolean> {
-  const stored = (await store.read(path)) ?? (await writeIfAbsent().then(() => store.read(path)));
+  // A caller that has lost deletes its data files, so other content must be seen twice (D774).
+  const isOwn = (found: Buffer | undefined): boolean => found?.equals(bytes) === true;
+  const stored =
+    (await readExpecting(store, path, (found) => found === undefined || isOwn(found))) ??
+    (await writeIfAbsent().then(() => readExpecting(store, path, isOwn)));
   if (stored !== undefined) return stored.equals(bytes);
   throw new Error(
     `${store.name} does not return the new file ${path}: check the storage service, and any proxy before it`,
@@ -130,10 +139,7 @@ export class DirectoryStore implements BackupStore {
     return sizes;
   }
 
-  async read(
-    path: string,
-    part?: { readonly from: number; readonly length: number },
-  ): Promise<Buffer | undefined> {
+  async read(path: string, part?: FilePart): Promise<Buffer | undefined> {
     if (part === undefined) return ignoreNotFound(readFile(join(this.name, path)));
     const file = await ignoreNotFound(open(join(this.name, path)));
     if (file === undefined) return undefined;

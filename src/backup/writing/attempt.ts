@@ -25,6 +25,7 @@ import {
   pendingMarkerPath,
   type BackupRepository,
 } from '../format/repository.js';
+import { hasContent, listConfirmed } from '../stores/reread.js';
 
 const heartbeatIntervalMs = 60_000;
 /**
@@ -71,7 +72,7 @@ export class BackupAttempt {
     const content = randomBytes(32);
     const name = `${content.toString('hex')}.${randomBytes(6).toString('hex')}.part`;
     const path = `${packDirectory}/${name}`;
-    const check = (operation: string, isRight = false): void => {
+    const check = (operation: string, isRight: boolean): void => {
       if (!isRight)
         throw new Unhealthy(
           `${store.name} gives a wrong result for ${operation} of the test file ${path}, so it could not serve a ` +
@@ -80,10 +81,12 @@ export class BackupAttempt {
     };
     try {
       await store.write(path, content);
-      check('a read', (await store.read(path))?.equals(content));
-      const range = await store.read(path, { from: 8, length: 16 });
-      check('a range read', range?.equals(content.subarray(8, 24)));
-      check('a listing', (await store.list(packDirectory)).get(name) === content.length);
+      check('a read', await hasContent(store, path, content));
+      const part = { from: 8, length: 16 };
+      check('a range read', await hasContent(store, path, content.subarray(8, 24), part));
+      const isListed = (sizes: ReadonlyMap<string, number>): boolean =>
+        sizes.get(name) === content.length;
+      check('a listing', isListed(await listConfirmed(store, packDirectory, isListed)));
     } finally {
       await this.repository.tryRemove(path);
     }
@@ -122,12 +125,13 @@ export class BackupAttempt {
  * version 0.4.0 or earlier, which is empty.
  */
 export async function readLeaseState(
-  { store, clock }: BackupRepository,
+  repository: BackupRepository,
   id: string,
 ): Promise<'held' | 'expired' | 'unknown'> {
-  const heartbeat = await store.read(heartbeatPath(id));
+  const { store, clock } = repository;
+  const heartbeat = await repository.readTimestamp(heartbeatPath(id));
   const path = heartbeat === undefined ? inProgressMarkerPath(id) : heartbeatPath(id);
-  const renewedMs = Date.parse((heartbeat ?? (await store.read(path)))?.toString() ?? '');
+  const renewedMs = heartbeat ?? (await repository.readTimestamp(path)) ?? NaN;
   if (Number.isNaN(renewedMs)) return 'unknown';
   // A time far in the future comes from a wrong clock, and must not block the repository until then.
   const isRecent = (ageMs = Infinity): boolean => Math.abs(ageMs) < attemptLeaseMs;

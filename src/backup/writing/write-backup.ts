@@ -29,7 +29,7 @@ import { isSameCluster } from '../format/origin.js';
 import { runWorkers } from '../../runtime/parallel.js';
 import {
   defaultPackSizes,
-  packDirectory,
+  listPacks,
   PackReader,
   PackWriter,
   UnreadablePack,
@@ -286,7 +286,7 @@ class BackupWriter {
   private async listAvailableBaseSlots(): Promise<readonly ManifestSlot[]> {
     if (this.base === undefined) return [];
     const { packs, slots } = this.base;
-    const files = await this.repository.store.list(packDirectory);
+    const files = await listPacks(this.repository.store, packs);
     const { damagedPacks, mismatched } = await this.repository.list();
     if (mismatched.includes(this.base.id)) return [];
     for (const { sha256, bytes } of packs)
