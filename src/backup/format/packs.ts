@@ -17,8 +17,8 @@ import { Unhealthy } from '../../runtime/command-errors.js';
 import type { Pack, Extent } from './manifest.js';
 import { runWorkers } from '../../runtime/parallel.js';
 import { decodeStoredGzip, encodeStoredGzip } from './stored-gzip.js';
-import { isBadSector, listConfirmed, readAndDecode } from '../stores/reread.js';
-import type { BackupStore, FilePart } from '../stores/store.js';
+import { isBadSector, listConfirmed, readAndDecode, type FilePart } from '../stores/reread.js';
+import type { BackupStore } from '../stores/store.js';
 
 export const packDirectory = 'data';
 

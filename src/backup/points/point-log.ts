@@ -4,8 +4,14 @@
  * Every file name begins with the point's number, so pruning needs only a listing.
  */
 import type { Pack } from '../format/manifest.js';
-import { isBadSector, listConfirmed, readAndDecode, readExpecting } from '../stores/reread.js';
-import type { BackupStore, FilePart } from '../stores/store.js';
+import {
+  isBadSector,
+  listConfirmed,
+  readAndDecode,
+  readExpecting,
+  type FilePart,
+} from '../stores/reread.js';
+import type { BackupStore } from '../stores/store.js';
 import {
   decodePoint,
   decodePointHeader,

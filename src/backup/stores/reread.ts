@@ -6,9 +6,18 @@
  * Example: the first read of a pack returns a flipped bit, and fails its hash. The second read passes,
  * and the caller never learns of the first. A read that passes is not repeated.
  */
-import type { BackupStore, FilePart } from './store.js';
 
-type Reader = Pick<BackupStore, 'read'>;
+/** A byte range of a file. */
+export interface FilePart {
+  readonly from: number;
+  readonly length: number;
+}
+
+/** The reading half of `BackupStore`, whose own `create` uses this module. */
+interface Reader {
+  read(path: string, part?: FilePart): Promise<Buffer | undefined>;
+  list(directory: string): Promise<ReadonlyMap<string, number>>;
+}
 
 /**
  * Reads a file and returns the result of `decode`, which throws if the file is missing or damaged.
@@ -59,7 +68,7 @@ export async function hasContent(
  * `isComplete`, which saves the second listing if it accepts the first.
  */
 export async function listConfirmed(
-  store: Pick<BackupStore, 'list'>,
+  store: Reader,
   directory: string,
   isComplete: (sizes: ReadonlyMap<string, number>) => boolean = () => false,
 ): Promise<ReadonlyMap<string, number>> {

@@ -2,6 +2,7 @@
 import { createHash } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Backoff } from '../../runtime/retry.js';
+import type { FilePart } from './reread.js';
 import { CredentialSource } from './s3-credentials.js';
 import { HttpClient } from './s3-http.js';
 import {
@@ -16,7 +17,7 @@ import {
 } from './s3-replies.js';
 import { parseS3Settings, type Environment, type S3Settings } from './s3-settings.js';
 import { escapeUri, signRequest, type Credentials } from './s3-signature.js';
-import { createAndReadBack, type BackupStore, type FilePart } from './store.js';
+import { createAndReadBack, type BackupStore } from './store.js';
 
 /** How long a request is retried after its first failure. */
 const retryMsMax = 5 * 60_000;

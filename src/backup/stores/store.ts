@@ -17,13 +17,7 @@ import {
 } from 'node:fs/promises';
 import { dirname, join, resolve } from 'node:path';
 import { runWorkers } from '../../runtime/parallel.js';
-import { readExpecting } from './reread.js';
-
-/** A byte range of a file. */
-export interface FilePart {
-  readonly from: number;
-  readonly length: number;
-}
+import { readExpecting, type FilePart } from './reread.js';
 
 /**
  * Calls that overlap take effect in any order. A write or removal is durable once it resolves, and may
