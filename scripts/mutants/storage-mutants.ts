@@ -203,7 +203,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('backup/s3-faults', 'D580')],
   },
   {
-    name: 'any-404-means-absent',
+    name: 'gateway-page-means-absent',
     breaks: "A gateway's 404 page counts as a missing file (D773)",
     file: 'src/backup/stores/s3-replies.ts',
     find: "parseErrorCode(reply) === 'NoSuchKey'",
