@@ -24,6 +24,7 @@ import { hasQuorum, listProblems, type Problem } from '../overview/problems.js';
 import { findDiskPercent, findShardBytes } from '../overview/sizes.js';
 import { isUnfinished } from '../overview/slot-moves.js';
 import { runWorkers } from '../runtime/parallel.js';
+import { fillDefaults, withFields } from '../wire/own-fields.js';
 import { rpc } from '../wire/rpc.js';
 import type { ClusterSource } from './cluster-source.js';
 import type {
@@ -49,10 +50,13 @@ export class ClusterStatus {
   readonly snapshot: SharedResult<StatusSnapshot>;
   private readonly source: ClusterSource;
   private readonly clock: Clock;
+  /** False if the problems must not name damaged keys, because the viewers may see no keys (D635). */
+  private readonly namesKeys: boolean;
   /** The last answer of each node, which is still shown while the node is unreachable. */
   private readonly processes = new Map<number, NodeProcess>();
 
-  constructor(source: ClusterSource, clock: Clock) {
+  constructor(source: ClusterSource, clock: Clock, { namesKeys }: { readonly namesKeys: boolean }) {
+    this.namesKeys = namesKeys;
     this.source = source;
     this.clock = clock;
     this.snapshot = new SharedResult(
@@ -93,8 +97,12 @@ export class ClusterStatus {
   private async gather(): Promise<StatusSnapshot> {
     const { source } = this;
     const gatheredAtMs = this.clock.wallMs();
-    const overview = await gatherOverview(buildOperatorReply(source.topology()), ({ nodeId }) =>
-      source.callNode(nodeId, rpc.status, {}),
+    const overview = await gatherOverview(
+      buildOperatorReply(source.topology()),
+      async ({ nodeId }) => {
+        const status = await source.callNode(nodeId, rpc.status, {});
+        return this.namesKeys ? status : omitKeyNames(status);
+      },
     );
     const { topology, nodes, groups } = overview;
     for (const { node, reply } of nodes)
@@ -156,6 +164,13 @@ export class ClusterStatus {
       };
     });
   }
+}
+
+function omitKeyNames(status: StatusReply): StatusReply {
+  const { verification } = fillDefaults(status);
+  if (!verification) return status;
+  const findings = verification.findings.map((finding) => withFields(finding, { keys: [] }));
+  return withFields(status, { verification: withFields(verification, { findings }) });
 }
 
 export function toOperation({ operationId: id, node: _, ...rest }: OperationInfo): Operation {

@@ -50,6 +50,8 @@ export interface RouteOptions {
   readonly config: Pick<Config, 'tls' | 'tlsName' | 'redisAddress'>;
   readonly clock: Clock;
   readonly log: Log;
+  /** The value of --dashboard, if it is set. */
+  readonly mode: Viewer['mode'] | undefined;
 }
 
 /** A node runs at most this many searches for big keys for its viewers at once. */
@@ -84,7 +86,7 @@ const newNodeSchema = z.strictObject({
 
 export function createRoutes(source: ClusterSource, options: RouteOptions): RouteTable {
   const { clock, log } = options;
-  const status = new ClusterStatus(source, clock);
+  const status = new ClusterStatus(source, clock, { namesKeys: options.mode === 'full' });
   const migrations = new MigrationsPage(status, clock);
   const slots = new SlotsPage(status, clock);
   const charts = new ChartsPage(source, clock);

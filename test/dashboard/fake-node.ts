@@ -11,6 +11,7 @@ import type {
   ShardFiguresRequest,
   StatsSample,
   TopologyReply,
+  VerificationStatus,
 } from '../../proto/messages.js';
 import type { RpcMethod } from '../../proto/definitions.js';
 import { buildOperatorReply } from '../../src/api/services/admin-service.js';
@@ -57,6 +58,7 @@ export class FakeNode implements ClusterSource {
   readonly cpuLoads = new Map<number, CpuLoad>();
   readonly server: Server;
   state: Topology;
+  verification: VerificationStatus | null = null;
   /** Runs when a change arrives, before it is applied. It may throw or wait. */
   beforeChange: () => void | Promise<void> = () => undefined;
   /** Runs when an Admin RPC is sent, or when a shard is read. It may throw or wait. */
@@ -174,7 +176,11 @@ export class FakeNode implements ClusterSource {
   private answer(node: number, path: string, request: object): object {
     if (this.reply?.version !== this.state.version) this.reply = buildOperatorReply(this.state);
     if (path === rpc.status.path)
-      return { ...createStatus(this.reply, node), cpuLoad: this.cpuLoads.get(node) ?? null };
+      return {
+        ...createStatus(this.reply, node),
+        cpuLoad: this.cpuLoads.get(node) ?? null,
+        verification: this.verification,
+      };
     if (path === rpc.stats.path) return { samples: this.samples.get(node) ?? [] };
     if (path === rpc.transferLeader.path) return { leaderNode: 0 };
     const { shardId } = request as ShardFiguresRequest;

@@ -4,6 +4,8 @@ import { KiB } from '../../src/runtime/bytes.js';
 import type { KeyPage } from '../../src/dashboard/protocol.js';
 import { invalid, KvError } from '../../src/runtime/errors.js';
 import { ActivityCounter } from '../../src/observe/activity.js';
+import { FakeCluster } from '../cluster/verification/fake-cluster.js';
+import { firstNodes, initOf } from '../meta/clusters.js';
 import { itWithAllCases } from '../support/cases.js';
 import { base64 } from '../support/dashboard-client.js';
 import { unreachable, withFakeNode } from './fake-node.js';
@@ -53,6 +55,19 @@ describe('the pages of the dashboard', () => {
       expect(staleShards.map(({ asOfMs }) => asOfMs)).to.deep.equal([gatheredAtMs, gatheredAtMs]);
       expect(new Set(keys)).to.deep.equal(new Set([1]));
     }));
+
+  for (const mode of [undefined, 'view', 'full'] as const)
+    it(`D635: name damaged keys only in the mode full (--dashboard ${mode ?? 'unset'})`, () =>
+      withFakeNode({ mode }, async (node, page) => {
+        const cluster = new FakeCluster();
+        await cluster.run(initOf(firstNodes(3), { shards: 2, level: 7 }));
+        const collections = { count: 1, keys: [base64('secret')] };
+        await cluster.run({ kind: 'recordCheck', group: 1, collections, requestMs: 0, nowMs: 1 });
+        node.verification = cluster.verifier.describe(() => true) ?? null;
+        const text = JSON.stringify(await page.overview());
+        expect(text.includes('secret')).to.equal(mode === 'full');
+        expect(text.includes('1 key not shown')).to.equal(mode !== 'full');
+      }));
 
   it('show the busiest slots, and the slots that have yet to move', () =>
     withFakeNode({}, async (node, page) => {
