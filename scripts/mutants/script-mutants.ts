@@ -19,6 +19,14 @@ export const scriptMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('resp/scripts/lua-isolation', 'D65')],
   },
   {
+    name: 'any-user-evicts-scripts',
+    breaks: "A user who may not flush scripts evicts another user's loaded script",
+    file: 'src/resp/peers/script-replicator.ts',
+    find: 'mayEvict || this.loaded',
+    replace: 'mayEvict || hash.length > 0 || this.loaded',
+    checks: [tests('resp/peers/script-replicator', 'are evicted only by')],
+  },
+  {
     name: 'flushed-script-returns',
     breaks: 'A node that has missed SCRIPT FLUSH brings the scripts back',
     file: 'src/resp/scripts/loaded-scripts.ts',

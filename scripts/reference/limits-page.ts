@@ -338,7 +338,7 @@ const scripts: readonly Row[] = [
   [
     'scripts that SCRIPT LOAD keeps on all nodes',
     `${count(loadedScriptsLimits.count)}, ${size(loadedScriptsLimits.bytes)}, each up to ${size(sharedScriptBytesMax)}`,
-    'Those that were loaded first remain only in the caches, as does a larger script',
+    'Those that were loaded first remain only in the caches, as does a larger script. If the user may not run SCRIPT FLUSH, the new script remains only in the caches instead',
   ],
 ];
 

@@ -57,7 +57,8 @@ export function buildJobRequest(
   const loadsKeys = steps.some(({ command }) =>
     command.kind === 'slot' ? command.loadsKeys : !command.publishes,
   );
-  const permissions = loadsKeys ? getPermissions() : undefined;
+  const needsPermissions = loadsKeys || steps.some(({ command }) => command.group === 'scripting');
+  const permissions = needsPermissions ? getPermissions() : undefined;
   const startKey = database === 0 ? slotJob.startKey : getDatabasePrefix(database);
   const needsStartKey = resolved.keys.length === 0 && loadsKeys && startKey !== undefined;
   const keys = needsStartKey ? [Buffer.from(startKey)] : resolved.keys;

@@ -69,9 +69,9 @@ export class ScriptReplicator {
     this.comparisons.stop();
   }
 
-  /** Stores a script on all responsive nodes. */
-  async load(hash: string, source: Buffer): Promise<void> {
-    if (!this.canShare(source)) return;
+  /** Stores a script on all responsive nodes. Without `mayEvict`, one that finds no room stays only in the cache. */
+  async load(hash: string, source: Buffer, mayEvict: boolean): Promise<void> {
+    if (!this.canShare(source) || !(mayEvict || this.loaded.hasRoomFor(hash, source))) return;
     await this.broadcast((loadedAt) => ({ scripts: [{ hash, source, loadedAt }] }));
   }
 

@@ -53,6 +53,14 @@ export class LoadedScripts {
     return [...this.oldestFirst];
   }
 
+  /** Returns true if adding this script would evict no other. */
+  hasRoomFor(hash: string, source: Buffer): boolean {
+    const { bytes, count } = loadedScriptsLimits;
+    return (
+      this.scripts.has(hash) || (this.scripts.size < count && this.bytes + source.length <= bytes)
+    );
+  }
+
   add(script: LoadedScript): void {
     this.observeTime(script.loadedAt);
     const known = this.scripts.get(script.hash);

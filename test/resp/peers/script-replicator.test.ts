@@ -9,6 +9,7 @@ import {
 import { LoadedScripts, loadedScriptsLimits } from '../../../src/resp/scripts/loaded-scripts.js';
 import { sha1hex } from '../../../src/resp/scripts/lua-library.js';
 import { clearScriptCache } from '../../../src/resp/scripts/script-cache.js';
+import { rightsOf, TestControl, tokenOf } from '../../auth/sample-permissions.js';
 import { itWithAllCases } from '../../support/cases.js';
 import type { RedisValue } from '../../support/redis-client.js';
 import { PeerNetwork } from '../support/peer-network.js';
@@ -93,6 +94,26 @@ describe('the scripts of the plain port', () => {
   });
   afterEach(() => network.close());
 
+  it('are evicted only by a user who may flush them', async () => {
+    const rights = rightsOf({ admin: { write: [''] }, guest: { write: ['guest/'] } });
+    await network.start([4], { accessControl: new TestControl({ rights }) });
+    const loadAs = async (user: string, text: string): Promise<readonly number[]> => {
+      const client = network.client(4);
+      await client.ask(`AUTH ${user} ${tokenOf(user)}`);
+      expect(await client.ask(`SCRIPT LOAD ${text}`)).to.equal(sha1hex(text));
+      return listHolders(sha1hex(text));
+    };
+    expect(await loadAs('guest', source)).to.eql([1, 2, 3, 4]);
+    for (let n = 0; n < loadedScriptsLimits.bytes / MiB; n++) {
+      const text = `${n}`.padEnd(n === 0 ? MiB - source.length : MiB);
+      await network.node(4).peers.scripts.load(sha1hex(text), Buffer.from(text), true);
+    }
+    expect(await loadAs('guest', 'return(8)')).to.eql([]);
+    expect(listHolders()).to.eql([1, 2, 3, 4]);
+    expect(await loadAs('admin', 'return(8)')).to.eql([1, 2, 3, 4]);
+    expect(listHolders()).to.eql([]);
+  });
+
   it('D621: are on every node when SCRIPT LOAD replies, and on none when SCRIPT FLUSH does', async () => {
     expect(await ask(1, `SCRIPT LOAD ${source}`)).to.equal(hash);
     expect(listHolders()).to.eql([1, 2, 3]);
@@ -116,7 +137,7 @@ describe('the scripts of the plain port', () => {
       `--${n}`.padEnd(n < 3 ? 100 * KiB : 200),
     );
     for (const text of ['', ...sources])
-      await network.node(1).peers.scripts.load(sha1hex(text), Buffer.from(text));
+      await network.node(1).peers.scripts.load(sha1hex(text), Buffer.from(text), true);
     for (const id of [1, 2, 3]) {
       await kill(id);
       await start([id]);
@@ -129,7 +150,7 @@ describe('the scripts of the plain port', () => {
     await ask(1, `SCRIPT LOAD ${source}`);
     network.pause(3);
     const { scripts } = network.node(1).peers;
-    const first = scripts.load(sha1hex('first'), Buffer.from('first'));
+    const first = scripts.load(sha1hex('first'), Buffer.from('first'), true);
     await network.advance(peerTimeoutMs);
     await first;
     // No time passes, so these commands cannot wait for node 3.
@@ -178,7 +199,7 @@ describe('the scripts of the plain port', () => {
       getScriptBytesMax: () => 64 * MiB,
     });
     for (const text of [source, ' '.repeat(loadedScriptsLimits.bytes)])
-      await scripts.load(sha1hex(text), Buffer.from(text));
+      await scripts.load(sha1hex(text), Buffer.from(text), true);
     expect(listHolders()).to.eql([2, 3]);
   });
 

@@ -3,6 +3,7 @@
  * and can use keys that it has not declared. Clients refer to a script by its SHA-1 hash, which on the
  * plain port is valid on all nodes.
  */
+import { noBytes } from '../../../runtime/bytes.js';
 import { KvError } from '../../../runtime/errors.js';
 import { isCrossSlotError } from '../../../shard/base/shard-errors.js';
 import {
@@ -145,7 +146,8 @@ const scriptCommand: SlotHandler = async ([subcommand, ...args], _, job) => {
   if (name === 'LOAD') {
     if (args.length !== 1) throw arityError('script|load');
     const { hash, source } = await compileAndCache(args[0]);
-    await job?.scripts?.load(hash, source);
+    // Only a user who may flush the scripts of all users may evict them.
+    await job?.scripts?.load(hash, source, job.permissions?.covers('write', noBytes) ?? true);
     return bulk(hash);
   }
   if (name === 'EXISTS') {
