@@ -5,7 +5,7 @@ import {
   bootstrapPermissionsIfEmpty,
   bootstrapPermissions,
 } from '../../src/cli/security/auth-steps.js';
-import { invalid } from '../../src/runtime/errors.js';
+import { invalid, notAppliedError } from '../../src/runtime/errors.js';
 import { applyCommand } from '../../src/meta/commands/apply-command.js';
 import { changePermissions } from '../../src/meta/commands/permission-commands.js';
 import type { PermissionCommand } from '../../src/meta/commands/permission-schema.js';
@@ -52,6 +52,19 @@ describe('creating the initial administrator and enabling access control', () =>
       await client.changeCluster({ kind: 'enableRights', enabled: false });
       expect(await bootstrapPermissions(client, 'ann')).to.equal(undefined);
     });
+
+  it('returns the token if the reply to enabling permissions is lost, and the retry needs a login', async () => {
+    const client: Parameters<typeof bootstrapPermissions>[0] = {
+      topology: () => Promise.resolve(buildTopologyReply({ ...emptyTopology, level: 4 })),
+      status: () => Promise.reject(new Error('the cluster has no nodes')),
+      rights: () => Promise.resolve(emptyPermissions),
+      changeCluster: (command) =>
+        (command as PermissionCommand).kind === 'enableRights'
+          ? Promise.reject(notAppliedError('KV_UNAUTHENTICATED', 'no token'))
+          : Promise.resolve({ version: 1, changed: true, issued: '{}' }),
+    };
+    expect((await bootstrapPermissions(client, 'ann'))?.token).to.match(/^qt-/);
+  });
 
   it('completes on a retry if another cluster change came just before the token', async () => {
     let { topology, rights } = { topology: clusterOf(1, { level: 4 }), rights: emptyPermissions };

@@ -8,6 +8,7 @@ import { join } from 'node:path';
 import { hashToken } from '../../auth/access.js';
 import { parseIdentity } from '../../auth/identity.js';
 import { adminRole } from '../../auth/permissions.js';
+import { isTransientError } from '../../client/attempts.js';
 import type { QuorateClient } from '../../client/index.js';
 import { isSecondaryInstance } from '../../config/instance-label.js';
 import { hasFeature } from '../../config/level.js';
@@ -94,7 +95,11 @@ export async function bootstrapPermissions(
   if (!(await canBootstrap(client, evenWithTokens))) return undefined;
   await client.changeCluster({ kind: 'setRole', ...adminRole });
   const token = await addFirstToken(client, user, adminRole.name);
-  await client.changeCluster({ kind: 'enableRights', enabled: true });
+  await client.changeCluster({ kind: 'enableRights', enabled: true }).catch((error: unknown) => {
+    // If a reply is lost, the retry is refused because permissions are on. The token must not be lost too.
+    const needsLogin = error instanceof KvError && error.code === 'KV_UNAUTHENTICATED';
+    if (!needsLogin || isTransientError(error)) throw error;
+  });
   return token;
 }
 
