@@ -4,17 +4,26 @@
  * docs/internals/slot-migration.md). The shards store the progress of each slot, so a restore can be killed and
  * repeated. A slot serves requests as soon as it is complete.
  */
-import type { InitClusterRequest, TopologyReply } from '../../../proto/messages.js';
+import type { InitClusterRequest, StatusReply, TopologyReply } from '../../../proto/messages.js';
 import { KvError, type QuorateClient } from '../../client/index.js';
 import { decodeClusterLevel, featureTable } from '../../config/level.js';
 import { MiB } from '../../runtime/bytes.js';
 import { groupBy, splitIntoChunks, sumBy } from '../../runtime/collections.js';
 import { slotCount, type Slot } from '../../slots/slot.js';
-import { UsageError } from '../../runtime/command-errors.js';
+import { Unhealthy, UsageError } from '../../runtime/command-errors.js';
+import { rpc } from '../../wire/rpc.js';
 import { parsePointName } from '../points/materialize.js';
 import type { BackupRepository } from '../format/repository.js';
 import { findHashSlot, type Manifest, type ManifestSlot } from '../format/manifest.js';
 import { runWorkers } from '../../runtime/parallel.js';
+import {
+  requireCreated,
+  retryCall,
+  retryFirstCall,
+  withCallRetries,
+  type RestoreClient,
+  type RetryOptions,
+} from './call-retries.js';
 import { ShardImport, type HashSlotData } from './shard-import.js';
 import { addTotals, emptyTotals } from '../format/records.js';
 
@@ -27,7 +36,7 @@ const concurrentBatches = 8;
  */
 const autoShardBytesMax = 4096 * MiB;
 
-export interface RestoreOptions {
+export interface RestoreOptions extends RetryOptions {
   /** The client addresses of the new cluster's nodes. */
   readonly endpoints: readonly string[];
   readonly shards: number | 'auto';
@@ -42,13 +51,30 @@ export interface RestoreOptions {
  * data.
  */
 export async function restoreBackup(
-  client: QuorateClient,
+  client: RestoreClient & ClusterCreator,
   repository: BackupRepository,
   manifest: Manifest,
   options: RestoreOptions,
 ): Promise<TopologyReply> {
   const topology = await createCluster(client, manifest, options);
   const level = decodeClusterLevel(topology.level);
+  requireLevel(manifest, level);
+  await options.beforeImport?.(topology);
+  const homes = groupByHashSlot(manifest);
+  let [slots, bytes] = [0, 0];
+  const onDone = (done: readonly HashSlotData[]): void => {
+    slots += done.length;
+    for (const { totals } of done) bytes += totals.bytes;
+    options.onProgress?.({ slots, bytes });
+  };
+  const shared = { client: withCallRetries(client, options), level, repository, manifest, onDone };
+  await forEachSlotBatch(topology, homes, (shardId, batch) =>
+    new ShardImport({ ...shared, shardId }).run(batch),
+  );
+  return topology;
+}
+
+function requireLevel(manifest: Manifest, level: number): void {
   const needs =
     manifest.needsLevel6 === true
       ? featureTable.leasedValues.level
@@ -60,18 +86,49 @@ export async function restoreBackup(
       `backup ${manifest.id} has records that need cluster level ${needs}, and the new cluster has level ${level}: ` +
         'start nodes of this version with empty data directories',
     );
-  await options.beforeImport?.(topology);
-  const homes = groupByHashSlot(manifest);
-  let [slots, bytes] = [0, 0];
-  const onDone = (done: readonly HashSlotData[]): void => {
-    slots += done.length;
-    for (const { totals } of done) bytes += totals.bytes;
-    options.onProgress?.({ slots, bytes });
-  };
-  await forEachSlotBatch(topology, homes, (shardId, batch) =>
-    new ShardImport({ client, shardId, level, repository, manifest, onDone }).run(batch),
+}
+
+export interface RestorePreview {
+  readonly clusterId: string;
+  /** True if an earlier attempt of the same restore has created the cluster. */
+  readonly continues: boolean;
+}
+
+/** Rejects if the nodes cannot take the restore, as far as that shows without changing them (D781). */
+export async function previewRestore(
+  client: Pick<QuorateClient, 'status' | 'at'>,
+  manifest: Manifest,
+  options: RestoreOptions,
+): Promise<RestorePreview> {
+  const { endpoint, status } = await retryFirstCall(
+    () => findAnsweringNode(client, options.endpoints),
+    options,
   );
-  return topology;
+  rejectSameClusterId(status, manifest);
+  // All calls go to one node, because the endpoints may name an empty node beside a cluster.
+  const node: ClusterCreator = {
+    topology: () => client.at(endpoint, rpc.getTopology, {}, {}),
+    initCluster: (request) => client.at(endpoint, rpc.initCluster, request, {}),
+  };
+  const topology = await retryCall(() => node.topology(), options);
+  const continues = topology.version > 0;
+  // InitCluster never changes a cluster that exists. It only tells whether the same request created it.
+  if (continues) await initCluster(node, chooseLayout(manifest, options), manifest, options);
+  else requireEnoughNodes(status, options);
+  requireLevel(manifest, decodeClusterLevel(continues ? topology.level : status.level));
+  return { clusterId: status.clusterId, continues };
+}
+
+function requireEnoughNodes({ nodeId, peers }: StatusReply, { replicas }: RestoreOptions): void {
+  if (nodeId === 0 || peers.some(({ connected }) => !connected))
+    throw new Unhealthy(
+      'the nodes are not all connected to each other: start all of them, and repeat this command',
+    );
+  const nodeCount = peers.length + 1;
+  if (replicas > nodeCount)
+    throw new UsageError(
+      `--replicas ${replicas} needs ${replicas} hosts, but the number of nodes is ${nodeCount}: add nodes, or lower --replicas`,
+    );
 }
 
 /** Divides the slots into batches that each belong to one shard, and runs several batches at a time. */
@@ -102,40 +159,53 @@ export function forEachSlotBatch<T extends { readonly slot: Slot }>(
  * so.
  */
 export async function createCluster(
-  client: QuorateClient,
+  client: ClusterCreator & Pick<QuorateClient, 'status'>,
   manifest: Manifest,
   options: RestoreOptions,
 ): Promise<TopologyReply> {
-  const layout = await planCluster(client, manifest, options);
-  return initCluster(client, { ...layout, restoring: manifest.id });
+  const layout = await retryFirstCall(() => planCluster(client, manifest, options), options);
+  return initCluster(client, layout, manifest, options);
 }
 
 /** Returns the layout of a new cluster for a backup. Rejects with UsageError if the nodes have its cluster id. */
 export async function planCluster(
   client: Pick<QuorateClient, 'status'>,
   manifest: Manifest,
-  { endpoints, shards, replicas }: RestoreOptions,
+  options: RestoreOptions,
 ): Promise<InitClusterRequest> {
-  await rejectSameClusterId(client, manifest, endpoints);
+  const { status } = await findAnsweringNode(client, options.endpoints);
+  rejectSameClusterId(status, manifest);
+  return chooseLayout(manifest, options);
+}
+
+function chooseLayout(
+  manifest: Manifest,
+  { shards, replicas }: RestoreOptions,
+): InitClusterRequest {
   const bytes = sumBy(manifest.slots, (slot) => slot.bytes);
   const autoShardsMin = Math.max(1, Math.ceil(bytes / autoShardBytesMax));
   const count = shards === 'auto' ? { shards: 0, autoShardsMin } : { shards };
   return { ...count, replicas };
 }
 
+type ClusterCreator = Pick<QuorateClient, 'topology' | 'initCluster'>;
+
 /**
  * Initializes the cluster. Repeating the same request changes nothing, so an interrupted restore
  * can continue.
  */
 async function initCluster(
-  client: QuorateClient,
-  request: InitClusterRequest,
+  client: ClusterCreator,
+  layout: InitClusterRequest,
+  manifest: Manifest,
+  options: RetryOptions,
 ): Promise<TopologyReply> {
+  const request = { ...layout, restoring: manifest.id };
   try {
-    return await client.initCluster(request);
+    return await retryCall(async () => requireCreated(await client.initCluster(request)), options);
   } catch (error) {
     if (!(error instanceof KvError) || error.code !== 'KV_INVALID') throw error;
-    const { version, clusterId, restoredFrom } = await client.topology();
+    const { version, clusterId, restoredFrom } = await retryCall(() => client.topology(), options);
     // No cluster exists, so the request itself was invalid, and the original error explains why.
     if (version === 0) throw error;
     // The message names the point, because the operator may not know which one the first attempt chose.
@@ -149,20 +219,27 @@ async function initCluster(
   }
 }
 
+function findAnsweringNode(
+  client: Pick<QuorateClient, 'status'>,
+  endpoints: readonly string[],
+): Promise<{ readonly endpoint: string; readonly status: StatusReply }> {
+  return Promise.any(
+    endpoints.map(async (endpoint) => ({ endpoint, status: await client.status(endpoint) })),
+  ).catch((error: unknown) => {
+    if (!(error instanceof AggregateError)) throw error;
+    // A node that is slow is worth waiting for, even if another one is down.
+    const errors: readonly unknown[] = error.errors;
+    throw (
+      errors.find((each) => each instanceof KvError && each.code === 'KV_DEADLINE') ?? errors[0]
+    );
+  });
+}
+
 /**
  * Rejects nodes that have the backup's cluster id, because clients and session tokens of the old
  * cluster would mistake the new one for it.
  */
-async function rejectSameClusterId(
-  client: Pick<QuorateClient, 'status'>,
-  { clusterId }: Manifest,
-  endpoints: readonly string[],
-): Promise<void> {
-  const status = await Promise.any(endpoints.map((endpoint) => client.status(endpoint))).catch(
-    (error: unknown) => {
-      throw error instanceof AggregateError ? error.errors[0] : error;
-    },
-  );
+function rejectSameClusterId(status: StatusReply, { clusterId }: Manifest): void {
   if (status.clusterId !== clusterId) return;
   throw new UsageError(
     `the nodes have the cluster id of the backup, '${clusterId}': start them with another --cluster-id and empty data ` +

@@ -15,7 +15,7 @@ const importRepositoryCommands = (): Promise<RepositoryCommands> =>
   import('./repository-commands.js');
 
 const atHelp =
-  'use the newest restore point or consistent backup from before this time, e.g. 2026-05-04T13:30Z';
+  'use the newest restore point or consistent backup from before this time, which needs a zone, e.g. 2026-05-04T13:30Z';
 const pointHelp = 'use the restore point with this number (see backup list --points)';
 const keepHelp = 'number of backups to keep, 1 to 100000';
 const keepDailyHelp = 'also keep the last backup of this many days (UTC) that have one';
@@ -104,6 +104,10 @@ function addRestoreCommand(backup: Command): void {
     .option('--replicas <n>', 'replicas of each shard, 1 to 7, each on a different host', '3')
     .option('--at <time>', atHelp)
     .option('--point <n>', pointHelp)
+    .option(
+      '--dry-run',
+      'print the state that would be restored, check the nodes, and change nothing',
+    )
     .option('--with-tokens', 'also restore the tokens, including those revoked since the backup')
     .addOption(
       new Option('--data-only', 'do not restore the settings, roles and users').conflicts(

@@ -4,10 +4,18 @@ import {
   restoreTokens,
   restoreUsers,
   type Configuration,
+  type RestoreTarget,
 } from '../../backup/format/configuration.js';
+import {
+  retryCall,
+  withCallRetries,
+  type RestoreClient,
+  type RetryOptions,
+} from '../../backup/restoring/call-retries.js';
 import type { RestoreOptions } from '../../backup/restoring/restore.js';
 import { KvError, type QuorateClient } from '../../client/index.js';
 import { processClock } from '../../runtime/clock.js';
+import { unavailableError } from '../../runtime/errors.js';
 import { pollUntil } from '../../runtime/retry.js';
 import { rpc } from '../../wire/rpc.js';
 import {
@@ -36,6 +44,20 @@ const enforcementTimeoutMs = 60_000;
 const pollIntervalMs = 100;
 const requestTimeoutMs = 3000;
 
+/** Concurrent calls tend to fail together, so the same line is printed at most once in this time. */
+const repeatedLineMs = 5000;
+let lastLine = { text: '', atMs: 0 };
+
+/** The commands report on standard error that they repeat a call. */
+export const reportedRetries: RetryOptions = {
+  notify: (text) => {
+    const atMs = processClock.monotonicMs();
+    if (text === lastLine.text && atMs - lastLine.atMs < repeatedLineMs) return;
+    lastLine = { text, atMs };
+    console.error(text);
+  },
+};
+
 export interface LayoutFlags extends ClientFlags {
   readonly shards: string;
   readonly replicas: string;
@@ -48,6 +70,7 @@ export interface ConfigurationFlags {
 
 export function parseLayout(flags: LayoutFlags): RestoreOptions {
   return {
+    ...reportedRetries,
     endpoints: parseEndpoints(flags.endpoints),
     shards: parseShardCount(flags.shards),
     replicas: parseInteger('--replicas', flags.replicas, 1, 7),
@@ -67,8 +90,10 @@ export async function enablePermissions(
   const { tls } = readCredentials(flags);
   if (typeof tls !== 'string') return undefined;
   const user = readCertificateUser(tls) ?? 'admin';
-  const first = await withClient(flags, async (client) => {
-    await createCluster(client);
+  const first = await withClient(flags, async (direct) => {
+    await createCluster(direct);
+    // A service repeats this whole step by itself, in a loop that a signal can end.
+    const client = withCallRetries(direct, isService ? { retryMsMax: 0 } : reportedRetries);
     if (!isService || !hasCertificate(tls))
       return bootstrapPermissionsIfEmpty(client, user, { evenWithTokens: true });
     await bootstrapPermissionsWithoutToken(client, user);
@@ -89,7 +114,8 @@ export async function confirmPermissions(
   first?: CreatedToken,
 ): Promise<void> {
   const hasTls = readCredentials(flags).tls !== undefined;
-  if (hasTls && (first !== undefined || (await client.rights()).enabled))
+  const retrying = withCallRetries(client, reportedRetries);
+  if (hasTls && (first !== undefined || (await retrying.rights()).enabled))
     await waitUntilPermissionsEnforced(client);
   else if (hasTls || (configuration?.users.length ?? 0) > 0) console.error(permissionsOffWarning);
 }
@@ -99,20 +125,39 @@ export async function confirmPermissions(
  * operator may have changed the settings and users since.
  */
 export async function applyConfiguration(
-  client: QuorateClient,
+  client: RestoreClient,
   configuration: Configuration,
   { withTokens = false }: ConfigurationFlags,
   hasServed: boolean,
+  retries = reportedRetries,
 ): Promise<void> {
+  const target = withCallRetries(client, retries);
+  const { notify = console.error } = retries;
   if (!hasServed) {
-    await restoreSettings(client, configuration, console.error);
-    await restoreUsers(client, configuration, console.error);
+    await restoreSettings(target, configuration, notify);
+    await restoreUsers(target, configuration, notify);
   }
-  if (withTokens) await restoreTokens(client, configuration, console.error);
+  const users = hasServed ? [] : configuration.users;
+  const rights: RestoreTarget['rights'] = () =>
+    retryCall(() => readRightsWith(client, users), retries);
+  if (withTokens) await restoreTokens({ ...target, rights }, configuration, notify);
   else if (configuration.tokens.length > 0)
-    console.error(
-      'tokens are not restored: create new ones, or repeat this command with --with-tokens',
-    );
+    notify('tokens are not restored: create new ones, or repeat this command with --with-tokens');
+}
+
+/**
+ * Reads the permissions, and throws a transient error if they lack one of the users. After a leader
+ * change, a node that has not learned of the restored users may answer, and their tokens would be skipped.
+ */
+async function readRightsWith(
+  client: RestoreClient,
+  users: Configuration['users'],
+): ReturnType<RestoreClient['rights']> {
+  const rights = await client.rights();
+  const known = new Set(rights.users.map(({ name }) => name));
+  const missing = users.find(({ name }) => !known.has(name));
+  if (missing === undefined) return rights;
+  throw unavailableError(`the node has not learned of the restored user '${missing.name}' yet`);
 }
 
 const permissionsOffWarning =
@@ -128,7 +173,7 @@ async function waitUntilPermissionsEnforced(client: QuorateClient): Promise<void
   const enforcing = new Set<number>();
   let lateNode: number | undefined;
   await pollUntil(processClock, polling, async () => {
-    const { nodes } = await client.topology();
+    const { nodes } = await withCallRetries(client, reportedRetries).topology();
     const waiting = nodes.filter(({ state }) => state !== 'removed' && state !== 'down');
     for (const { nodeId, clientAddress } of waiting)
       if (!enforcing.has(nodeId) && (await enforcesPermissions(client, clientAddress)))

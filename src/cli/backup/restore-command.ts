@@ -2,6 +2,7 @@
  * Implements `quorate backup restore`. Before the first slot serves requests, the command enables
  * permissions on nodes with TLS, as `cluster init` does, and applies the backup's settings and users.
  */
+import { retryFirstCall, withCallRetries } from '../../backup/restoring/call-retries.js';
 import type { Manifest } from '../../backup/format/manifest.js';
 import type { QuorateClient } from '../../client/index.js';
 import { slotCount } from '../../slots/slot.js';
@@ -12,6 +13,7 @@ import { withChosenState, type ChosenState, type StateFlags } from './choose-sta
 import { progressBarOptions, openRepository, summarizeBackup } from './repository-commands.js';
 import {
   createCluster,
+  previewRestore,
   restoreBackup,
   type RestoreOptions,
 } from '../../backup/restoring/restore.js';
@@ -20,11 +22,14 @@ import {
   confirmPermissions,
   enablePermissions,
   parseLayout,
+  reportedRetries,
   type ConfigurationFlags,
   type LayoutFlags,
 } from './new-cluster.js';
 
-export type RestoreFlags = LayoutFlags & ConfigurationFlags & StateFlags;
+export interface RestoreFlags extends LayoutFlags, ConfigurationFlags, StateFlags {
+  readonly dryRun?: boolean;
+}
 
 export async function runRestore(
   path: string,
@@ -33,11 +38,41 @@ export async function runRestore(
 ): Promise<void> {
   const options = parseLayout(flags);
   const findBegunRestore = (): Promise<string | undefined> =>
-    withClient(flags, async (client) => (await client.topology()).restoredFrom || undefined);
+    withClient(flags, async (client) => {
+      const { restoredFrom } = await retryFirstCall(() => client.topology(), options);
+      return restoredFrom || undefined;
+    });
   const request = { name, at: flags.at, point: flags.point, findBegunRestore };
   await withChosenState(await openRepository(path), request, (state) =>
-    restoreState(state, options, flags),
+    (flags.dryRun === true ? previewState : restoreState)(state, options, flags),
   );
+}
+
+async function previewState(
+  { repository: _, manifest, ...choice }: ChosenState,
+  options: RestoreOptions,
+  flags: RestoreFlags,
+): Promise<void> {
+  const { clusterId, continues } = await withClient(flags, (client) =>
+    previewRestore(client, manifest, options),
+  );
+  const { backup, taken, keys, bytes } = summarizeBackup(manifest);
+  const { shards, replicas } = options;
+  if (flags.output === 'json') {
+    const state = { backup, taken, sourceClusterId: manifest.clusterId, keys, bytes, ...choice };
+    printJson({ dryRun: true, ...state, clusterId, shards, replicas, continues });
+    return;
+  }
+  console.log(
+    `would restore ${nameState(backup, choice)} of cluster '${manifest.clusterId}', taken at ${taken}: ` +
+      `${formatCount(keys)} keys, ${formatBytes(bytes)}\n` +
+      `would ${continues ? 'continue the restore of' : 'create'} cluster '${clusterId}' with --shards ${shards} ` +
+      `--replicas ${replicas}; nothing was changed`,
+  );
+}
+
+function nameState(backup: string, { point }: Pick<ChosenState, 'point'>): string {
+  return point === undefined ? `backup ${backup}` : `point ${point}`;
 }
 
 async function restoreState(
@@ -62,7 +97,7 @@ async function restoreState(
     }).finally(() => bar?.stop());
   });
   const { backup, keys, bytes } = summarizeBackup(manifest);
-  const subject = choice.point === undefined ? `backup ${backup}` : `point ${choice.point}`;
+  const subject = nameState(backup, choice);
   if (flags.output === 'json')
     printJson({ backup, clusterId, keys, bytes, ...choice, ...(first && { first }) });
   else
@@ -83,7 +118,10 @@ async function restoreConfiguration(
   }
   // Once a key is served, an earlier attempt has got past this step. Repeating it would undo what
   // an operator has changed since, such as the removal of a user.
-  const figures = await Promise.all(shards.map(({ shardId }) => client.shardFigures({ shardId })));
+  const retrying = withCallRetries(client, reportedRetries);
+  const figures = await Promise.all(
+    shards.map(({ shardId }) => retrying.shardFigures({ shardId })),
+  );
   const hasServed = figures.some(({ keys }) => keys > 0);
   await applyConfiguration(client, configuration, flags, hasServed);
 }

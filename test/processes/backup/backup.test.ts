@@ -91,6 +91,15 @@ describe('a backup', function () {
         fresh.startNode(1);
         await fresh.waitFor('the node answers', 30_000, async () => !!(await fresh.status(1)));
         const options = { endpoints: fresh.endpoints, shards: 3, replicas: 1 };
+        const again = new QuorateCommand(fresh.endpoints);
+        const restore = argv`backup restore ${folder.store.name} --shards 3 --replicas 1`;
+        const dryRun = [...restore, '--dry-run'];
+        await again.expect(
+          dryRun,
+          0,
+          /would restore backup .* 310 keys.*\nwould create cluster 'new'/,
+        );
+        expect((await second.topology()).version).to.equal(0);
         let served = 0;
         const interrupted = restoreBackup(second, folder, manifest, {
           ...options,
@@ -108,7 +117,6 @@ describe('a backup', function () {
         // The client retries until its deadline, so check the first attempt instead of the final
         // error.
         expect(refusal).to.have.nested.property('fields.attempts.0.code', 'KV_WRONG_SHARD');
-        const again = new QuorateCommand(fresh.endpoints);
         const half = argv`backup create ${join(directory, 'half')}`;
         await again.expect(
           half,
@@ -122,7 +130,9 @@ describe('a backup', function () {
           return `${response.status} ${await response.text()}`;
         };
         expect(await readyz()).to.match(/^503 .*the restore of shard \d is incomplete/);
-        const restore = argv`backup restore ${folder.store.name} --shards 3 --replicas 1`;
+        const { out: preview } = await again.run([...dryRun, '-o', 'json']);
+        expect(JSON.parse(preview)).to.include({ backup: manifest.id, keys: 310, continues: true });
+        expect(await readyz()).to.match(/^503/);
         await again.expect(restore, 0, /cluster 'new' has backup \S+: 310 keys/);
         await again.expect(restore, 0, /cluster 'new' has backup/);
         expect(await readyz()).to.match(/^200/);
