@@ -37,7 +37,7 @@ describe('a backup with the records of a stream', () => {
     // A restore uses no other part of the client before it checks the level.
     const client = {
       status: () => Promise.resolve({ clusterId: 'new' }),
-      initCluster: () => Promise.resolve({ level: 4 }),
+      initCluster: () => Promise.resolve({ version: 1, level: 4 }),
     } as unknown as QuorateClient;
     const options = { endpoints: ['node'], shards: 1, replicas: 1 };
     const restore = restoreBackup(client, repository, await repository.read(), options);
@@ -85,7 +85,7 @@ describe('a backup with the records of a stream', () => {
     );
     const client = {
       status: () => Promise.resolve({ clusterId: 'new' }),
-      initCluster: () => Promise.resolve({ level: 5 }),
+      initCluster: () => Promise.resolve({ version: 1, level: 5 }),
     } as unknown as QuorateClient;
     const options = { endpoints: ['node'], shards: 1, replicas: 1 };
     const restore = restoreBackup(client, repository, await repository.read(manifest.id), options);

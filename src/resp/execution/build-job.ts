@@ -43,6 +43,11 @@ export interface JobOrigin {
   readonly getPermissions: () => UserPermissions | undefined;
 }
 
+/** SCRIPT LOAD loads no keys, but needs the user's permissions to decide whether it may evict a script. */
+function isScriptingStep({ command }: JobCommands['steps'][number]): boolean {
+  return command.group === 'scripting';
+}
+
 /**
  * Builds the request that executes a job locally or forwards it. Throws KvError for an unknown command
  * or too many keys.
@@ -57,8 +62,7 @@ export function buildJobRequest(
   const loadsKeys = steps.some(({ command }) =>
     command.kind === 'slot' ? command.loadsKeys : !command.publishes,
   );
-  const needsPermissions = loadsKeys || steps.some(({ command }) => command.group === 'scripting');
-  const permissions = needsPermissions ? getPermissions() : undefined;
+  const permissions = loadsKeys || steps.some(isScriptingStep) ? getPermissions() : undefined;
   const startKey = database === 0 ? slotJob.startKey : getDatabasePrefix(database);
   const needsStartKey = resolved.keys.length === 0 && loadsKeys && startKey !== undefined;
   const keys = needsStartKey ? [Buffer.from(startKey)] : resolved.keys;
