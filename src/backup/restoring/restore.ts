@@ -24,6 +24,7 @@ import {
   type RestoreClient,
   type RetryOptions,
 } from './call-retries.js';
+import { describeLogTimeSpreads, joinLogTimes } from './log-times.js';
 import { ShardImport, type HashSlotData } from './shard-import.js';
 import { addTotals, emptyTotals } from '../format/records.js';
 
@@ -61,6 +62,12 @@ export async function restoreBackup(
   requireLevel(manifest, level);
   await options.beforeImport?.(topology);
   const homes = groupByHashSlot(manifest);
+  for (const line of describeLogTimeSpreads(
+    topology,
+    joinLogTimes(homes),
+    repository.clock.wallMs(),
+  ))
+    repository.warn(line);
   let [slots, bytes] = [0, 0];
   const onDone = (done: readonly HashSlotData[]): void => {
     slots += done.length;
