@@ -53,10 +53,13 @@ describe('docs/operate/disaster-recovery.md', function () {
   });
   after(() => reader.close());
 
-  /** Waits for the second new point, because the cut of the first may have begun before this call. */
-  async function waitForFreshPoint(): Promise<void> {
+  /**
+   * Waits for the second new point, because the cut of the first may have begun before this call, and
+   * then for `idlePoints` more.
+   */
+  async function waitForFreshPoint(idlePoints: number): Promise<void> {
     const log = new PointLog(new DirectoryStore(join(reader.directory, 'backups')));
-    const fresh = ((await log.list()).numbers.at(-1) ?? 0) + 2;
+    const fresh = ((await log.list()).numbers.at(-1) ?? 0) + 2 + idlePoints;
     const polling = { intervalMs: 100, timeoutMs: 120_000 };
     const isStored = await pollUntil(processClock, polling, () => log.has(fresh));
     expect(isStored, `point ${fresh} is stored`).to.equal(true);
@@ -95,7 +98,9 @@ describe('docs/operate/disaster-recovery.md', function () {
     lastOutput = await terminal.expectEnd('...');
     if (!matches(lastOutput, output)) differences.push(`${command} printed:\n${lastOutput}`);
     // A reader types slowly enough for a point to separate the delete from the other writes.
-    if (/quorate (put (user|order):2|del) /.test(command)) await waitForFreshPoint();
+    if (/quorate (put order:2|del) /.test(command)) await waitForFreshPoint(0);
+    // The listing on the page has a point without writes before the delete.
+    if (command.includes('quorate put user:2 ')) await waitForFreshPoint(1);
   }
 
   async function followSection(title: string): Promise<void> {
