@@ -33,11 +33,13 @@ interface ViewLimits {
    * restore points. Opening another closes the least recently used one.
    */
   readonly perShardMax: number;
+  /** Release spends about this long at most on finding content checksums, after writes have resumed. */
+  readonly checksumMsMax: number;
 }
 
-const backupViewLimits: ViewLimits = { idleMsMax: 3_600_000, perShardMax: 3 };
+const backupViewLimits: ViewLimits = { idleMsMax: 3_600_000, perShardMax: 3, checksumMsMax: 4000 };
 /** The views of restore points have their own limit, so that they never displace a backup's view (D683). */
-const pointViewLimits: ViewLimits = { idleMsMax: 30_000, perShardMax: 3 };
+const pointViewLimits: ViewLimits = { idleMsMax: 30_000, perShardMax: 3, checksumMsMax: 200 };
 const idleCheckIntervalMs = 10_000;
 
 export interface BackupServiceOptions {
@@ -151,12 +153,13 @@ export class BackupService {
   }
 
   private async releaseWriteBarrier({ viewId }: ViewRequest): Promise<ReleaseViewReply> {
-    const { moment } = this.touchView(viewId);
+    const { moment, limits } = this.touchView(viewId);
     const kept = await moment.release();
+    const checksums = await moment.readContentChecksums(limits.checksumMsMax);
     const { logTimeMs, states, untouched, journal } = moment;
     const heldMs = Math.ceil(moment.heldMs);
     const slots = Array.from(states, ([slot, state]) =>
-      toSlotInView(slot, state, journal?.replacedIndexes.get(slot)),
+      toSlotInView(slot, state, journal?.replacedIndexes.get(slot), checksums.find(slot)),
     );
     return { kept, logTimeMs, slots, untouched, heldMs, journal: journal?.position };
   }
@@ -214,7 +217,12 @@ function parseSlot(number: number): Slot {
 }
 
 /** Converts a slot's state to the message that describes the slot in a backup view. */
-function toSlotInView(slot: Slot, state: SlotState, replacedIndex: number | undefined): SlotInView {
+function toSlotInView(
+  slot: Slot,
+  state: SlotState,
+  replacedIndex: number | undefined,
+  contentSum: number | undefined,
+): SlotInView {
   const { ownership, epoch, change, checksum, migration, pins, keys, bytes } = state;
   const isHandedOver = ownership === SlotOwnership.handedOver;
   return {
@@ -225,6 +233,7 @@ function toSlotInView(slot: Slot, state: SlotState, replacedIndex: number | unde
     keys,
     bytes,
     replacedIndex,
+    contentSum,
     owned: isServing(state) || dataOwningStates.has(ownership),
     handedTo: isHandedOver ? (migration?.peer ?? 0) : 0,
     pins: pins.map((pin) => ({ slot: pin.slot, key: pin.key, prefix: pin.isPrefix })),

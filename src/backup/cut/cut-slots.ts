@@ -49,9 +49,11 @@ export function chooseSnapshotPerSlot<V extends ShardSnapshot>(
     const { state, snapshot } = found;
     const { epoch, change, sum: shardSum } = state;
     const pinField = pin === undefined ? {} : { pin };
+    const contentSum = state.contentSum ?? undefined;
+    const sumField = contentSum === undefined ? {} : { contentSum };
     const { logTimeMs } = snapshot;
     chosen.push({
-      metadata: { slot, ...pinField, epoch, change, shardSum, logTimeMs },
+      metadata: { slot, ...pinField, epoch, change, shardSum, ...sumField, logTimeMs },
       state,
       snapshot,
     });

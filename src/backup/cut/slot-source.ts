@@ -20,6 +20,8 @@ export interface SlotMetadata {
    * covers the client session records, which are not backed up.
    */
   readonly shardSum: number;
+  /** That checksum without the session records, if the shard has reported it. */
+  readonly contentSum?: number;
   /** The shard's replicated clock at the time of the snapshot, in Unix milliseconds. */
   readonly logTimeMs: number;
 }

@@ -83,6 +83,11 @@ const backupSchema = z.object({
    * ignores this field.
    */
   point: z.object({ number: nonNegativeInt, sha256: packSchema.shape.sha256 }).exactOptional(),
+  /**
+   * The hash slots whose records do not have the content checksum that their shard has reported, or for
+   * which it has reported none. Versions before 0.6.0 do not write this field, and ignore it.
+   */
+  unconfirmedSlots: z.array(nonNegativeInt).readonly().exactOptional(),
   isConsistent: z.boolean(),
   /** The backup that this one was compared with. It may have been pruned since. */
   base: z.string().exactOptional(),
@@ -138,6 +143,14 @@ export function flatMapExtents(
   const places = slot.places.flatMap(replace);
   const increments = slot.increments?.map((increment) => increment.flatMap(replace));
   return increments === undefined ? { ...slot, places } : { ...slot, places, increments };
+}
+
+/** Lists the hash slots for which a backup does not prove that the shard's checksums are right. */
+export function listUnconfirmedSlots({ unconfirmedSlots, slots }: Manifest): readonly number[] {
+  // The checksum of a slot without session records is its content checksum.
+  return (
+    unconfirmedSlots ?? slots.filter(({ sum, shardSum }) => sum !== shardSum).map(findHashSlot)
+  );
 }
 
 function chooseFormat({ base, hasStreams, needsLevel6 }: Manifest): number {

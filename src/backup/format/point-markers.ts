@@ -9,7 +9,7 @@ export interface PointMarker {
   readonly last: number;
   /**
    * Points are 'damaged' if one of their files cannot be read, and 'mismatched' if their files are
-   * intact, but do not lead from one backup to the next, or to the key counts that they record.
+   * intact, but do not lead from one backup to the next, or to the key counts and checksums that they record.
    */
   readonly kind: 'damaged' | 'mismatched';
 }
@@ -33,5 +33,5 @@ export function describeMarkedPoint(
   if (marker === undefined) return undefined;
   return marker.kind === 'damaged'
     ? `a file of point ${number} has failed a check`
-    : `points ${marker.first} to ${marker.last} do not match the backup that follows them, or their own key counts`;
+    : `points ${marker.first} to ${marker.last} do not match the backup that follows them, or their own key counts or checksums`;
 }

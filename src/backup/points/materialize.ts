@@ -3,7 +3,8 @@
  * nothing about points. The changes since an earlier backup become one more increment, or a new whole
  * copy, of each slot.
  *
- * Invariant: a point is returned only if every slot has the key count that the point has recorded (D693).
+ * Invariant: a point is returned only if every slot has the key count (D693) and the checksum (D776)
+ * that the point has recorded.
  */
 import assert from 'node:assert/strict';
 import { featureTable } from '../../config/level.js';
@@ -31,6 +32,11 @@ export interface ReadableState {
   readonly manifest: Manifest;
 }
 
+export interface MaterializeOptions extends MergeOptions {
+  /** True if the caller compares the result with a backup, which is right even if a shard's checksum is not. */
+  readonly skipsChecksums?: boolean;
+}
+
 /** Returns the id of a point's manifest, which is the same whichever backup the point is built on. */
 export function formatPointName({ number, hash }: PointId): string {
   return `point-${number}-${hash.slice(0, 12)}`;
@@ -52,7 +58,7 @@ export async function materializePoint(
   base: Manifest,
   number: number,
   scratch: Scratch,
-  options: MergeOptions = {},
+  options: MaterializeOptions = {},
 ): Promise<ReadableState> {
   assert(base.point !== undefined, 'the backup has no point');
   const after = { number: base.point.number, hash: base.point.sha256 };
@@ -81,8 +87,25 @@ export async function materializePoint(
       sumBy(manifest.slots, ({ keys }) => keys),
       changes.point.keys,
     );
+  if (options.skipsChecksums !== true) requireChecksums(manifest, base, changes);
   const { warn, clock } = repository;
   return { repository: new BackupRepository(changes.store, warn, clock), manifest };
+}
+
+/**
+ * Throws ContentMismatch if a slot's records contradict its checksum in the point. The points that were taken
+ * while `base` was being copied may still have checksums that this backup has then found wrong (D778).
+ */
+function requireChecksums({ slots }: Manifest, base: Manifest, changes: MergedChanges): void {
+  const unconfirmed = new Set(base.unconfirmedSlots);
+  for (const slot of slots) {
+    const recorded = changes.slots.get(slot.slot)?.state?.sum ?? slot.sum;
+    if (recorded !== slot.sum && !unconfirmed.has(findHashSlot(slot)))
+      throw new ContentMismatch(
+        `slot ${slot.slot} of point ${changes.point.number} does not have the checksum that the cluster had: ` +
+          `use an earlier point, or backup ${base.id}`,
+      );
+  }
 }
 
 /**
@@ -136,7 +159,7 @@ function extendChains(base: Manifest, changes: MergedChanges): ManifestSlot[] {
   for (const [number, { state, isWhole, places }] of changes.slots) {
     if (state === undefined || isWhole) slots.delete(number);
     if (state === undefined) continue;
-    const { shard: _shard, keys: _keys, ...fields } = state;
+    const { shard: _shard, keys: _keys, sum: _sum, ...fields } = state;
     const logTimeMs = findLogTimeMs(changes.point, state);
     const slot = { ...emptyTotals, places: [], ...slots.get(number), ...fields, logTimeMs };
     const added = places.map(([pack, ...range]): Extent => [base.packs.length + pack, ...range]);

@@ -40,9 +40,10 @@ export function buildPoint(
   const present = new Set(cut.slots.map(({ slot }) => slot));
   const removed = [...(previous?.slots.values() ?? [])].filter(({ slot }) => !present.has(slot));
   const copied = new Set(cut.copiedSlots);
-  const changed = cut.slots.filter(
-    (each) => copied.has(each.slot) || !isSameSlotState(each, base?.slots.get(each.slot)),
-  );
+  const changed = cut.slots.filter((each) => {
+    const before = base?.slots.get(each.slot);
+    return copied.has(each.slot) || !isSameSlotState(each, before) || each.sum !== before?.sum;
+  });
   const changedHashSlots = new Set([...changed, ...removed].map(findHashSlot));
   const hasNewConfiguration =
     configuration !== undefined && !isDeepStrictEqual(configuration, base?.configuration);

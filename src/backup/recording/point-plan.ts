@@ -77,6 +77,39 @@ export function findJournalStarts(
   return new Map(usable.map(({ shard, index }) => [shard, index]));
 }
 
+/**
+ * Returns whether a shard's log contradicts its position at the previous point, as after all disks were put back to
+ * an earlier state (D777). Such a log reuses the indexes, and even the terms, but not the log times: it begins with
+ * an election, whose first command is either too late for an index up to that position, or follows too early a time.
+ */
+export function hasLogDiverged(
+  { index, generation, logTimeMs }: ShardPosition,
+  snapshot: OpenSnapshot,
+): boolean {
+  const journal = requireJournal(snapshot);
+  if (journal.generation !== generation) return false;
+  if (journal.appliedIndex < index || snapshot.logTimeMs < logTimeMs) return true;
+  return journal.termStarts.some((start) =>
+    start.index <= index ? start.afterMs > logTimeMs : start.beforeMs < logTimeMs,
+  );
+}
+
+/**
+ * Returns whether a slot's state proves that its journal lacks a change (D777). `hasRecords` says whether the
+ * journal has named any record of the slot.
+ */
+export function contradictsJournal(
+  { metadata, state }: CutSlot,
+  before: PointSlot | undefined,
+  hasRecords: boolean,
+): boolean {
+  if (before === undefined) return false;
+  if (state.change < before.change) return true;
+  const hasOtherSum =
+    before.sum !== undefined && before.sum !== (metadata.contentSum ?? before.sum);
+  return !hasRecords && (hasOtherSum || state.keys !== before.keys);
+}
+
 export function toPointSlot({ metadata, state, snapshot }: CutSlot): PointSlot {
   const { slot, epoch, change, shardSum } = metadata;
   const row = { slot, shard: snapshot.shard, epoch, change, shardSum, keys: state.keys ?? 0 };

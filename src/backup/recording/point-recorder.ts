@@ -16,6 +16,7 @@ import { countUp, PointLog } from '../points/point-log.js';
 import type { BackupRepository } from '../format/repository.js';
 import { readCatalog, surveyPoints } from '../points/survey.js';
 import { LogTail } from './log-tail.js';
+import { toConfirmation, type Confirmation } from './point-checksums.js';
 import {
   takeBackupPoint,
   takePoint,
@@ -53,6 +54,7 @@ export class PointRecorder {
   private readonly tailMutex = new Semaphore(1);
   private readonly surveyMutex = new Semaphore(1);
   private hasSurveyed = false;
+  private confirmation: Confirmation | undefined;
   /** True while this process writes the backup of a point, which will make the later points restorable. */
   private isBackingUp = false;
   /** The number of a point that must restart the log, and so must be taken for a backup. */
@@ -159,6 +161,7 @@ export class PointRecorder {
     return this.surveyMutex.run(async () => {
       const catalog = await readCatalog(repository);
       const base = catalog.backups.findLast(({ damage }) => damage === undefined);
+      this.confirmation = base && toConfirmation(await repository.readListedManifest(base.name));
       const points = base ? await surveyPoints(repository, { from: base.number, catalog }) : [];
       const newest = points.findLast((point) => point.base !== undefined)?.header;
       const isUnbroken = newest !== undefined && newest === points.at(-1)?.header;
@@ -183,7 +186,8 @@ export class PointRecorder {
   }
 
   private createContext(cluster: PointCluster, repository: BackupRepository): PointContext {
-    return { ...this.options, cluster, repository, tail: this.tail };
+    const { tail, confirmation } = this;
+    return { ...this.options, cluster, repository, tail, confirmation };
   }
 }
 

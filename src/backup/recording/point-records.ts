@@ -16,8 +16,10 @@ import type { PointState } from '../points/point-state.js';
 import { RunWriter, type SlotRecords, type WrittenRuns } from '../points/sorted-runs.js';
 import type { BackupRepository } from '../format/repository.js';
 import {
+  contradictsJournal,
   countBytes,
   findJournalStarts,
+  hasLogDiverged,
   planPoint,
   requireJournal,
   type CutSlot,
@@ -45,6 +47,7 @@ export interface RecordSource {
   readonly access: ClusterAccess;
   readonly cut: ClusterCut;
   readonly signal: AbortSignal;
+  readonly warn: (line: string) => void;
 }
 
 /** A shard's journal has turned out to be incomplete while it was being read. */
@@ -69,7 +72,13 @@ export class RecordCopier {
    * copies that a backup is cheaper. A failure deletes the packs that were written.
    */
   async run(): Promise<PointRecords | undefined> {
-    const { slots } = this.source.cut;
+    const { slots, snapshots } = this.source.cut;
+    const positions = new Map(this.previous.point.shards.map((each) => [each.shard, each]));
+    for (const snapshot of snapshots) {
+      const position = positions.get(snapshot.shard);
+      if (position !== undefined && hasLogDiverged(position, snapshot))
+        this.distrustJournal(snapshot, 'its log has been put back to an earlier state');
+    }
     const bytesMax = Math.max(copiedBytesMax, copiedShareMax * countBytes(slots));
     // This loop ends, because each gap removes a shard from `journalStarts`.
     for (;;) {
@@ -84,6 +93,14 @@ export class RecordCopier {
         if (!(error instanceof JournalGap)) throw error;
       }
     }
+  }
+
+  private distrustJournal({ shard }: OpenSnapshot, reason: string): void {
+    this.journalStarts.delete(shard);
+    this.source.warn(
+      `warning: shard ${shard} does not continue point ${this.previous.point.number}, because ${reason}; ` +
+        'its changed slots are copied whole',
+    );
   }
 
   private async writeRuns({ journaled, copied }: PointPlan): Promise<WrittenRuns> {
@@ -103,15 +120,27 @@ export class RecordCopier {
     writer: RunWriter,
   ): Promise<void> {
     const pages = this.readJournal(slots, snapshot);
+    const named = new Set<number>();
     let page = await pages.next();
     async function* readRun(): AsyncGenerator<SlotRecords> {
       while (page.done !== true) {
+        for (const { slot } of page.value.parts) named.add(slot);
         yield* page.value.parts;
         page = await pages.next();
         if (page.value?.continuesRun !== true) return;
       }
     }
     while (page.done !== true) await writer.writeRun(readRun());
+    const missed = slots.find((each) => {
+      const { slot } = each.state;
+      return contradictsJournal(each, this.previous.slots.get(slot), named.has(slot));
+    });
+    if (missed === undefined) return;
+    this.distrustJournal(
+      snapshot,
+      `its key journal does not explain the state of slot ${missed.state.slot}`,
+    );
+    throw new JournalGap();
   }
 
   private async *readJournal(

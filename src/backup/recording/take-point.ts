@@ -18,7 +18,8 @@ import { noRuns } from '../points/sorted-runs.js';
 import type { BackupRepository } from '../format/repository.js';
 import { requireOwnRepository, type WriteOptions } from '../writing/write-backup.js';
 import type { LogTail } from './log-tail.js';
-import { toPointSlot, toShardPosition } from './point-plan.js';
+import { describeSlots, type Confirmation } from './point-checksums.js';
+import { toShardPosition } from './point-plan.js';
 import { RecordCopier, type PointRecords } from './point-records.js';
 
 /** One in this many points lists all slots, which bounds the points that a starting process must read. */
@@ -35,7 +36,10 @@ export interface PointContext {
   readonly repository: BackupRepository;
   readonly tail: LogTail;
   readonly intervalMs: number;
+  /** It is undefined until the location has a backup with a point. */
+  readonly confirmation: Confirmation | undefined;
   readonly signal: AbortSignal;
+  readonly warn: (line: string) => void;
 }
 
 /** The log cannot continue, and the next backup must restart it. */
@@ -108,13 +112,13 @@ export async function takeBackupPoint(
 type Changes = ({ readonly kind: 'copied' } & PointRecords) | RestartNeeded;
 
 async function copyChanges(
-  { cluster, repository, tail, signal }: PointContext,
+  { cluster, repository, tail, signal, warn }: PointContext,
   cut: ClusterCut,
 ): Promise<Changes> {
   const restart = (reason: string): Changes => ({ kind: 'restartNeeded', reason });
   if (tail.state === undefined) return restart('the last point cannot be read');
   if (hasNewDamage(tail.state.point, cut)) return restart('a replica was damaged');
-  const source = { access: cluster.access, cut, signal };
+  const source = { access: cluster.access, cut, signal, warn };
   const records = await new RecordCopier(repository, tail.state, source).run();
   if (records === undefined) return restart('the key journals lack too many changes');
   return { kind: 'copied', ...records };
@@ -142,7 +146,7 @@ function appendPoint(
 
 /** Describes a cut as the next point. Rejects with UsageError if the log belongs to another cluster. */
 async function describeCut(
-  { cluster, repository, tail, intervalMs }: PointContext,
+  { cluster, repository, tail, intervalMs, confirmation }: PointContext,
   cut: ClusterCut,
 ): Promise<PointCut> {
   const { clusterId, identity = clusterId, takenMs, cutEndMs, checks } = cut;
@@ -168,7 +172,7 @@ async function describeCut(
     ...(configuration !== undefined && { configuration }),
     isCheckpoint: tail.nextNumber - (previous?.checkpoint ?? 0) >= pointsPerCheckpointMax,
     shards: cut.snapshots.map(toShardPosition),
-    slots: cut.slots.map(toPointSlot),
+    slots: describeSlots(cut, tail.state, confirmation),
     copiedSlots: [],
   };
 }

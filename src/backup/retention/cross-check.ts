@@ -8,7 +8,7 @@
 import { findHashSlot, type Manifest, type ManifestSlot } from '../format/manifest.js';
 import { UnreadablePack } from '../format/packs.js';
 import type { PointMarker } from '../format/point-markers.js';
-import { materializePoint } from '../points/materialize.js';
+import { materializePoint, type MaterializeOptions } from '../points/materialize.js';
 import type { MergeOptions } from '../points/merge-changes.js';
 import { UnreadablePoint } from '../format/point-file.js';
 import { withScratch } from '../points/scratch.js';
@@ -74,7 +74,9 @@ export async function compareSegment(
 ): Promise<void> {
   const bySlot = (slots: readonly ManifestSlot[]): ReadonlyMap<number, ManifestSlot> =>
     new Map(slots.map((slot) => [slot.slot, slot]));
-  const found = bySlot(await mergeSegment(repository, segment, options));
+  const found = bySlot(
+    await mergeSegment(repository, segment, { ...options, skipsChecksums: true }),
+  );
   const expected = bySlot(
     next.slots.filter((slot) => options.includesHashSlot?.(findHashSlot(slot)) !== false),
   );
@@ -90,7 +92,7 @@ export async function compareSegment(
 export async function mergeSegment(
   repository: BackupRepository,
   { backup, last }: Segment,
-  options: MergeOptions = {},
+  options: MaterializeOptions = {},
 ): Promise<readonly ManifestSlot[]> {
   const base = await repository.readListedManifest(backup);
   const { manifest } = await withScratch((scratch) =>

@@ -52,8 +52,8 @@ export async function verifyPoints(
 }
 
 /**
- * Builds the last intact point of a segment, and marks it if its key counts are wrong. The earlier points
- * stay available, because no later backup could replace them in a disaster.
+ * Builds the last intact point of a segment, and marks it if its key counts or checksums are wrong. The
+ * earlier points stay available, because no later backup could replace them in a disaster.
  */
 async function mergeAndMark(repository: BackupRepository, segment: CheckedSegment): Promise<void> {
   const last = segment.lastIntact;

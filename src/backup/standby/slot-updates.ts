@@ -6,6 +6,7 @@
  * track its progress by counting records, whichever agent has sent them.
  */
 import { groupBy, sumBy } from '../../runtime/collections.js';
+import { addChecksum } from '../../shard/apply/codecs/content-checksum.js';
 import { slotCount, type Slot } from '../../slots/slot.js';
 import { findHashSlot, type Manifest, type Pack, type SlotChain } from '../format/manifest.js';
 import type { MergedChanges } from '../points/merge-changes.js';
@@ -21,7 +22,7 @@ export interface SlotUpdate {
   readonly change: number;
   /** The number of keys after the update. */
   readonly keys: number;
-  /** The checksum after the update. Only a backup records it. */
+  /** The checksum after the update. A point may lack it, for example one of version 0.5.0. */
   readonly checksum?: number;
   readonly chains: readonly SlotChain[];
 }
@@ -57,11 +58,13 @@ export function presentChanges({ store, packs, slots }: MergedChanges): TargetDa
   const groups = groupBy(parts, ([slot, { state }]) => findHashSlot(state ?? { slot }));
   const updates = Array.from(groups, ([slot, group]): SlotUpdate => {
     const chains = group.map(([, part]) => part);
+    const sums = chains.map(({ state }) => (state === undefined ? 0 : state.sum));
     return {
       slot: slot as Slot,
       isWhole: chains.every(({ isWhole, state }) => isWhole || state === undefined),
       change: Math.max(...chains.map(({ state }) => state?.change ?? 0)),
       keys: sumBy(chains, ({ state }) => state?.keys ?? 0),
+      ...(sums.every((sum) => sum !== undefined) && { checksum: sums.reduce(addChecksum, 0) }),
       chains,
     };
   });

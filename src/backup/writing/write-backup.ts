@@ -265,6 +265,7 @@ class BackupWriter {
       ...(damagedBackups.length > 0 && { damagedBackups }),
       ...(configuration !== undefined && { configuration }),
       ...(point !== undefined && { point }),
+      ...compareChecksums(this.clusterSnapshot, slots),
       isConsistent,
       // Below cluster level 5 the manifest names no base, which keeps it in format 1.
       ...(base !== undefined && requestChanges !== undefined && { base: base.id }),
@@ -532,6 +533,19 @@ class BackupWriter {
       await sleep(Math.max(0, this.startedMs + dueMs - performance.now()));
     }
   }
+}
+
+/** Compares the records of a backup with the content checksums of the shards, if these report any. */
+function compareChecksums(
+  { sources }: Cut,
+  slots: readonly ManifestSlot[],
+): Pick<Manifest, 'unconfirmedSlots'> {
+  if (sources.every(({ metadata }) => metadata.contentSum === undefined)) return {};
+  const reported = new Map(sources.map(({ metadata }) => [metadata.slot, metadata.contentSum]));
+  const differing = slots.filter(
+    ({ slot, sum, shardSum }) => sum !== (reported.get(slot) ?? shardSum),
+  );
+  return { unconfirmedSlots: [...new Set(differing.map(findHashSlot))] };
 }
 
 export function toManifestEntry({

@@ -80,6 +80,7 @@ import {
   type RoundEvent,
 } from './transactions/stored-rounds.js';
 import { SessionBuffer } from './sessions/session-buffer.js';
+import { SessionChecksums } from './sessions/session-checksums.js';
 import { listSlotsToWriteBack, writeBackSessions } from './sessions/stored-sessions.js';
 import { SlotJournal } from './state/slot-journal.js';
 import { SlotTable } from '../../slots/slot-table.js';
@@ -133,6 +134,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   /** The counts of the keys with a TTL. Loading the state replaces this object. */
   expiringKeys = new ExpiringKeys();
   readonly prefixBitmaps = new PrefixBitmaps();
+  readonly sessionChecksums = new SessionChecksums();
   readonly keyIndex: KeyIndex;
   readonly ranks: RankCache;
   readonly leaseCheckpoints: StoredCheckpoints;
@@ -338,6 +340,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.layoutVersion++;
     this.prefixBitmaps.clear();
     this.ranks.clear();
+    this.sessionChecksums.clear();
     this.slots.clear();
     this.bytes = 0;
     this.migratingSlots.clear();
@@ -429,6 +432,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
       rounds: this.rounds,
       keyIndex: this.keyIndex,
       sessionBuffer: this.sessionBuffer,
+      sessionChecksums: this.sessionChecksums,
       leaseCheckpoints: this.leaseCheckpoints,
     });
     const run = new CommandApplier(state);
@@ -438,6 +442,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
       const room = budgets[n] ?? unlimitedBudget;
       state.entryTerm = entry.term;
       state.entryIndex = entry.index;
+      const timeBeforeMs = state.logTimeMs;
       for (const slot of listSlotsToWriteBack(command))
         await writeBackSessions(state, overlay, slot);
       // Loading on demand may evict records, so all later commands must do the same.
@@ -464,6 +469,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
       this.slotJournal.add(state.finishCommand(), state, batch);
       if (state.events?.hasRemovedStrings === true) await state.events.addFinalValues(state);
       state.events?.endEntry(entry);
+      state.keyJournalBatch?.endEntry(entry, timeBeforeMs, state.logTimeMs);
       this.lastCommandIndex = entry.index;
     }
     overlay.writeTo(batch);

@@ -18,6 +18,7 @@ import type { Clock } from '../../runtime/clock.js';
 import type { Slot } from '../../slots/slot.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { readBackupParts, splitBackupParts, type BackupPart } from './backup-scan.js';
+import { ContentChecksums } from './content-checksums.js';
 import type { JournalView } from '../history/journal/key-journal.js';
 import { readJournalPage } from './journal-reader.js';
 import { absentSlotState, type SlotState } from '../migration/slot-state.js';
@@ -90,6 +91,7 @@ export class BackupSnapshot {
   /** The number of the shard's hash slots that are not in `states`. */
   readonly untouched: number;
   readonly journal: JournalView | undefined;
+  private readonly contentChecksums: ContentChecksums;
   private readonly scan: EngineScan;
   /** The prefix of all engine keys of this replica. */
   private readonly prefix: Uint8Array;
@@ -116,6 +118,7 @@ export class BackupSnapshot {
     this.prefix = machine.prefix;
     this.logTimeMs = machine.logTimeMs;
     this.states = machine.knownSlots();
+    this.contentChecksums = new ContentChecksums(this.states, machine.sessionChecksums);
     this.untouched = machine.untouchedSlots;
     this.journal = machine.keyJournal?.openView();
     this.heldMs = hold.durationMsMax;
@@ -161,6 +164,17 @@ export class BackupSnapshot {
     // Check the role and term too: ReadIndex also succeeds on a deposed leader, through the new
     // one.
     return (await confirmLeadership(group)) && group.isLeader && group.term === term;
+  }
+
+  /**
+   * Returns the content checksums of the slots. Those that need a scan of their session records stay
+   * unknown if it cannot begin within `scanMsMax`.
+   */
+  async readContentChecksums(scanMsMax: number): Promise<Pick<ContentChecksums, 'find'>> {
+    const { clock, contentChecksums, scan, prefix } = this;
+    const endMs = clock.monotonicMs() + scanMsMax;
+    await contentChecksums.scanSessions(scan, prefix, () => clock.monotonicMs() < endMs);
+    return contentChecksums;
   }
 
   /**

@@ -7,9 +7,10 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { findHashSlot, type Manifest } from '../../../src/backup/format/manifest.js';
 import { materializePoint } from '../../../src/backup/points/materialize.js';
-import type { MergeOptions } from '../../../src/backup/points/merge-changes.js';
+import { mergeChanges, type MergeOptions } from '../../../src/backup/points/merge-changes.js';
 import { Scratch, withScratch } from '../../../src/backup/points/scratch.js';
 import { verifyBackup } from '../../../src/backup/format/verify.js';
+import { presentBackup, presentChanges } from '../../../src/backup/standby/slot-updates.js';
 import { MiB } from '../../../src/runtime/bytes.js';
 import { cases, itWithAllCases } from '../../support/cases.js';
 import { PointModel, readContent, type Content } from './point-model.js';
@@ -88,6 +89,37 @@ describe('merging restore points', () => {
     const base = await model.put('a', '1').backup();
     await model.delete('a').put('b', '2').forgetChanges().point();
     await rejects(readPoint(model, base, 2), /slot 3300 of point 2 has 0 keys, and should have 1/);
+  });
+
+  it('D776: rejects a point that has missed an overwrite, unless it has no checksums', async () => {
+    const model = new PointModel();
+    const base = await model.put('a', '1').put('b', '1').pin('b').backup();
+    await model.put('b', '2').forgetChanges().point();
+    await rejects(readPoint(model, base, 2), /slot 16384 of point 2 does not have the checksum/);
+    await model.omitChecksums().point();
+    expect((await readPoint(model, base, 3)).content).to.deep.equal({ a: '1', b: '1' });
+    await model.omitChecksums(false).put('b', '3').point();
+    expect((await readPoint(model, base, 4)).content).to.deep.equal({ a: '1', b: '3' });
+  });
+
+  it('D776: gives a standby the checksum of each hash slot with its pins, if all are known', async () => {
+    const model = new PointModel();
+    await model.put('{a}1', '1').pin('{a}1').backup();
+    const readChecksums = async (): Promise<unknown> => {
+      const [first, last] = [await model.log.read(1), await model.point()];
+      const changes = await withScratch((scratch) =>
+        mergeChanges(model.log, first, last.number, scratch),
+      );
+      return presentChanges(changes).updates.map(({ checksum }) => checksum);
+    };
+    for (const change of [() => model.put('{a}2', '2'), () => model.unpin('{a}1')]) {
+      const { updates } = presentBackup(model.log.store, await change().manualBackup());
+      expect(await readChecksums()).to.deep.equal(
+        updates.map(({ checksum }) => checksum).filter(Boolean),
+      );
+    }
+    model.omitChecksums();
+    expect(await readChecksums()).to.deep.equal([undefined]);
   });
 
   it('gives a point the configuration of its time', async () => {

@@ -57,6 +57,7 @@ export class PointModel {
   nowMs = Date.parse('2026-05-04T12:00:00Z');
   intervalMs = 10_000;
   sizes = runPackSizes;
+  private hasChecksums = true;
   configuration: Configuration = { settings: {}, roles: [], users: [], tokens: [] };
   private readonly values = new Map<string, string>();
   private readonly slots: RecordsBySlot = new Map();
@@ -121,6 +122,12 @@ export class PointModel {
   /** Drops the changes since the last point from the journal, as a bug in a node would. */
   forgetChanges(): this {
     this.journal = [new Map()];
+    return this;
+  }
+
+  /** Makes the following points store no checksums, like those of version 0.5.0. */
+  omitChecksums(omits = true): this {
+    this.hasChecksums = !omits;
     return this;
   }
 
@@ -201,7 +208,8 @@ export class PointModel {
     const pin = key === undefined ? {} : { pin: { key: btoa(key), isPrefix: false } };
     const { keys, sum: shardSum } = computeTotals(encodeRecords(records));
     const change = this.changeNumbers.get(slot) ?? 0;
-    return { slot, ...pin, shard: 1, epoch: 1, change, keys, shardSum };
+    const state = { slot, ...pin, shard: 1, epoch: 1, change, keys, shardSum };
+    return this.hasChecksums ? { ...state, sum: shardSum } : state;
   }
 
   private async writeRuns(number: number): Promise<WrittenRuns> {

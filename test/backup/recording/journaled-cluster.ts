@@ -3,6 +3,7 @@ import type {
   OpenViewRequest,
   ReadChangesRequest,
   ReadJournalRequest,
+  TermStart,
 } from '../../../proto/messages.js';
 import type { ClusterAccess } from '../../../src/backup/cut/cut.js';
 import type { ReplicaChecks } from '../../../src/backup/cut/open-snapshots.js';
@@ -24,8 +25,12 @@ interface ModelSlot {
 interface View {
   readonly shard: number;
   readonly index: number;
+  readonly logTimeMs: number;
   readonly slots: ReadonlyMap<number, ModelSlot>;
 }
+
+/** The session records of every slot have this checksum. */
+const sessionSum = 77;
 
 type Request = OpenViewRequest & ReadChangesRequest & ReadJournalRequest;
 
@@ -47,6 +52,14 @@ export class JournaledCluster implements ClusterAccess {
   hasLateGap = false;
   /** The size that each slot claims to have. */
   slotBytes = 100;
+  /** If false, the leaders report neither content checksums nor term starts, like those of release 0.5.0. */
+  isUpgraded = true;
+  /** Damage has made the checksum of every slot wrong by this amount. */
+  checksumError = 0;
+  /** Both shards share this log time, which every change sets to the clock's time. */
+  private logTimeMs = 0;
+  private readonly termStarts: TermStart[] = [];
+  private isNewTerm = false;
   private readonly slots = new Map<number, ModelSlot>();
   private readonly entries: { index: number; shard: number; slot: number; key: string }[] = [];
   private viewsOpened = 0;
@@ -72,6 +85,23 @@ export class JournaledCluster implements ClusterAccess {
   writeUnlisted(key: string, value: string): void {
     this.write(key, value);
     this.entries.pop();
+  }
+
+  elect(): void {
+    this.isNewTerm = true;
+  }
+
+  /** Copies all disks, and returns a function that puts the cluster back to that copy. */
+  copyDisks(): () => void {
+    const { index, logTimeMs } = this;
+    const [slots, entries, terms] = [[...this.slots], this.entries.length, this.termStarts.length];
+    return () => {
+      Object.assign(this, { index, logTimeMs, slots: new Map(slots) });
+      this.entries.length = entries;
+      this.termStarts.length = terms;
+      this.clock.stall(1000);
+      this.elect();
+    };
   }
 
   /** Moves the slot of a key to the other shard. */
@@ -115,7 +145,11 @@ export class JournaledCluster implements ClusterAccess {
   }
 
   private update(key: string, fields: Partial<ModelSlot>): void {
-    this.index++;
+    const [index, beforeMs, afterMs] = [++this.index, this.logTimeMs, this.clock.wallMs()];
+    if (this.isNewTerm)
+      this.termStarts.push({ term: this.termStarts.length + 2, index, beforeMs, afterMs });
+    this.isNewTerm = false;
+    this.logTimeMs = afterMs;
     this.slots.set(slotOf(Buffer.from(key)), { ...this.findSlot(key), ...fields });
   }
 
@@ -141,21 +175,33 @@ export class JournaledCluster implements ClusterAccess {
   private openView({ shardId: shard, barrierMs }: Request): object {
     const viewId = String(++this.viewsOpened);
     const slots = [...this.slots].sort(([a], [b]) => a - b);
-    this.views.set(viewId, { shard, index: this.index, slots: new Map(slots) });
+    this.views.set(viewId, {
+      shard,
+      index: this.index,
+      logTimeMs: this.logTimeMs,
+      slots: new Map(slots),
+    });
     this.history.set(this.index, encodeRecords(slots.flatMap(([, { records }]) => records)));
     if (shard === 1) this.barriersMs.push(barrierMs ?? 1000);
     return { viewId };
   }
 
-  private describeView({ shard, index, slots }: View): object {
+  private describeView({ shard, index, logTimeMs, slots }: View): object {
     const own = [...slots].filter(([, state]) => state.shard === shard);
     return {
       kept: (this.barriersMs.at(-1) ?? 0) >= this.neededBarrierMs,
       untouched: shard === 1 ? slotCount - slots.size : 0,
-      journal: { ...this.journal, appliedIndex: index },
+      logTimeMs,
+      journal: {
+        ...this.journal,
+        appliedIndex: index,
+        termStarts: this.isUpgraded ? this.termStarts : [],
+      },
       slots: own.map(([slot, { records, ...state }]) => {
         const { keys, sum } = computeTotals(encodeRecords(records));
-        return { ...state, slot, owned: true, keys, sum, bytes: this.slotBytes };
+        const contentSum = sum + this.checksumError;
+        const sums = { sum: contentSum + sessionSum, ...(this.isUpgraded && { contentSum }) };
+        return { ...state, slot, owned: true, keys, ...sums, bytes: this.slotBytes };
       }),
     };
   }

@@ -102,6 +102,13 @@ describe('checking restore points', function () {
     expect(await site.restoreAll()).to.deep.equal([1, 2, 3]);
   });
 
+  it('D776: marks the newest point if it has missed an overwrite', async () => {
+    await site.runRounds(1);
+    await site.put('key1', 'b').forgetChanges().point();
+    expect((await verify()).problems.join()).to.include('does not have the checksum');
+    expect(await site.restoreAll()).to.deep.equal([1, 2, 3]);
+  });
+
   it('D714: takes neither a failed request nor a concurrent prune for damage', async () => {
     await site.runRounds(2);
     const { store, repository } = site;
@@ -135,7 +142,7 @@ describe('checking restore points', function () {
   });
 
   async function missWrites(write: () => PointSite): Promise<Manifest> {
-    await fill('a').backup();
+    await fill('a').omitChecksums().backup();
     await write().forgetChanges().point();
     const manifest = await site.change().backup();
     await site.change().point();

@@ -1,6 +1,7 @@
 /** Provides a replica with a key journal, and reads its snapshots the way that restore points do. */
 import { expect } from 'chai';
 import type { ReadJournalReply } from '../../../proto/messages.js';
+import { computeTotals } from '../../../src/backup/format/records.js';
 import { ByteReader, MiB, noBytes } from '../../../src/runtime/bytes.js';
 import {
   readBackupParts,
@@ -8,6 +9,8 @@ import {
   type PartsRequest,
 } from '../../../src/shard/export/backup-scan.js';
 import { openScan } from '../../../src/shard/export/backup-snapshot.js';
+import { addChecksum } from '../../../src/shard/apply/codecs/content-checksum.js';
+import { ContentChecksums } from '../../../src/shard/export/content-checksums.js';
 import { readJournalPage, type JournalSource } from '../../../src/shard/export/journal-reader.js';
 import {
   JournalRetention,
@@ -82,7 +85,9 @@ export class JournaledShard {
     const { machine, prefix } = this.replica;
     const journal = machine.keyJournal?.openView() ?? expect.fail('the replica has no journal');
     const source = { prefix, journal, states: machine.knownSlots(), scan: await openScan(machine) };
-    return { ...source, records: await readWhole(source) };
+    const checksums = new ContentChecksums(source.states, machine.sessionChecksums);
+    await checksums.scanSessions(source.scan, prefix, () => true);
+    return { ...source, records: await readWhole(source, checksums) };
   }
 }
 
@@ -119,18 +124,24 @@ function applyPart(
   return names;
 }
 
-/** Reads all slots as a full backup does. */
-async function readWhole({ scan, prefix, states }: JournalSource): Promise<Records> {
+/** Reads all slots as a full backup does, and checks them against the shard's content checksums. */
+async function readWhole(
+  { scan, prefix, states }: JournalSource,
+  checksums: ContentChecksums,
+): Promise<Records> {
   const records: Records = new Map();
   for (const [slot, { instance, keys, checksum }] of states) {
     const instances = [{ slot, instance, keys, checksum }];
+    let sum = 0;
     for (let after: Uint8Array | undefined = noBytes; after !== undefined;) {
       const request: PartsRequest = { prefix, instances, after, since: undefined };
       for (const part of splitBackupParts(await scan.run(readBackupParts, request))) {
         applyPart(records, part);
+        sum = addChecksum(sum, computeTotals(part.records).sum);
         after = part.end ? undefined : part.next;
       }
     }
+    expect(checksums.find(slot), `content checksum of slot ${slot}`).to.equal(sum);
   }
   return records;
 }

@@ -5,6 +5,7 @@ import { join } from 'node:path';
 import { expect } from 'chai';
 import { KiB, MiB, noBytes } from '../../../src/runtime/bytes.js';
 import { sumBy } from '../../../src/runtime/collections.js';
+import { encodeWrites } from '../../../src/shard/apply/codecs/command-codec.js';
 import { readJournalPage } from '../../../src/shard/export/journal-reader.js';
 import { encodeRecordKey, getStoreRange } from '../../../src/shard/history/stored/history-codec.js';
 import { slotOf } from '../../../src/slots/slot.js';
@@ -173,6 +174,26 @@ describe('the key journal', () => {
     expect([...snapshot.journal.replacedIndexes]).to.deep.equal([[slot, target.index]]);
     expect(target.machine.keyJournal?.bytes).to.equal(0);
     expect((await readPages(snapshot, 0))[0]?.gap).to.equal(true);
+  });
+
+  it('D777: remembers the log times around the first command of each term, also after a restart', async () => {
+    shard.replica.term = 3;
+    await shard.replica.apply([2000, 3000].map((ms) => encodeWrites([write(put('a', 'v'))], ms)));
+    await shard.restart();
+    shard.replica.term = 3;
+    await shard.put(['d']);
+    expect((await shard.openSnapshot()).journal.position.termStarts).to.deep.equal([
+      { term: 1, index: 1, beforeMs: 0, afterMs: 1000 },
+      { term: 3, index: 4, beforeMs: 1000, afterMs: 2000 },
+    ]);
+  });
+
+  it('continues a journal of release 0.5.0, which has no term starts', async () => {
+    const earlier = await shard.openSnapshot();
+    await damageKey(replicaMarkerKey(shard.replica.prefix, 'jt'), 'missing');
+    await shard.restart();
+    await shard.put(['d']);
+    await expectJournalBetween(earlier, await shard.openSnapshot());
   });
 
   it('rejects a cursor that it has not issued, and reports a gap for an index in the future', async () => {

@@ -1,7 +1,8 @@
 /**
  * Takes restore points during the faults of any simulation, with the code of `quorate backup run`.
  * While a point's cut is open, all its records are also read as a full backup reads them. After the
- * run, each point is merged as for a restore, and must equal those records byte for byte (D680).
+ * run, each point is merged as for a restore, and must equal those records byte for byte (D680). The
+ * shards' content checksums must match those records too, and no journal may be distrusted.
  */
 import { deepStrictEqual } from 'node:assert/strict';
 import type {
@@ -23,6 +24,7 @@ import {
   type BackupPoint,
   type PointContext,
 } from '../../../src/backup/recording/take-point.js';
+import { computeTotals } from '../../../src/backup/format/records.js';
 import { BackupRepository } from '../../../src/backup/format/repository.js';
 import { SlotChainReader } from '../../../src/backup/format/slot-chain-reader.js';
 import type { Cut, SlotMetadata } from '../../../src/backup/cut/slot-source.js';
@@ -81,6 +83,7 @@ export class RestorePoints implements Companion {
   /** The first backup, on which all points are built. Its records are in memory. */
   private base: { readonly cut: Cut; readonly options: BackupPoint['options'] } | undefined;
   private readonly points: TakenPoint[] = [];
+  private readonly warnings: string[] = [];
   private readonly shardsByView = new Map<string, number>();
   /** These snapshots form the cut that is being taken. */
   private snapshots: OpenSnapshot[] = [];
@@ -114,6 +117,8 @@ export class RestorePoints implements Companion {
       repository: new BackupRepository(new MemoryStore(world.plan.seed)),
       tail: new LogTail(),
       intervalMs: 1000,
+      confirmation: { takenMs: Infinity, unconfirmed: new Set() },
+      warn: (line) => this.warnings.push(line),
       signal: new AbortController().signal,
     };
   }
@@ -136,10 +141,18 @@ export class RestorePoints implements Companion {
 
   /** Throws unless every point equals its full backup. Compression takes real time, so this follows the run. */
   async check(): Promise<void> {
+    deepStrictEqual(this.warnings, []);
     if (this.base === undefined) return;
     const { cut, options } = this.base;
     const { manifest } = await writeBackup(this.context.repository, cut, options);
     for (const point of this.points) {
+      for (const { metadata, records } of point.slots)
+        if (metadata.contentSum !== undefined)
+          deepStrictEqual(
+            metadata.contentSum,
+            computeTotals(records).sum,
+            `checksum of slot ${metadata.slot}`,
+          );
       await comparePoint(this.context.repository, manifest, point);
       this.coverage.count('point compared');
     }

@@ -165,6 +165,7 @@ function resetSlot({ state, removals, dueTimes }: FlushContext, slot: Slot): voi
   dueTimes.remove(slot);
   state.nextChange(slot);
   state.keyJournalBatch?.markReplaced(slot);
+  state.sessionChecksums.forget(slot);
   state.keys -= slotState.keys;
   state.tallyChanges.push({ kind: 'empty', slot });
   Object.assign(slotState, { expiring: false, keys: 0, bytes: 0, checksum: 0 });

@@ -73,6 +73,7 @@ export async function applyRecount(context: RecountContext, slot: Slot): Promise
   state.keys = Math.max(0, state.keys + keys - slotState.keys);
   Object.assign(slotState, { keys, checksum, bytes });
   state.repairedSlots.push(slot);
+  state.sessionChecksums.forget(slot);
   state.keyJournalBatch?.markReplaced(slot);
   // A new change number makes the next restore point copy the slot. A round or a migration owns the next ones.
   if (slotState.ownership === SlotOwnership.owned && !state.locks.has(slot)) state.nextChange(slot);

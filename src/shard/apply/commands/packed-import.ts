@@ -92,6 +92,7 @@ function addPartTotals(state: WorkingState, totals: PartTotals): void {
   slot.keys += totals.keys;
   slot.bytes += totals.bytes;
   slot.checksum = addChecksum(slot.checksum, totals.checksum);
+  state.sessionChecksums.forget(totals.slot);
   state.keys += totals.keys;
   state.hasLevel4Records ||= totals.hasLevel4Records;
   if (totals.earliestDueMs === Infinity) return;

@@ -38,6 +38,7 @@ import type { CachedRecord, Overlay, RecordId } from './overlay.js';
 import type { InsertedKey } from './prefix-bitmaps.js';
 import type { RecentRemovals } from './recent-removals.js';
 import type { SessionBuffer } from '../sessions/session-buffer.js';
+import type { SessionChecksums } from '../sessions/session-checksums.js';
 import type { Locks } from '../transactions/lock-table.js';
 import type { StoredRounds } from '../transactions/stored-rounds.js';
 import {
@@ -100,6 +101,7 @@ export interface WorkingStateOptions {
   readonly rounds: StoredRounds;
   readonly keyIndex: KeyIndex;
   readonly sessionBuffer: SessionBuffer;
+  readonly sessionChecksums: SessionChecksums;
   readonly leaseCheckpoints: StoredCheckpoints;
 }
 
@@ -141,6 +143,7 @@ export class WorkingState {
   readonly rounds: StoredRounds;
   readonly keyIndex: KeyIndex;
   readonly sessionBuffer: SessionBuffer;
+  readonly sessionChecksums: SessionChecksums;
   readonly leaseCheckpoints: StoredCheckpoints;
   /** The locked slots, including the changes of this batch. No command may change one (T2). */
   readonly locks: Locks;
@@ -196,6 +199,7 @@ export class WorkingState {
     this.rounds = options.rounds;
     this.keyIndex = options.keyIndex;
     this.sessionBuffer = options.sessionBuffer;
+    this.sessionChecksums = options.sessionChecksums;
     this.leaseCheckpoints = options.leaseCheckpoints;
     this.locks = options.rounds.workingLocks;
     this.initialSlots = initialSlots;
@@ -284,6 +288,7 @@ export class WorkingState {
       this.droppedInstances.push({ slot, instance: state.instance });
     if (state.keys > 0) this.keyIndex.requestSweep(this.batch);
     this.keyJournalBatch?.markReplaced(slot);
+    this.sessionChecksums.forget(slot);
     this.keys -= state.keys;
     this.tallyChanges.push({ kind: 'empty', slot });
     Object.assign(state, { instance: 0, expiring: false, keys: 0, bytes: 0, checksum: 0 });
@@ -424,6 +429,7 @@ export class WorkingState {
     const state = this.getMutableSlotState(slot);
     state.bytes += key.length + stored.length;
     state.checksum = addChecksum(state.checksum, sum);
+    if (kind === KeyKind.session) this.sessionChecksums.add(slot, sum);
     if (kind === KeyKind.value) {
       state.keys++;
       this.keys++;
@@ -471,10 +477,9 @@ export class WorkingState {
     const state = this.getMutableSlotState(slot);
     // A damaged record can be larger than the one that was counted, and no total may become negative.
     state.bytes = Math.max(0, state.bytes - key.length - old.length);
-    state.checksum = subtractChecksum(
-      state.checksum,
-      checksum ?? computeRecordChecksum(kind, key, old),
-    );
+    const sum = checksum ?? computeRecordChecksum(kind, key, old);
+    state.checksum = subtractChecksum(state.checksum, sum);
+    if (kind === KeyKind.session) this.sessionChecksums.subtract(slot, sum);
     if (kind === KeyKind.element) this.updateScoreIndex(slot, key, old, -1);
     if (kind !== KeyKind.value) return;
     if (state.keys > 0) {

@@ -5,8 +5,10 @@
  *   entry          = digest u32, length of the name u32, name
  *   name           = slot u16, kind u8, key
  *   replaced slots = count u32, then each: slot u16, log index u64
+ *   term starts    = count u32, then each: term u64, log index u64, log time before u64, log time after u64
  */
-import type { LogIndex } from '../../../../raft/index.js';
+import type { TermStart } from '../../../../proto/messages.js';
+import type { Entry, LogIndex } from '../../../../raft/index.js';
 import { asBuffer, ByteWriter } from '../../../runtime/bytes.js';
 import type { Slot } from '../../../slots/slot.js';
 import type { RecordKind } from '../../migration/change-index.js';
@@ -26,6 +28,21 @@ export function toDigest(checksum: number): number {
 export class JournalBatch {
   readonly entries = new ByteWriter();
   readonly replacedSlots: Slot[] = [];
+  /** The batch's commands that begin a term which the journal has not seen. */
+  readonly termStarts: TermStart[] = [];
+  private lastTerm: number;
+
+  /** `lastTerm` is the newest term that the journal has seen. */
+  constructor(lastTerm = 0) {
+    this.lastTerm = lastTerm;
+  }
+
+  /** Ends a command, which has moved the shard's log time from `beforeMs` to `afterMs`. */
+  endEntry({ term, index }: Entry, beforeMs: number, afterMs: number): void {
+    if (term === this.lastTerm) return;
+    this.lastTerm = term;
+    this.termStarts.push({ term, index, beforeMs, afterMs });
+  }
 
   /** Adds an entry for a written record, or for a deleted one if `checksum` is undefined. */
   add(slot: Slot, kind: RecordKind, key: Uint8Array, checksum: number | undefined): void {
@@ -78,6 +95,25 @@ export function encodeReplacedSlots(indexes: ReadonlyMap<number, LogIndex>): Uin
     writer.u64(index);
   }
   return finishValue(writer);
+}
+
+export function encodeTermStarts(starts: readonly TermStart[]): Uint8Array {
+  const writer = beginValue(4 + 32 * starts.length);
+  writer.u32(starts.length);
+  for (const { term, index, beforeMs, afterMs } of starts)
+    for (const number of [term, index, beforeMs, afterMs]) writer.u64(number);
+  return finishValue(writer);
+}
+
+/** Returns undefined if the value is damaged. */
+export function decodeTermStarts(value: Uint8Array): readonly TermStart[] | undefined {
+  const reader = openValue(value);
+  return reader?.list(() => ({
+    term: reader.u64(),
+    index: reader.u64(),
+    beforeMs: reader.u64(),
+    afterMs: reader.u64(),
+  }));
 }
 
 /** Returns undefined if the value is damaged. */

@@ -7,14 +7,23 @@
  * either names that record or marks its slot as replaced. For example, a put adds an entry, a flush
  * marks its slots, and an installed snapshot raises the floor to its index.
  */
-import type { JournalInView } from '../../../../proto/messages.js';
+import type { JournalInView, TermStart } from '../../../../proto/messages.js';
 import type { LogIndex } from '../../../../raft/index.js';
 import type { EngineBatch, KeyRange } from '../../../../storage/index.js';
 import { replicaMarkerKey } from '../../../../storage/keys.js';
 import { noBytes } from '../../../runtime/bytes.js';
 import { ChainStore, type ChainHost } from '../stored/chain-store.js';
 import { encodeChainKey, getStoreRange, type Chain } from '../stored/history-codec.js';
-import { decodeReplacedSlots, encodeReplacedSlots, JournalBatch } from './journal-codec.js';
+import {
+  decodeReplacedSlots,
+  decodeTermStarts,
+  encodeReplacedSlots,
+  encodeTermStarts,
+  JournalBatch,
+} from './journal-codec.js';
+
+/** The journal remembers the beginnings of this many terms, which far exceeds the elections between two points. */
+const termStartsMax = 64;
 
 interface JournalHost extends ChainHost {
   /** The journal calls this when it has begun or loaded a chain, which needs trimming from then on. */
@@ -37,32 +46,42 @@ export class KeyJournal extends ChainStore<JournalHost> {
   /** This range holds all engine keys of the journal. It lies between the shard's state and its key index. */
   readonly range: KeyRange;
   private readonly replacedSlotsKey: Uint8Array;
+  private readonly termStartsKey: Uint8Array;
   private replacedIndexes = new Map<number, LogIndex>();
+  private termStarts: readonly TermStart[] = [];
 
   /** All engine keys of the replica begin with `replica`. */
   constructor(host: JournalHost, replica: Uint8Array) {
     super(host, replicaMarkerKey(replica, 'j'));
     this.range = getStoreRange(this.storeKey);
     this.replacedSlotsKey = replicaMarkerKey(replica, 'jx');
+    this.termStartsKey = replicaMarkerKey(replica, 'jt');
   }
 
   override async load(appliedIndex: LogIndex): Promise<void> {
     await super.load(appliedIndex);
+    this.termStarts = [];
     const [chain] = this.chains;
     if (chain === undefined) return;
-    const [value] = await this.host.engine.getMany([this.replacedSlotsKey]);
+    const [value, storedStarts] = await this.host.engine.getMany([
+      this.replacedSlotsKey,
+      this.termStartsKey,
+    ]);
     const indexes = value && decodeReplacedSlots(value);
-    if (indexes === undefined) {
+    // Release 0.5.0 stores no term starts.
+    const termStarts = storedStarts === undefined ? [] : decodeTermStarts(storedStarts);
+    if (indexes === undefined || termStarts === undefined) {
       this.host.onDamage();
       return this.drop(chain);
     }
     this.replacedIndexes = indexes;
+    this.termStarts = termStarts;
     this.host.onRecording();
   }
 
   /** Returns the collector for the next apply batch, or undefined if the journal is off. */
   beginBatch(): JournalBatch | undefined {
-    return this.isEnabled ? new JournalBatch() : undefined;
+    return this.isEnabled ? new JournalBatch(this.termStarts.at(-1)?.term) : undefined;
   }
 
   /** Adds the changes of an apply batch to its engine batch, which the caller must write at once. */
@@ -74,12 +93,16 @@ export class KeyJournal extends ChainStore<JournalHost> {
     }
     const isFirstBatch = this.chains.length === 0;
     this.recordBatch(batch, index, (chain) => {
-      const { entries, replacedSlots } = changes;
+      const { entries, replacedSlots, termStarts } = changes;
       if (entries.size > 0)
         this.appendRecord(chain, [{ index, events: entries.view(), activations: [] }], batch);
       for (const slot of replacedSlots) this.replacedIndexes.set(slot, index);
       // A new chain stores even an empty list, so that `load` can treat a missing list as damage.
       if (isFirstBatch || replacedSlots.length > 0) this.putReplacedSlots(chain, batch);
+      if (isFirstBatch || termStarts.length > 0) {
+        this.termStarts = [...this.termStarts, ...termStarts].slice(-termStartsMax);
+        batch.put(this.termStartsKey, encodeTermStarts(this.termStarts));
+      }
       if (isFirstBatch) this.host.onRecording();
     });
   }
@@ -92,11 +115,17 @@ export class KeyJournal extends ChainStore<JournalHost> {
 
   /** Returns the journal's state for an open scan. No command may have been applied since the scan was opened. */
   openView(): JournalView {
-    const { appliedIndex, generation, isEnabled: recording } = this;
+    const { appliedIndex, generation, isEnabled: recording, termStarts } = this;
     // A journal that has recorded nothing is reported as empty, with the applied index as its floor.
     const [chain = this.createChain(noBytes)] = this.chains;
     return {
-      position: { appliedIndex, generation, floor: chain.floor, recording },
+      position: {
+        appliedIndex,
+        generation,
+        floor: chain.floor,
+        recording,
+        termStarts: [...termStarts],
+      },
       replacedIndexes: new Map(this.replacedIndexes),
       chainKey: encodeChainKey(this.storeKey, chain),
       headIndex: chain.headIndex,
