@@ -43,6 +43,14 @@ export const pointReadingMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('backup/points/merge', 'D776')],
   },
   {
+    name: 'content-checksum-keeps-replaced-sessions',
+    breaks: 'A correct restore point fails its check after a client has written twice (D776)',
+    file: 'src/shard/apply/state/working-state.ts',
+    find: 'this.sessionChecksums.subtract(slot, sum)',
+    replace: 'this.sessionChecksums.subtract(slot, 0)',
+    checks: [tests('shard/export/content-checksums')],
+  },
+  {
     name: 'point-continues-another-history',
     breaks: 'A point mixes the states before and after a rollback of all disks (D777)',
     file: 'src/backup/recording/point-plan.ts',

@@ -412,29 +412,12 @@ export class ShardMachine implements StateMachine<CommandResult> {
     const decoded = entries.map((entry) => ({ entry, command: decodeCommand(entry.data) }));
     const commands = decoded.map(({ command }) => command);
     if (entries.some(({ data }) => isPieceCommand(data))) await this.beginPiece(commands, nextTick);
-    const { engine, prefix, summary, initialSlots, oldBytesMax: keptBytesMax } = this;
+    const { engine, prefix, oldBytesMax: keptBytesMax } = this;
     const needed = new PrefetchPlanner(this.live, this.locks, commands);
     const overlay = new Overlay({ engine, prefix, nextTick, keptBytesMax, plan: needed });
     let isLoaded = await prefetchRecords(overlay, needed.listRecords(commands), nextTick);
     this.hasUnfinishedBatch = true;
-    const state = new WorkingState({
-      prefix,
-      overlay,
-      batch,
-      summary,
-      initialSlots,
-      getStateBefore: (slot) => this.slots.get(slot),
-      getPinsBefore: (home) => this.listPins(home),
-      removals: this.removals,
-      ranks: this.ranks,
-      events: this.history.beginBatch(),
-      keyJournalBatch: this.keyJournal?.beginBatch(),
-      rounds: this.rounds,
-      keyIndex: this.keyIndex,
-      sessionBuffer: this.sessionBuffer,
-      sessionChecksums: this.sessionChecksums,
-      leaseCheckpoints: this.leaseCheckpoints,
-    });
+    const state = this.createWorkingState(overlay, batch);
     const run = new CommandApplier(state);
     const results: CommandResult[] = [];
     const budgets = entries.map(getResultBudget);
@@ -476,6 +459,28 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.writeMachineRecords(state, commands.length > 0);
     this.unwrittenState = state;
     return { results, clears: state.listRangesToClear() };
+  }
+
+  private createWorkingState(overlay: Overlay, batch: EngineBatch): WorkingState {
+    const { prefix, summary, initialSlots } = this;
+    return new WorkingState({
+      prefix,
+      overlay,
+      batch,
+      summary,
+      initialSlots,
+      getStateBefore: (slot) => this.slots.get(slot),
+      getPinsBefore: (home) => this.listPins(home),
+      removals: this.removals,
+      ranks: this.ranks,
+      events: this.history.beginBatch(),
+      keyJournalBatch: this.keyJournal?.beginBatch(),
+      rounds: this.rounds,
+      keyIndex: this.keyIndex,
+      sessionBuffer: this.sessionBuffer,
+      sessionChecksums: this.sessionChecksums,
+      leaseCheckpoints: this.leaseCheckpoints,
+    });
   }
 
   canRead(data: Uint8Array): boolean {
