@@ -233,7 +233,9 @@ function verifySlot(update: SlotUpdate, state: SlotState, hasAllRecords: boolean
   if (!hasAllRecords) throw new Error(`slot ${update.slot} has not accepted all of its records`);
   if (!matches(update, state))
     throw new Unhealthy(
-      `the ${state.keys} keys of slot ${update.slot} differ from the ${update.keys} that the source had`,
+      state.keys === update.keys
+        ? `the checksum of slot ${update.slot} differs from the one that the source had`
+        : `the ${state.keys} keys of slot ${update.slot} differ from the ${update.keys} that the source had`,
     );
 }
 

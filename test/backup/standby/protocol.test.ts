@@ -56,6 +56,14 @@ describe('the applier and the promotion of a standby', () => {
     await standby.expectPoint(1);
   });
 
+  it('D776: completes no target in which a slot has another checksum than at the source', async () => {
+    await site.put('{a}1', 'missed').forgetChanges().point();
+    expect(await readFailure(standby.follow())).to.match(/the checksum of slot \d+ differs/);
+    await site.backup();
+    await standby.follow();
+    await standby.expectPoint(3);
+  });
+
   it('D732: chooses no backup that is damaged, or that lies past its limit', async () => {
     const wanted = await site.put('{a}1', '2').restart().backup();
     const damaged = await site.put('{a}1', '3').restart().backup();
@@ -69,7 +77,7 @@ describe('the applier and the promotion of a standby', () => {
   });
 
   it('D733: finds a missed overwrite with the next backup, and copies that backup', async () => {
-    await site.put('{a}1', 'missed').forgetChanges().point();
+    await site.omitChecksums().put('{a}1', 'missed').forgetChanges().point();
     const { id } = await site.backup();
     await standby.follow();
     expect(standby.lines[0]).to.include(`checksums at point 3 differ from those of backup ${id}`);
@@ -77,7 +85,7 @@ describe('the applier and the promotion of a standby', () => {
   });
 
   it('D733: comes to rest if the backup that has shown a divergence turns out to be damaged', async () => {
-    await site.put('{a}1', 'missed').forgetChanges().point();
+    await site.omitChecksums().put('{a}1', 'missed').forgetChanges().point();
     const { id } = await site.backup();
     site.clock.jump(60_000);
     for (let targets = 0; targets < 2; targets++)
