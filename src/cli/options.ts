@@ -52,12 +52,12 @@ export function parseOutputFormat(text: string): OutputFormat {
   throw new UsageError(`-o must be table or json, got '${text}'`);
 }
 
-export function parseEndpoints(text: string): readonly string[] {
+export function parseEndpoints(text: string, option = '--endpoints'): readonly string[] {
   return text.split(',').map((part) => {
     const endpoint = completeClientAddress(part.trim());
     if (endpoint !== undefined) return endpoint;
     throw new UsageError(
-      `--endpoints: '${part.trim()}' is not host:port or a host (e.g. ${defaultEndpoint})`,
+      `${option}: '${part.trim()}' is not host:port or a host (e.g. ${defaultEndpoint})`,
     );
   });
 }
@@ -115,7 +115,7 @@ export function readCredentials(
  * Reads an environment variable. A blank value counts as unset, because Docker Compose expands an
  * unset `${TOKEN}` to an empty string.
  */
-function readEnvironmentVariable(name: string): string | undefined {
+export function readEnvironmentVariable(name: string): string | undefined {
   return process.env[name]?.trim() || undefined;
 }
 

@@ -7,6 +7,7 @@ import { pollUntil } from '../../runtime/retry.js';
 import type { Choice } from '../points/choose-point.js';
 import { chooseState, type GivenTime, type StateRequest } from '../points/choose-state.js';
 import { waitForFinalPoint } from './planned.js';
+import type { PrimaryCheck } from './primary-check.js';
 import { OtherCluster, type StandbySource } from './source.js';
 import {
   askForApplied,
@@ -48,13 +49,16 @@ export async function chooseGoal(
   source: StandbySource | undefined,
   record: StandbyRecord,
   request: PromotionRequest,
+  primary?: PrimaryCheck,
 ): Promise<Goal> {
   if (source === undefined) return { state: requireApplied(record, request) };
   const { applied, state } = record;
   const { planned = false, force = false, point, at } = request;
   const isAppliedAsked = point !== undefined && point === applied?.point && request.rewind !== true;
   const isWatching = state === 'following' && !planned && !force;
-  const newest = await openLocation(source, record, isAppliedAsked && !isWatching);
+  const newest = await openLocation(source, record, isAppliedAsked && !isWatching, planned);
+  if (planned && state !== 'following' && record.isPlanned === true && applied !== undefined)
+    return { state: applied };
   const lastPoint = isWatching ? newest : undefined;
   if (
     isAppliedAsked &&
@@ -66,10 +70,10 @@ export async function chooseGoal(
     chooseState(repository, { at, point }, ownBase);
   const intervalMs = source.intervalMs || record.intervalMs;
   const choice = await (planned && state === 'following'
-    ? waitForFinalPoint({ source, newest: newest ?? 0, intervalMs, chooseNewest: choose })
+    ? waitForFinalPoint({ source, newest: newest ?? 0, intervalMs, chooseNewest: choose, primary })
     : choose());
   const goal = toTarget(source, choice);
-  if (newest === 0 && point === undefined) rejectLostLog(goal, applied);
+  if (newest === 0 && point === undefined && !planned) rejectLostLog(goal, applied);
   if (at !== undefined) await rejectUnreachedTime(source, at, goal, intervalMs);
   return { state: goal, choice, lastPoint };
 }
@@ -83,6 +87,7 @@ function requireApplied(
   const { planned = false, force = false, at, point = applied.point } = request;
   if (!planned && at === undefined && point === applied.point && (force || state !== 'following'))
     return applied;
+  if (planned) throw new UsageError('--planned waits for a new point: name the location');
   throw new UsageError(
     `without the location, the standby can only be promoted at ${describeState(applied)}, and nothing shows whether ` +
       'the source still runs: name the location, or use --force and no other point',
@@ -94,11 +99,12 @@ async function openLocation(
   source: StandbySource,
   { applied }: StandbyRecord,
   isOptional: boolean,
+  isPlanned: boolean,
 ): Promise<number | undefined> {
   try {
     return await source.requireSameCluster();
   } catch (cause) {
-    if (cause instanceof OtherCluster || applied === undefined) throw cause;
+    if (cause instanceof OtherCluster || applied === undefined || isPlanned) throw cause;
     const error = asError(cause);
     if (isOptional) return void source.repository.warn(`warning: ${error.message}`);
     error.message += `; if the location is lost, omit it and use --force, which promotes the standby at ${describeState(applied)}`;

@@ -15,6 +15,7 @@ import { reportChoice } from '../points/choose-state.js';
 import { describeLogTimeSpreads } from '../restoring/log-times.js';
 import { Approach } from './approach.js';
 import { decodeDetails, unknownDetails, type PointDetails } from './point-details.js';
+import type { PrimaryCheck } from './primary-check.js';
 import {
   chooseGoal,
   isExact,
@@ -37,6 +38,8 @@ export interface PromotionOptions {
   /** Undefined if the command names no location. */
   readonly source: StandbySource | undefined;
   readonly request: PromotionRequest;
+  /** Undefined unless a planned promotion names the primary. It is used only before the commit point. */
+  readonly primary?: PrimaryCheck | undefined;
   /** The promotion calls this with each line for the operator. */
   readonly notify: (line: string) => void;
   /**
@@ -73,13 +76,16 @@ export class Promotion {
 
   /** Chooses and prints the goal, takes the standby there, and promotes it. A dry run stops before its first change. */
   async run(): Promise<PromotionResult> {
-    const { source, request } = this.options;
+    const { source, request, primary } = this.options;
     let record = await this.records.read();
-    const goal = await chooseGoal(source, record, request);
+    const goal = await chooseGoal(source, record, request, primary);
     const approach = source && goal.choice && new Approach({ ...this.options, source }, goal.state);
     if (record.state === 'following') {
       await this.prepare(await this.records.read(), goal, approach);
-      if (request.dryRun === true) return { state: goal.state };
+      if (request.dryRun === true) {
+        await primary?.confirmNoWriters();
+        return { state: goal.state };
+      }
     }
     for (;;) {
       record = await this.records.read();
@@ -112,6 +118,7 @@ export class Promotion {
       this.hasCountedKeys ||= await this.records.confirmKeyCount(target, keys);
       if (!this.hasCountedKeys) return false;
     }
+    await this.options.primary?.confirmNoWriters();
     const { standby } = await client.promoteStandby({
       targetId: target.id,
       finished: false,

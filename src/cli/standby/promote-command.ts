@@ -14,9 +14,11 @@ import {
 import { openRepository } from '../backup/repository-commands.js';
 import { withClient, type ClientFlags } from '../options.js';
 import { printJson, UsageError } from '../output.js';
+import { withPrimaryCheck, type PrimaryFlags } from './primary-access.js';
 
 export type PromoteFlags = ClientFlags &
   ConfigurationFlags &
+  PrimaryFlags &
   StateFlags &
   Omit<PromotionRequest, keyof StateFlags>;
 
@@ -25,6 +27,8 @@ export async function runPromote(path: string | undefined, flags: PromoteFlags):
   const request = { ...flags, at, point };
   if (flags.rewind === true && !isExact(request))
     throw new UsageError('--rewind needs --at or --point');
+  if (flags.primary !== undefined && flags.planned !== true)
+    throw new UsageError('--primary needs --planned');
   const repository = path === undefined ? undefined : await openRepository(path);
   await withClient(flags, async (client) => {
     const topology = await client.topology();
@@ -40,7 +44,9 @@ export async function runPromote(path: string | undefined, flags: PromoteFlags):
     };
     const needsTokens = flags.withTokens === true;
     const options = { client, source, request, configure, needsTokens, notify: console.error };
-    const result = await new Promotion(options).run();
+    const result = await withPrimaryCheck(flags, (primary) =>
+      new Promotion({ ...options, primary }).run(),
+    );
     if (flags.output === 'json') printResult(topology.clusterId, result, request);
     else console.log(describeResult(result, request));
     if (flags.dryRun !== true)

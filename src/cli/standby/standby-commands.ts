@@ -14,7 +14,8 @@ The directory is that of quorate backup run --point-every, and may be s3://BUCKE
 Examples:
   quorate standby follow /backup -e dr1:7400,dr2:7400     keep these nodes at the newest restore point
   quorate standby promote /backup -e dr1:7400             serve clients after the loss of the primary
-  quorate standby promote /backup -e dr1:7400 --planned   move without loss, after the writers have stopped
+  quorate standby promote /backup -e dr1:7400 --planned --primary db1:7400
+                                                          move without loss, after the writers have stopped
   quorate standby promote /backup -e dr1:7400 --at 2026-05-04T13:30Z --rewind --force
                                                           undo a mistake that the standby has already applied`,
   );
@@ -57,6 +58,23 @@ function addPromoteCommand(standby: Command): void {
         'at',
         'point',
       ]),
+    )
+    .option(
+      '--primary <list>',
+      'with --planned, client addresses of the primary: prove that no write is lost',
+    )
+    .option(
+      '--primary-tls <directory>',
+      'certificate directory for the primary (default: that of --tls)',
+    )
+    .option('--no-primary-tls', 'connect to the primary without TLS')
+    .option(
+      '--primary-tls-name <name>',
+      "name expected in the primary's certificates (default: that of --tls-name)",
+    )
+    .option(
+      '--primary-auth-token <token>',
+      'token for the primary (or QUORATE_PRIMARY_TOKEN, which does not show in the process list; default: none)',
     )
     .option('--force', 'promote even if new points still arrive')
     .addOption(

@@ -34,6 +34,8 @@ export interface WatchBatch {
   readonly outage?: KvError | undefined;
   /** Says whether a retention rule covers the watch, according to the latest node that has reported it. */
   readonly isRetained?: boolean | undefined;
+  /** True until the node has confirmed with a quorum of each shard that the watch is up to date. */
+  readonly isCatchingUp?: boolean | undefined;
 }
 
 export interface WatchStreamContext {
@@ -149,7 +151,7 @@ export async function* streamWatchBatches(
         if (reply.catchingUp !== true) outage = undefined;
         const { events, token } = position.onReply(reply);
         isRetained = reply.retained ?? isRetained;
-        yield { events, token, outage, isRetained };
+        yield { events, token, outage, isRetained, isCatchingUp: reply.catchingUp };
       }
     } catch (reason) {
       error = asKvError(reason);

@@ -270,37 +270,6 @@ describe('the state of a promotion', () => {
     });
   });
 
-  describe('in a planned promotion', () => {
-    /** Takes points until the promotion has ended, and returns its point. */
-    async function promoteDuring(steps: readonly (() => Promise<unknown>)[]): Promise<number> {
-      const promotion = standby.promote({ planned: true });
-      for (const step of steps) {
-        await site.clock.settle();
-        await step();
-        site.clock.jump(1000);
-      }
-      return (await promotion).state.point;
-    }
-    const point = (): Promise<unknown> => site.point();
-    const catchUp = (): Promise<unknown> => {
-      site.nowMs = site.clock.wallMs();
-      return site.put('{a}1', 'last').point();
-    };
-
-    it('D737: is the second new point', async () => {
-      expect(await promoteDuring([catchUp, point])).to.equal(3);
-    });
-
-    it('D737: is no point that a lagging copy delivers late', async () => {
-      expect(await promoteDuring([point, point, point, catchUp])).to.equal(5);
-    });
-
-    it('waits for the backup after a restart of the log', async () => {
-      const restart = (): Promise<unknown> => site.restart().point();
-      expect(await promoteDuring([catchUp, restart, point, () => site.backup()])).to.equal(5);
-    });
-  });
-
   it('D769: is held back by the stored delay if an agent names none', async () => {
     site.nowMs = site.clock.wallMs() - hourMs;
     await site.delete('{a}1').point();

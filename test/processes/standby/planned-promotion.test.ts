@@ -1,6 +1,7 @@
 import { expect } from 'chai';
 import { rejects } from 'node:assert/strict';
 import type { GrantReply } from '../../../proto/messages.js';
+import { processClock } from '../../../src/runtime/clock.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { bytes } from '../support/fixture.js';
 import { argv } from '../support/quorate-command.js';
@@ -94,13 +95,40 @@ describe('a standby of real nodes', function () {
     }
   });
 
+  it('refuses a planned promotion while a client deletes, or if --primary is another cluster', async () => {
+    const promote = (site: Site): readonly string[] =>
+      argv`standby promote ${sites.location} --planned --primary ${site.cluster.node(1).clientAddress} --timeout 45s`;
+    await standby.quorate.expect(promote(standby), 2, /--primary names another cluster/);
+    const keys = Array.from({ length: 500 }, (_, n) => `{doomed}${n}`);
+    await askRedis(primary, [`MSET ${keys.join(' 1 ')} 1`]);
+    const stop = processClock.every(250, () => void askRedis(primary, [`DEL ${keys.pop()}`]));
+    const refusal = /clients still write to the primary, in shard \d \(key "\{doomed\}\d+"\)/;
+    await standby.quorate.expect(promote(primary), 2, refusal).finally(stop);
+  });
+
   it('loses no acknowledged write in a planned promotion, and continues the fencing tokens', async () => {
     const lock = await primary.client.lock('lock');
     await lock.release();
     ({ lease } = await primary.client.grant({ key: bytes('lease'), ttlMs: 600_000 }));
     await primary.client.put({ key: bytes('leased'), value: bytes('1'), lease });
     await put(primary, 'last', 'write');
-    const promote = argv`standby promote ${sites.location} --planned --timeout 45s`;
+    // Keys, fields and leases go on expiring while the command runs, and are no writers.
+    for (let n = 1; n <= 8; n++) {
+      const [key, ttlMs] = [bytes(`lease${n}`), 1000 * (n + 1)];
+      const { lease } = await primary.client.grant({ key, ttlMs });
+      await primary.client.put({ key: bytes(`leased${n}`), value: key, lease });
+      const fields = [
+        `HSETEX all PX ${ttlMs} FIELDS 1 ${n} 1`,
+        `HSETEX one${n} PX ${ttlMs} FIELDS 1 a 1`,
+      ];
+      expect(await askRedis(primary, [`SET lock${n} 1 PX ${ttlMs}`, ...fields])).to.eql([
+        'OK',
+        1,
+        1,
+      ]);
+    }
+    const address = primary.cluster.node(1).clientAddress;
+    const promote = argv`standby promote ${sites.location} --planned --primary ${address} --timeout 45s`;
     await standby.quorate.expect(promote, 0, /^promoted at point \d+, taken at /);
     const replies = await askRedis(standby, ['MGET early removed last leased', 'LRANGE list 0 -1']);
     expect(replies).to.eql([
