@@ -10,13 +10,15 @@
  * since the cut. Granting, renewing and revoking a lease cause no event.
  */
 import assert from 'node:assert/strict';
-import { KeyEventKind, type KeyEvent } from '../../../proto/messages.js';
+import { KeyEventKind, type KeyEvent, type TopologyReply } from '../../../proto/messages.js';
 import { toMapKey } from '../../runtime/bytes.js';
 import type { Clock } from '../../runtime/clock.js';
 import { Unhealthy, UsageError } from '../../runtime/command-errors.js';
 import { asError, KvError } from '../../runtime/errors.js';
 import { withTimeout } from '../../runtime/waits.js';
 import { buildFieldsExpiry } from '../../shard/apply/state/expiry-index.js';
+import { pinCoversKey } from '../../slots/pins.js';
+import { slotOf } from '../../slots/slot.js';
 import type { PointState } from '../points/point-state.js';
 import { hasReached, type PrimaryCut } from './primary-cut.js';
 
@@ -36,12 +38,11 @@ export interface PrimaryEvents {
   readonly isCatchingUp?: boolean | undefined;
 }
 
+export type PrimaryTopology = Pick<TopologyReply, 'identity' | 'slots' | 'pins'>;
+
 /** The calls to the primary. None of them changes it. */
 export interface PrimaryAccess {
-  describe(): Promise<{
-    readonly identity: string;
-    readonly findShard: (key: Uint8Array) => number;
-  }>;
+  topology(): Promise<PrimaryTopology>;
   takeCut(): Promise<PrimaryCut>;
   /** Watches all keys, from the token or else from now. It throws KV_COMPACTED if it loses events. */
   watch(token: Uint8Array | undefined, signal: AbortSignal): AsyncIterable<PrimaryEvents>;
@@ -52,7 +53,8 @@ export class PrimaryCheck {
   private readonly access: PrimaryAccess;
   private readonly clock: Clock;
   private cut: PrimaryCut | undefined;
-  private findShard: ((key: Uint8Array) => number) | undefined;
+  private topology: PrimaryTopology | undefined;
+  private hasCaughtUp = false;
   private cutMs = 0;
   private token: Uint8Array | undefined;
   private controller = new AbortController();
@@ -71,12 +73,12 @@ export class PrimaryCheck {
 
   /** Makes the first call to the primary. Rejects with UsageError unless it has this identity. */
   async start(followed: string): Promise<void> {
-    const { identity, findShard } = await this.access.describe();
+    this.topology = await this.access.topology();
+    const { identity = '' } = this.topology;
     if (identity !== followed)
       throw new UsageError(
         `--primary names another cluster (${identity}) than the standby follows (${followed}): check --primary and --endpoints`,
       );
-    this.findShard = findShard;
     for await (const { token } of this.access.watch(undefined, this.controller.signal)) {
       // Any events before this token also precede the cut, so the point will have them.
       this.token = token;
@@ -99,8 +101,17 @@ export class PrimaryCheck {
     return true;
   }
 
-  /** Rejects unless no client has written between the cut and this call. */
+  /**
+   * Rejects if a client has written between the cut and the first call, or if the watch has seen a writer since.
+   * Catching up can take longer than the interval between points, so if every call waited for it, an agent
+   * could overtake every attempt at the commit point.
+   */
   async confirmNoWriters(): Promise<void> {
+    if (!this.hasCaughtUp) await this.catchUp();
+    this.rejectWriters();
+  }
+
+  private async catchUp(): Promise<void> {
     // Only a resumed watch confirms with a quorum of each shard that it has caught up.
     await this.stopFollowing();
     this.rejectWriters();
@@ -110,7 +121,7 @@ export class PrimaryCheck {
     await withTimeout(this.clock, catchUpMsMax, settled, () => {
       this.failure ??= new Error(`its watch has not caught up within ${catchUpMsMax / 1000} s`);
     });
-    this.rejectWriters();
+    this.hasCaughtUp = true;
   }
 
   async close(): Promise<void> {
@@ -143,11 +154,11 @@ export class PrimaryCheck {
   }
 
   private async examine(event: KeyEvent): Promise<void> {
-    const { cut, findShard, writtenKeys } = this;
-    assert(cut && findShard, 'the check has been started');
+    const { cut, topology, writtenKeys } = this;
+    assert(cut && topology, 'the check has been started');
     const { kind, kv } = event;
     if (!kv || kind === KeyEventKind.EXPIRED || kv.revision <= cut.findChange(kv.key)) return;
-    const shard = findShard(kv.key);
+    const shard = findShard(topology, kv.key);
     if (writtenKeys.has(shard) || (await this.mayBeExpiry(event, kv.key, cut))) return;
     writtenKeys.set(shard, Buffer.from(kv.key).toString());
   }
@@ -191,4 +202,10 @@ export class PrimaryCheck {
       { cause: failure },
     );
   }
+}
+
+function findShard({ slots, pins }: PrimaryTopology, key: Uint8Array): number {
+  const slot = slotOf(key);
+  const pin = pins.find((each) => pinCoversKey({ key: each.key, isPrefix: each.prefix }, key));
+  return (pin ?? slots.find(({ first, last }) => first <= slot && slot <= last))?.shardId ?? 0;
 }

@@ -5,8 +5,7 @@ import { streamWatchBatches } from '../../client/coordination/watch-stream.js';
 import { QuorateClient, type ClientOptions } from '../../client/index.js';
 import { noBytes } from '../../runtime/bytes.js';
 import { systemClock } from '../../runtime/clock.js';
-import { pinCoversKey } from '../../slots/pins.js';
-import { slotOf } from '../../slots/slot.js';
+import { messageOf } from '../../runtime/errors.js';
 import { createClusterAccess } from '../backup/cluster-calls.js';
 import { fetchTopology } from '../cluster/cluster-overview.js';
 import {
@@ -16,7 +15,7 @@ import {
   readEnvironmentVariable,
   type ClientFlags,
 } from '../options.js';
-import { UsageError } from '../output.js';
+import { Unhealthy, UsageError } from '../output.js';
 
 export interface PrimaryFlags {
   readonly primary?: string;
@@ -68,19 +67,7 @@ class PrimaryClient extends QuorateClient {
   createAccess(): PrimaryAccess {
     const { connections, routes } = this;
     return {
-      describe: async () => {
-        const { clusterId, identity, slots, pins } = await fetchTopology(this);
-        const findShard = (key: Uint8Array): number => {
-          const slot = slotOf(key);
-          const pin = pins.find((each) =>
-            pinCoversKey({ key: each.key, isPrefix: each.prefix }, key),
-          );
-          return (
-            (pin ?? slots.find(({ first, last }) => first <= slot && slot <= last))?.shardId ?? 0
-          );
-        };
-        return { identity: identity ?? clusterId, findShard };
-      },
+      topology: () => fetchTopology(this).catch(blamePrimary),
       takeCut: () => takePrimaryCut(createClusterAccess(this)),
       watch: (token, signal) => {
         const request = { key: noBytes, prefix: true, keysOnly: true, strict: true };
@@ -94,4 +81,12 @@ class PrimaryClient extends QuorateClient {
       readLogTime: (key) => this.readLogTime(key),
     };
   }
+}
+
+/** The client's own message names the options for the standby. */
+function blamePrimary(cause: unknown): never {
+  throw new Unhealthy(
+    `cannot query the primary (${messageOf(cause)}): for the primary, check --primary, --primary-tls and QUORATE_PRIMARY_TOKEN`,
+    { cause },
+  );
 }

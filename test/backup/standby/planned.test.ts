@@ -56,8 +56,12 @@ class FakePrimary implements PrimaryAccess {
     this.events.push({ kind, kv });
   }
 
-  describe(): ReturnType<PrimaryAccess['describe']> {
-    return Promise.resolve({ identity: this.identity, findShard: (key) => key.length });
+  topology(): ReturnType<PrimaryAccess['topology']> {
+    const slots = ['a', 'bb', 'ccc', 'dddd'].map((key) => {
+      const slot = slotOf(Buffer.from(key));
+      return { first: slot, last: slot, shardId: key.length, epoch: 1 };
+    });
+    return Promise.resolve({ identity: this.identity, slots, pins: [] });
   }
 
   takeCut(): Promise<PrimaryCut> {
@@ -238,6 +242,23 @@ describe('a planned promotion', () => {
       expect(standby.cluster.record.state).to.equal('following');
     });
 
+    it('is not overtaken forever by an agent that is faster than the watch', async () => {
+      const { client } = standby.cluster;
+      let calls = 0;
+      const promoteStandby: typeof client.promoteStandby = (request) =>
+        ++calls === 1
+          ? client.promoteStandby({ ...request, targetId: 0 })
+          : client.promoteStandby(request);
+      const watch = fake.watch.bind(fake);
+      fake.watch = (token, signal) => {
+        expect(calls).to.equal(0);
+        return watch(token, signal);
+      };
+      const promotion = standby.promote({ planned: true }, { promoteStandby }, { primary });
+      await runDuring(promotion, [point, point]);
+      expect(calls).to.equal(3);
+    });
+
     for (const [code, message] of [
       ['KV_COMPACTED', 'or have flushed it'],
       ['KV_FORBIDDEN', 'cannot check the primary for writers'],
@@ -249,7 +270,7 @@ describe('a planned promotion', () => {
 
     it('can be repeated after its commit point, when the primary is gone', async () => {
       await promoteDuring([point, point]);
-      fake.describe = () => Promise.reject(new Error('unreachable'));
+      fake.topology = () => Promise.reject(new Error('unreachable'));
       const options = { primary: new PrimaryCheck(fake, site.clock) };
       expect(await standby.promote({ planned: true }, {}, options)).to.have.property('promotedMs');
     });
