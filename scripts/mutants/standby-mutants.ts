@@ -144,7 +144,7 @@ export const standbyMutants: readonly Omit<Mutant, 'section'>[] = [
     breaks: 'A point from before a split passes for the end of the logs (D782)',
     file: 'src/backup/standby/primary-cut.ts',
     find: ' && cut.slots.every(hasChanges)',
-    replace: ' && cut.slots.some(hasChanges)',
+    replace: ' && cut.slots.slice(0, 0).every(hasChanges)',
     checks: [tests('backup/standby/planned', 'D782')],
   },
   {
