@@ -1,14 +1,18 @@
 /** Implements `quorate standby promote`. */
 import type { Configuration } from '../../backup/format/configuration.js';
+import { retryCall, withCallRetries } from '../../backup/restoring/call-retries.js';
 import { requireStandby } from '../../backup/standby/agent.js';
 import { isExact, type PromotionRequest } from '../../backup/standby/promotion-goal.js';
 import { Promotion, type PromotionResult } from '../../backup/standby/promotion.js';
 import { StandbySource } from '../../backup/standby/source.js';
+import type { StandbyClient } from '../../backup/standby/standby-records.js';
 import { describeState } from '../../backup/standby/targets.js';
+import type { QuorateClient } from '../../client/index.js';
 import { parseStateFlags, type StateFlags } from '../backup/choose-state.js';
 import {
   applyConfiguration,
   confirmPermissions,
+  reportedRetries,
   type ConfigurationFlags,
 } from '../backup/new-cluster.js';
 import { openRepository } from '../backup/repository-commands.js';
@@ -43,15 +47,27 @@ export async function runPromote(path: string | undefined, flags: PromoteFlags):
         await applyConfiguration(client, saved, flags, hasServed);
     };
     const needsTokens = flags.withTokens === true;
-    const options = { client, source, request, configure, needsTokens, notify: console.error };
+    const options = { source, request, configure, needsTokens, notify: console.error };
     const result = await withPrimaryCheck(flags, (primary) =>
-      new Promotion({ ...options, primary }).run(),
+      new Promotion({ ...options, client: withRetries(client), primary }).run(),
     );
     if (flags.output === 'json') printResult(topology.clusterId, result, request);
     else console.log(describeResult(result, request));
     if (flags.dryRun !== true)
       console.error('the old primary is not stopped by this command: keep clients away from it');
   });
+}
+
+/** Every call of a promotion is idempotent, so it may be repeated after a missed deadline (D779). */
+function withRetries(client: QuorateClient): StandbyClient {
+  const { topology, stepMigration } = withCallRetries(client, reportedRetries);
+  return {
+    topology,
+    stepMigration,
+    updateStandby: (request) => retryCall(() => client.updateStandby(request), reportedRetries),
+    promoteStandby: (request) => retryCall(() => client.promoteStandby(request), reportedRetries),
+    standbyDetails: () => retryCall(() => client.standbyDetails(), reportedRetries),
+  };
 }
 
 function describeResult(
