@@ -362,7 +362,7 @@ export class RocksEngine implements Engine {
       this.counts['records-written'] += batch.length;
       for (const operation of batch.operations) {
         const hash = hashKey(operation.key);
-        // Updating the cache first is safe, because the engine serves nothing after a failed write.
+        // Updating the cache first is safe: a refused write stays in the buffer, and other failures break the engine.
         this.cache?.update(operation.key, operation.value, hash);
         this.buffer.add(operation, hash);
         if (operation.value === undefined) this.tombstones.recordDelete(operation.key, hash);

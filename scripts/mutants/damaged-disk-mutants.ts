@@ -119,4 +119,12 @@ export const damagedDiskMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: 'if (range.start.length < 0)',
     checks: [tests('storage/engine/rocks-failures', 'D764')],
   },
+  {
+    name: 'read-only-replica-released',
+    breaks: 'A released replica accepts writes that its read-only engine cannot hold, and halts',
+    file: 'src/group/read-failures.ts',
+    find: 'if (this.group.dependencies.engine.isReadOnly === true)',
+    replace: 'if (this.electionTicks < 0)',
+    checks: [tests(groupTests, 'D764')],
+  },
 ];

@@ -11,7 +11,7 @@
  */
 import { noReplica } from '../../raft/index.js';
 import type { QuarantineMarker, StateDamaged } from '../../storage/index.js';
-import { notAppliedError, unavailableError, type KvError } from '../runtime/errors.js';
+import { invalid, notAppliedError, unavailableError, type KvError } from '../runtime/errors.js';
 import type { GroupContext } from './group-context.js';
 import type { Quarantine } from './quarantine.js';
 
@@ -76,8 +76,16 @@ export class ReadFailures {
     this.setLastResort(false);
   }
 
-  /** Forgets the failure, for an operator who knows that the disk works again. */
+  /**
+   * Forgets the failure, for an operator who knows that the disk works again. Throws KV_INVALID if the engine
+   * is read-only, because the replica would then accept writes until the buffer is full, and halt (D764).
+   */
   clear(): void {
+    if (this.group.dependencies.engine.isReadOnly === true)
+      throw invalid(
+        "a compaction has met a damaged file, so this node's state accepts no writes: restart the node if its " +
+          'disk works again, or see quorate cluster status',
+      );
     this.first = undefined;
     this.setLastResort(false);
   }

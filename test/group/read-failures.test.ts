@@ -124,6 +124,17 @@ describe('a replica whose read has failed', () => {
         await expectReadOnly();
       }));
 
+  it('D764: cannot be released while its engine is read-only', () =>
+    withCluster({ nodes: 1 }, async (cluster) => {
+      const node = await cluster.write('first');
+      node.engine.failCompaction(4096);
+      const hosted = node.running?.host.allGroups()[0] ?? expect.fail('the node does not run');
+      expect(() => hosted.forgetReadFailure()).to.throw('restart the node');
+      // A released replica would accept writes until its buffer is full, and then stop serving reads.
+      for (let n = 0; n < 3; n++) await cluster.outcome(propose(node, 'x'.repeat(4096)));
+      expect(await serves(cluster, node)).to.equal(true);
+    }));
+
   it('D764: keeps the log of the entries that a read-only engine has only in memory', () =>
     withCluster({}, async (cluster) => {
       const [, damaged] = await startTrio(cluster);
