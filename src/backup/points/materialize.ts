@@ -103,7 +103,7 @@ function requireChecksums({ slots }: Manifest, base: Manifest, changes: MergedCh
     if (recorded !== slot.sum && !unconfirmed.has(findHashSlot(slot)))
       throw new ContentMismatch(
         `slot ${slot.slot} of point ${changes.point.number} does not have the checksum that the cluster had: ` +
-          `use an earlier point, or backup ${base.id}`,
+          `use an earlier point, or backup ${base.id}. quorate backup cat --skip-checksums prints its keys anyway`,
       );
   }
 }

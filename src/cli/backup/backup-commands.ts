@@ -154,6 +154,7 @@ function addRepositoryCommands(backup: Command): void {
     .option('--prefix <prefix>', 'only keys with this prefix', '')
     .option('--at <time>', atHelp)
     .option('--point <n>', pointHelp)
+    .option('--skip-checksums', 'salvage the keys of a restore point that fails its checksums')
     .action(async (...args: Parameters<RepositoryCommands['runCat']>) =>
       (await importRepositoryCommands()).runCat(...args),
     );

@@ -26,6 +26,8 @@ export interface StateFlags {
 export interface StateRequest extends StateFlags {
   /** The name of a backup. */
   readonly name?: string | undefined;
+  /** If true, a point is opened although its records contradict the checksums that the cluster had. */
+  readonly skipsChecksums?: boolean;
   /** Returns the manifest id from which the target cluster was created, if any. It is called if no option selects a state. */
   readonly findBegunRestore?: () => Promise<string | undefined>;
 }
@@ -58,7 +60,10 @@ export async function withChosenState<T>(
   const { number, base } = choice.point;
   const backup = await repository.readListedManifest(base.name);
   return withScratch(async (scratch) => {
-    const state = await materializePoint(repository, backup, number, scratch).catch(explainDamage);
+    const options = { skipsChecksums: request.skipsChecksums === true };
+    const state = await materializePoint(repository, backup, number, scratch, options).catch(
+      explainDamage,
+    );
     return use({ ...state, point: number, ...gap });
   });
 }

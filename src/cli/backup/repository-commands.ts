@@ -225,10 +225,15 @@ export const progressBarOptions = {
 export async function runCat(
   path: string,
   name: string | undefined,
-  { prefix, at, point }: StateFlags & { readonly prefix: string },
+  {
+    prefix,
+    at,
+    point,
+    skipChecksums = false,
+  }: StateFlags & { readonly prefix: string; readonly skipChecksums?: boolean },
 ): Promise<void> {
   const attachedKeys = new AttachedKeys();
-  const request = { name, at, point };
+  const request = { name, at, point, skipsChecksums: skipChecksums };
   await withChosenState(await openRepository(path), request, async ({ repository, manifest }) => {
     const items = readDumpItems(repository, manifest, Buffer.from(prefix), attachedKeys);
     for await (const item of items)

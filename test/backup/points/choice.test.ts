@@ -54,6 +54,14 @@ describe('choosing a restore point', () => {
     expect(await choose(at('12:00:30.019'))).to.equal('2');
   });
 
+  it('D776: opens a point that fails its checksums only on request', async () => {
+    await take('B');
+    await model.put('{n}1', 'old').point();
+    await model.put('{n}1', 'missed').forgetChanges().put('n', 'kept').point();
+    await rejects(choose(), /does not have the checksum.*--skip-checksums/);
+    expect(await read({ skipsChecksums: true })).to.include({ n: 'kept', '{n}1': 'old' });
+  });
+
   it('uses the point before an outage, and prints the gap', async () => {
     await take('B.');
     model.nowMs += hourMs;
