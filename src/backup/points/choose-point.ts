@@ -32,11 +32,16 @@ export class PointChooser {
   private readonly catalog: PointCatalog;
   /** The undamaged backups that name a point, in the order of those points. */
   private readonly bases: readonly PointBackup[];
+  private readonly ownBase: PointBackup | undefined;
 
-  constructor(repository: BackupRepository, catalog: PointCatalog) {
+  /** `ownBase` is a point whose data the caller already has. */
+  constructor(repository: BackupRepository, catalog: PointCatalog, ownBase?: PointBackup) {
+    const backups = [...catalog.backups, ...(ownBase === undefined ? [] : [ownBase])];
+    backups.sort((a, b) => a.number - b.number);
     this.repository = repository;
-    this.catalog = catalog;
-    this.bases = catalog.backups.filter(({ damage }) => damage === undefined);
+    this.catalog = { ...catalog, backups };
+    this.bases = backups.filter(({ damage }) => damage === undefined);
+    this.ownBase = ownBase;
   }
 
   async chooseByNumber(number: number): Promise<RestorablePoint> {
@@ -74,9 +79,12 @@ export class PointChooser {
         throw new UsageError(`${cause.message}; ${await this.describeRanges()}`, { cause });
       },
     );
-    const base = this.bases
-      .toSorted((a, b) => a.cutEndMs - b.cutEndMs)
-      .findLast(({ cutEndMs }) => cutEndMs <= timeMs);
+    const candidates = this.bases
+      .filter(({ cutEndMs }) => cutEndMs <= timeMs)
+      .sort((a, b) => a.cutEndMs - b.cutEndMs);
+    // A walk from the caller's own point would miss a clock that was set back before that point.
+    const stored = candidates.findLast((each) => each !== this.ownBase);
+    const base = stored?.isDetached === false ? stored : candidates.at(-1);
     if (base === undefined || base.isDetached) return { kind: 'backup', manifest };
     const points = await this.survey(base);
     const firstLater = points.find((point) => (findTimeMs(point) ?? 0) > timeMs);

@@ -40,10 +40,7 @@ export async function chooseState(
   if (name !== undefined) return { kind: 'backup', manifest: await chooseByName(repository, name) };
   if (point === undefined && (await new PointLog(repository.store).list()).numbers.length === 0)
     return { kind: 'backup', manifest: await chooseWithoutPoints(repository, at) };
-  const catalog = await readCatalog(repository);
-  const backups = [...catalog.backups, ...(ownBase === undefined ? [] : [ownBase])];
-  backups.sort((a, b) => a.number - b.number);
-  const chooser = new PointChooser(repository, { ...catalog, backups });
+  const chooser = new PointChooser(repository, await readCatalog(repository), ownBase);
   return chooseAmongPoints(repository, chooser, request).catch(explainDamage);
 }
 

@@ -98,7 +98,7 @@ export class Approach {
         applied !== undefined && divergence === '' && options.request.planned !== true;
       if (!(error instanceof Unhealthy) || !mayAdvise) throw error;
       throw new Unhealthy(
-        `${error.message}; the last intact state is ${describeState(applied)}: to accept the loss of all later writes, use ${askForApplied(applied)}`,
+        `${error.message}; the last intact state is ${describeState(applied)}: to accept the loss of all later writes, use ${askForApplied(applied, options.request)}`,
         { cause: error },
       );
     }

@@ -69,7 +69,7 @@ export async function chooseGoal(
     ? waitForFinalPoint({ source, newest: newest ?? 0, intervalMs, chooseNewest: choose })
     : choose());
   const goal = toTarget(source, choice);
-  if (newest === 0 && point === undefined) rejectLostLog(goal, applied);
+  if (newest === 0 && point === undefined) rejectLostLog(goal, applied, request);
   if (at !== undefined) await rejectUnreachedTime(source, at, goal, intervalMs);
   return { state: goal, choice, lastPoint };
 }
@@ -120,12 +120,16 @@ function toTarget(source: StandbySource, choice: Choice): StandbyTarget {
 }
 
 /** The lost points may have had later writes, so their loss needs the operator's consent (D694). */
-function rejectLostLog(goal: StandbyTarget, applied: StandbyTarget | undefined): void {
+function rejectLostLog(
+  goal: StandbyTarget,
+  applied: StandbyTarget | undefined,
+  request: PromotionRequest,
+): void {
   if (goal.point === 0) return;
   const last = applied !== undefined && applied.point > goal.point ? applied : goal;
   throw new Unhealthy(
     `the location has lost its points, and the last intact one is ${describeState(last)}: to accept the loss of all ` +
-      `later writes, use ${askForApplied(last)}`,
+      `later writes, use ${askForApplied(last, last === applied ? request : {})}`,
   );
 }
 

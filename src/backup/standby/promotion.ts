@@ -29,6 +29,7 @@ import {
   describeState,
   findCompleteState,
   isSameState,
+  nameState,
   type StandbyRecord,
 } from './targets.js';
 
@@ -98,11 +99,25 @@ export class Promotion {
     if (record.state !== 'following') return;
     if (approach === undefined) requireComplete(record, goal.state);
     else await approach.plan(record);
+    await this.rejectHalfway(record, goal.state);
     if (goal.choice === undefined) notify(`using the applied ${describeState(goal.state)}`);
     else reportChoice({ warn: notify }, goal.choice, request.at);
     if (source !== undefined) await rejectLiveSource(source, goal, record, request);
     if (approach !== undefined) await approach.verify();
     else if (request.dryRun === true) await this.readDetails(goal.state);
+  }
+
+  /** An interrupted promotion can leave the standby at an earlier backup, which lacks writes that it has had (D766). */
+  private async rejectHalfway(record: StandbyRecord, goal: StandbyTarget): Promise<void> {
+    const { limit, target } = record;
+    if (!target || limit === undefined || limit === nameState(goal)) return;
+    if (this.options.request.rewind === true || goal.point === 0) return;
+    const { changes = 0 } = await this.readDetails(goal);
+    if (changes >= (await this.records.countChanges(target))) return;
+    throw new UsageError(
+      `another promotion was taking the standby to ${limit}, and ${describeState(goal)} may lack writes that it has had: ` +
+        `finish that promotion. To accept the loss, add --rewind with --point ${goal.point}`,
+    );
   }
 
   /** The commit point. Returns false if an agent has stored a later target first. */
@@ -147,7 +162,8 @@ export class Promotion {
     const { client, request, configure, notify, needsTokens = false } = this.options;
     const { applied: state, sinceMs } = record;
     assert(state, 'a promotion begins only at an applied state');
-    if (!(await this.isMetBy(record, state, goal))) throw createUnmetError(record, state, goal);
+    if (!(await this.isMetBy(record, state, goal)))
+      throw createUnmetError(record, state, goal, request);
     const isPromoted = record.state === 'promoted';
     const result = { state, ...(isPromoted && { promotedMs: sinceMs }) };
     if (!isPromoted) notify(`using ${describeState(state)}, whose promotion has already begun`);
@@ -168,6 +184,8 @@ export class Promotion {
     if (isExact(request) || source === undefined) return false;
     if (request.planned === true ? record.isPlanned : request.force === true && !record.isExact)
       return true;
+    // The source may have writes that are in no point. Only level 7 cannot tell whether the first command waited for them.
+    if (request.planned === true && (await this.records.storesDetails())) return false;
     const { changes = Infinity } = await source.readDetails(goal.state);
     return changes <= ((await this.readDetails(fixed)).changes ?? -1);
   }
@@ -211,7 +229,12 @@ function requireComplete(record: StandbyRecord, goal: StandbyTarget): StandbyTar
   );
 }
 
-function createUnmetError(record: StandbyRecord, fixed: StandbyTarget, goal: Goal): UsageError {
+function createUnmetError(
+  record: StandbyRecord,
+  fixed: StandbyTarget,
+  goal: Goal,
+  request: PromotionRequest,
+): UsageError {
   const since = new Date(record.sinceMs).toISOString();
   const [what, remedy] =
     record.state === 'promoted'
@@ -219,8 +242,12 @@ function createUnmetError(record: StandbyRecord, fixed: StandbyTarget, goal: Goa
           'this cluster was already promoted',
           'check --endpoints, or restore that state into new nodes',
         ]
-      : ['the promotion of this cluster began', `finish it with ${askForApplied(fixed)}`];
+      : ['the promotion of this cluster began', `finish it with ${askForApplied(fixed, request)}`];
+  const wanted =
+    request.planned === true
+      ? 'a state that is known to have all writes'
+      : describeState(goal.state);
   return new UsageError(
-    `${what} on ${since} at ${describeState(fixed)}, which cannot be changed to ${describeState(goal.state)}: ${remedy}`,
+    `${what} on ${since} at ${describeState(fixed)}, which cannot be changed to ${wanted}: ${remedy}`,
   );
 }

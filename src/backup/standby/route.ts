@@ -7,9 +7,11 @@
 import type { StandbyTarget } from '../../../proto/messages.js';
 import { Unhealthy, UsageError } from '../../runtime/command-errors.js';
 import type { Manifest } from '../format/manifest.js';
+import { ignoreUnreadable, UnreadablePoint, type PointHeader } from '../format/point-file.js';
 import { verifyBackup } from '../format/verify.js';
 import { explainDamage } from '../points/choose-state.js';
 import { materializePoint } from '../points/materialize.js';
+import { countUp } from '../points/point-log.js';
 import { withScratch } from '../points/scratch.js';
 import { describeBackup } from './point-details.js';
 import { noLimit, type StandbySource } from './source.js';
@@ -17,6 +19,7 @@ import type { StandbyRecords } from './standby-records.js';
 import {
   askForApplied,
   describeState,
+  findCompleteState,
   isSameState,
   nameState,
   type StandbyRecord,
@@ -49,7 +52,10 @@ export async function findDetour(
   const later = isOnTheWay ? await source.findBackup({ ...noLimit, point: goal.point }) : undefined;
   if (isOnTheWay && (later?.point.number ?? 0) <= target.point) return undefined;
   const changes = await records.countChanges(target);
-  if (later !== undefined && (describeBackup(later).changes ?? 0) >= changes) return undefined;
+  if (later !== undefined) {
+    const onTheWay = await countChangesAtRestart(source, target.point, later.point.number);
+    if ((describeBackup(later).changes ?? 0) >= Math.max(changes, onTheWay)) return undefined;
+  }
   const own = applied ?? target;
   const isEarlier = async (): Promise<boolean> => {
     if (isSameLog && goal.point < own.point) return true;
@@ -57,12 +63,47 @@ export async function findDetour(
     return found === undefined ? goal.takenMs < own.takenMs : found < changes;
   };
   if (!mayRewind && !isSameState(goal, applied) && (await isEarlier()))
-    throw new UsageError(
-      `the standby has later writes than ${describeState(goal)}, because it has reached ${describeState(own)}: check the ` +
-        `location and any time zone. To keep its data, use ${askForApplied(own)}. To go back, add --rewind` +
-        (goal.point > 0 ? ` with --point ${goal.point}` : ' with --at'),
-    );
+    throw createRewindError(record, target, goal);
   return requireBase(source, goal);
+}
+
+/**
+ * Returns the sum of the change numbers at the last point before the log restarts between two points, or 0
+ * if there is none. A standby that followed the points would reach that state before it needs a backup.
+ */
+async function countChangesAtRestart(
+  source: StandbySource,
+  after: number,
+  last: number,
+): Promise<number> {
+  let previous: PointHeader | undefined;
+  for await (const header of source.log.readHeaders(countUp(after + 1, last))) {
+    if (header instanceof UnreadablePoint || header.previousHash === undefined) {
+      if (previous === undefined) return 0;
+      const state = { point: previous.number, hash: previous.hash, backup: '' };
+      return (await source.readDetails(state).catch(ignoreUnreadable))?.changes ?? 0;
+    }
+    previous = header;
+  }
+  return 0;
+}
+
+function createRewindError(
+  record: StandbyRecord,
+  target: StandbyTarget,
+  goal: StandbyTarget,
+): UsageError {
+  // The copy of a backup may lead back, but points only lead forward.
+  const own = target.backup === '' ? target : (record.applied ?? target);
+  const keep =
+    findCompleteState(record) !== undefined
+      ? askForApplied(own)
+      : `the location that has this state, with ${own.point > 0 ? `--point ${own.point}` : 'neither --at nor --point'}`;
+  return new UsageError(
+    `the standby has later writes than ${describeState(goal)}, because it has reached ${describeState(own)}: check the ` +
+      `location and any time zone. To keep its data, use ${keep}. To go back, add --rewind` +
+      (goal.point > 0 ? ` with --point ${goal.point}` : ' with --at'),
+  );
 }
 
 async function requireBase(source: StandbySource, goal: StandbyTarget): Promise<Manifest> {

@@ -136,7 +136,11 @@ export class StandbySource {
   }
 
   /** Rejects with Unhealthy if a file of the state is missing or damaged. */
-  async readDetails({ point, hash, backup }: StandbyTarget): Promise<PointDetails> {
+  async readDetails({
+    point,
+    hash,
+    backup,
+  }: Pick<StandbyTarget, 'point' | 'hash' | 'backup'>): Promise<PointDetails> {
     const { log, repository } = this;
     if (backup !== '') return describeBackup(await repository.readListedManifest(backup));
     const state = await this.readState(point).catch(ignoreUnreadable);
@@ -147,13 +151,20 @@ export class StandbySource {
   }
 
   private async readState(number: number): Promise<PointState> {
-    let state = this.lastState;
+    const last = this.lastState;
     this.lastState = undefined;
-    const distance = number - (state?.point.number ?? Infinity);
-    if (state === undefined || distance < 0 || distance > mergedPointsMax)
-      state = await this.log.readState(number);
-    for await (const point of this.log.walk(state.point, number)) state = applyPoint(state, point);
-    return (this.lastState = state);
+    // The points since the last state may be unreadable, or the log may have restarted among them.
+    const derived = last && (await this.deriveState(last, number).catch(ignoreUnreadable));
+    return (this.lastState = derived ?? (await this.log.readState(number)));
+  }
+
+  /** Returns undefined unless the point follows closely after this state. */
+  private async deriveState(from: PointState, number: number): Promise<PointState | undefined> {
+    const distance = number - from.point.number;
+    if (distance < 0 || distance > mergedPointsMax) return undefined;
+    let state = from;
+    for await (const point of this.log.walk(from.point, number)) state = applyPoint(state, point);
+    return state;
   }
 
   /** Returns the newest undamaged backup within the limit (D732), from all backups or the named ones. */

@@ -35,7 +35,14 @@ export function describeState(target: StandbyTarget): string {
   return `${nameState(target)}, taken at ${new Date(target.takenMs).toISOString()}`;
 }
 
-/** Returns the way to ask `standby promote` for the applied state. */
-export function askForApplied({ point }: StandbyTarget): string {
-  return point > 0 ? `--point ${point}` : '--force without the location';
+/**
+ * Returns the way to ask `standby promote` for the applied state, after a command with these options.
+ * With `--rewind`, a number always means the location's point, which may be another one or may be lost.
+ */
+export function askForApplied(
+  { point }: StandbyTarget,
+  { rewind = false }: { readonly rewind?: boolean } = {},
+): string {
+  if (point === 0) return '--force without the location';
+  return `--point ${point}${rewind ? ' and no --rewind' : ''}`;
 }
