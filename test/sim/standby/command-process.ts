@@ -1,8 +1,9 @@
 /**
  * A process that runs `standby follow` or `standby promote` in the simulation. Its calls wait until the
- * simulation delivers them. It reports its pending file and zlib work, so that the simulation can wait
- * for it, and the timing of the thread pool never changes a run.
+ * simulation delivers them. The simulation waits for its file and zlib work, so that the timing of the
+ * thread pool never changes a run.
  */
+import { setImmediate } from 'node:timers/promises';
 import type { StandbyTarget } from '../../../proto/messages.js';
 import type { BackupRepository } from '../../../src/backup/format/repository.js';
 import type { ApplierOptions } from '../../../src/backup/standby/standby-applier.js';
@@ -25,7 +26,7 @@ export interface PendingCall {
 }
 
 class ObservedSource extends StandbySource {
-  /** The number of operations that wait for the thread pool. */
+  /** The number of operations that wait for the thread pool, perhaps while another shard has a call. */
   busy = 0;
 
   override withChanges<T>(
@@ -67,13 +68,22 @@ class ObservedSource extends StandbySource {
   }
 }
 
+/** Waits until each of these processes has ended, or waits for its calls. */
+export async function settle(processes: readonly CommandProcess[]): Promise<void> {
+  do await setImmediate();
+  while (processes.some(({ isWorking }) => isWorking));
+}
+
 export class CommandProcess implements ApplierOptions {
   readonly client: StandbyClient;
   readonly source: ObservedSource;
-  readonly notify = (): void => undefined;
+  /** The lines that the process has printed for the operator. */
+  readonly lines: string[] = [];
+  readonly notify = (line: string): void => void this.lines.push(line);
   /** The process gets no replies, and its requests are delayed, before the event with this number. */
   stalledUntil = 0;
   isKilled = false;
+  isRunning = false;
   private readonly calls = new Set<PendingCall>();
 
   constructor(cluster: StandbyClient, repository: BackupRepository) {
@@ -85,6 +95,17 @@ export class CommandProcess implements ApplierOptions {
       standbyDetails: () => this.call(0, () => cluster.standbyDetails()),
       stepMigration: (request) => this.call(request.shardId, () => cluster.stepMigration(request)),
     };
+  }
+
+  /** A running process without a call is working, for example on the verification of a backup. */
+  get isWorking(): boolean {
+    return this.source.busy > 0 || (this.isRunning && this.calls.size === 0);
+  }
+
+  /** Starts the command, which must handle its own errors. */
+  start(run: () => Promise<unknown>): void {
+    this.isRunning = true;
+    void run().finally(() => (this.isRunning = false));
   }
 
   /** A process has at most one call for each group, so this order is the same in every run. */

@@ -16,7 +16,7 @@ describe('two agents and a promotion, with delayed and repeated steps', function
   const seen = new Set<Situation>();
 
   for (let seed = 1; seed <= seeds; seed++)
-    it(`D720, D723, D731, D735, D736: leave exactly one point (seed ${seed})`, async () => {
+    it(`D720, D723, D731, D735, D736, D770: leave exactly one point (seed ${seed})`, async () => {
       for (const situation of (await simulate(seed)).seen) seen.add(situation);
     });
 

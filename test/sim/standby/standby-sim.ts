@@ -1,12 +1,12 @@
 /**
- * Races two agents with promotions, in a deterministic simulation. The source takes points and backups,
- * and its files are pruned and damaged. Calls are delayed, lost and repeated at any later time, commands
+ * Races two agents with promotions, some of which go back, in a deterministic simulation. The source takes
+ * points and backups, and its files are pruned and damaged.
+ * Calls are delayed, lost and repeated at any later time, commands
  * stall and are killed, and shards lose their leaders or are recovered by force.
  *
  * Invariant: whenever the record calls its target complete, and from the moment at which the promotion
  * begins, the slots hold exactly the content of that point.
  */
-import { setImmediate } from 'node:timers/promises';
 import { expect } from 'chai';
 import type { StandbyTarget } from '../../../proto/messages.js';
 import { pointPath } from '../../../src/backup/format/point-file.js';
@@ -21,7 +21,7 @@ import { Unhealthy, UsageError } from '../../../src/runtime/command-errors.js';
 import { messageOf } from '../../../src/runtime/errors.js';
 import { PointSite } from '../../backup/retention/point-site.js';
 import { SimRandom } from '../random.js';
-import { CommandProcess, LostCall, type PendingCall } from './command-process.js';
+import { CommandProcess, LostCall, settle, type PendingCall } from './command-process.js';
 import { StandbyCluster, tags } from './standby-cluster.js';
 
 const faultyEvents = 600;
@@ -40,12 +40,15 @@ export const situations = [
   'promotion during faults',
   'promotion overtaken by an agent',
   'killed promotion',
+  'promotion that went back',
+  'limit replaced by another promotion',
 ] as const;
 export type Situation = (typeof situations)[number];
 
 interface Goal {
   readonly point: number;
   readonly isExact: boolean;
+  readonly rewind?: boolean;
 }
 
 export class StandbySimulation {
@@ -66,6 +69,8 @@ export class StandbySimulation {
   /** The target that was current when the promotion began. */
   private fixed: StandbyTarget | undefined;
   private lastChecked = '';
+  /** The highest point that the standby has ever applied. */
+  private highestPoint = 0;
 
   constructor(seed: number) {
     this.random = new SimRandom(seed);
@@ -134,9 +139,8 @@ export class StandbySimulation {
   }
 
   /** Waits until every process waits for a call. */
-  private async settle(): Promise<void> {
-    do await setImmediate();
-    while ([...this.processes.keys()].some(({ source }) => source.busy > 0));
+  private settle(): Promise<void> {
+    return settle([...this.processes.keys()]);
   }
 
   // ---- commands
@@ -148,9 +152,11 @@ export class StandbySimulation {
   private start(kind: 'agent' | 'promotion', run: (own: CommandProcess) => Promise<void>): void {
     const process = new CommandProcess(this.cluster.client, this.site.repository);
     this.processes.set(process, kind);
-    void run(process)
-      .catch((error: unknown) => this.judgeError(error))
-      .finally(() => this.processes.delete(process));
+    process.start(() =>
+      run(process)
+        .catch((error: unknown) => this.judgeError(error))
+        .finally(() => this.processes.delete(process)),
+    );
   }
 
   private startAgent(): void {
@@ -169,19 +175,28 @@ export class StandbySimulation {
 
   private chooseGoal(): Goal {
     const newest = this.site.contents.size;
-    if (this.random.chance(0.6)) return { point: newest, isExact: false };
-    const point = this.random.integer(this.cluster.record.applied?.point ?? 1, newest);
-    return { point, isExact: true };
+    if (this.random.chance(0.45)) return { point: newest, isExact: false };
+    const applied = this.cluster.record.applied?.point ?? 1;
+    if (this.random.chance(0.4))
+      return { point: this.random.integer(applied, newest), isExact: true };
+    return {
+      point: this.random.integer(Math.max(1, applied - 5), applied),
+      isExact: true,
+      rewind: true,
+    };
   }
 
   private startPromotion(goal: Goal): void {
     this.goals.push(goal);
-    this.start('promotion', async ({ client, source, notify }) => {
+    this.start('promotion', async ({ client, source, notify, lines }) => {
       const point = goal.isExact ? goal.point : this.fixed?.point;
-      const request: PromotionRequest = { force: true, point };
+      const request: PromotionRequest = { force: true, point, rewind: goal.rewind === true };
       const configure = (): Promise<void> => Promise.resolve();
       const { state } = await new Promotion({ client, source, notify, request, configure }).run();
       this.reported.push(state);
+      if (point !== undefined) expect(state.point, 'the reported point').to.equal(point);
+      const printed = Number(/^using point (\d+) of/m.exec(lines.join('\n'))?.[1] ?? state.point);
+      if (state.point > printed) this.seen.add('promotion overtaken by an agent');
     });
   }
 
@@ -338,7 +353,16 @@ export class StandbySimulation {
 
   private noteSituations(record: StandbyRecord): void {
     const { target, applied, divergence } = record;
-    const before = this.lastRecord.target;
+    const { target: before, limit } = this.lastRecord;
+    if (limit !== undefined && (record.limit ?? limit) !== limit)
+      this.seen.add('limit replaced by another promotion');
+    this.highestPoint = Math.max(this.highestPoint, applied?.point ?? 0);
+    if (
+      limit !== undefined &&
+      record.state !== 'following' &&
+      (applied?.point ?? 0) < this.highestPoint
+    )
+      this.seen.add('promotion that went back');
     this.lastRecord = record;
     if (divergence !== '') this.seen.add('divergence');
     if (before === undefined || target?.id === before.id) return;
@@ -357,6 +381,8 @@ export class StandbySimulation {
       goal.isExact ? point === goal.point : point >= goal.point,
     );
     expect(isWanted, `a command has asked for point ${point}`).to.equal(true);
+    if (!this.goals.some(({ rewind }) => rewind === true))
+      expect(point, 'the point of a promotion without --rewind').to.be.at.least(this.highestPoint);
   }
 }
 
