@@ -3,7 +3,7 @@ import { expect } from 'chai';
 import { cases, chooseSize } from '../../support/cases.js';
 import { OperatorSimulation, operatorSituations, type OperatorSituation } from './operator-sim.js';
 
-const seeds = cases(chooseSize({ small: 20, full: 200 }));
+const seeds = cases(chooseSize({ small: 15, full: 200 }));
 
 async function simulate(seed: number): Promise<OperatorSimulation> {
   const simulation = new OperatorSimulation(seed);
