@@ -105,7 +105,7 @@ export class Promotion {
     if (record.state !== 'following') return;
     if (approach === undefined) requireComplete(record, goal.state);
     else await approach.plan(record);
-    await this.rejectHalfway(record, goal.state);
+    await this.rejectHalfway(record, goal);
     if (goal.choice === undefined) notify(`using the applied ${describeState(goal.state)}`);
     else reportChoice({ warn: notify }, goal.choice, request.at);
     if (source !== undefined) await rejectLiveSource(source, goal, record, request);
@@ -114,15 +114,17 @@ export class Promotion {
   }
 
   /** An interrupted promotion can leave the standby at an earlier backup, which lacks writes that it has had (D766). */
-  private async rejectHalfway(record: StandbyRecord, goal: StandbyTarget): Promise<void> {
+  private async rejectHalfway(record: StandbyRecord, { state: goal, choice }: Goal): Promise<void> {
     const { limit, target } = record;
     if (!target || limit === undefined || limit === nameState(goal)) return;
     if (this.options.request.rewind === true || goal.point === 0) return;
     const { changes = 0 } = await this.readDetails(goal);
     if (changes >= (await this.records.countChanges(target))) return;
+    // The location may have another point with the number of the applied one.
+    const rest = choice === undefined ? ' and --force, without the location' : '';
     throw new UsageError(
       `another promotion was taking the standby to ${limit}, and ${describeState(goal)} may lack writes that it has had: ` +
-        `finish that promotion. To accept the loss, add --rewind with --point ${goal.point}`,
+        `finish that promotion. To accept the loss, add --rewind with --point ${goal.point}${rest}`,
     );
   }
 

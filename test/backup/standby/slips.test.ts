@@ -47,7 +47,7 @@ describe('a promotion after several mishaps', () => {
         : cluster.client.topology();
     await readFailure(standby.promote({ point: 2, rewind: true }, { topology }));
     expect(await standby.refuse({}, noLocation)).to.match(
-      /to point 2, .*add --rewind with --point 1/,
+      /to point 2, .*add --rewind with --point 1 and --force, without the location/,
     );
     await standby.promote({ point: 1, rewind: true }, {}, noLocation);
     await standby.expectPoint(1);

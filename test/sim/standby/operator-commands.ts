@@ -72,7 +72,11 @@ export function listRemedies(command: PromoteCommand, refusal: string): readonly
       /has this state, with --point (\d+)/,
       (number) => ({ ...atPoint(number), location: 'advised' }),
     ],
-    [/add --rewind with --point (\d+)/, (number) => ({ ...atPoint(number), rewind: true })],
+    [
+      /add --rewind with --point (\d+) and --force, without/,
+      (number) => ({ ...atApplied, point: Number(number), rewind: true }),
+    ],
+    [/add --rewind with --point (\d+)$/, (number) => ({ ...atPoint(number), rewind: true })],
     [/use neither --at nor --point/, () => newest],
     [
       /--force without the location|omit it and use --force|use --force and no other point/,
