@@ -84,7 +84,7 @@ export class PointChooser {
       .sort((a, b) => a.cutEndMs - b.cutEndMs);
     // A walk from the caller's own point would miss a clock that was set back before that point.
     const stored = candidates.findLast((each) => each !== this.ownBase);
-    const base = stored?.isDetached === false ? stored : candidates.at(-1);
+    const base = stored?.isDetached === true ? candidates.at(-1) : stored;
     if (base === undefined || base.isDetached) return { kind: 'backup', manifest };
     const points = await this.survey(base);
     const firstLater = points.find((point) => (findTimeMs(point) ?? 0) > timeMs);

@@ -37,6 +37,16 @@ describe('a promotion after several mishaps', () => {
     expect(await standby.refuse({ at })).to.include('add --rewind with --point 1');
   });
 
+  it('D695: chooses by time as cat does, if only a backup without a point is early enough', async () => {
+    site.nowMs -= hourMs;
+    const { id } = await site.put('{a}1', '2').manualBackup();
+    const { cutEndMs } = await site.delete('{a}1').point();
+    await standby.follow();
+    const at = { ms: cutEndMs, text: 'TIME' };
+    expect(await chooseState(site.repository, { at })).to.nested.include({ 'manifest.id': id });
+    expect(await standby.refuse({ at })).to.include(`later writes than backup ${id}`);
+  });
+
   it('D766: needs --rewind for the backup at which an interrupted promotion has stopped', async () => {
     await site.put('{a}1', '2').point();
     await site.flush().point();
