@@ -30,6 +30,7 @@ import {
   describeState,
   findCompleteState,
   isSameState,
+  nameState,
   type StandbyRecord,
 } from './targets.js';
 
@@ -104,11 +105,27 @@ export class Promotion {
     if (record.state !== 'following') return;
     if (approach === undefined) requireComplete(record, goal.state);
     else await approach.plan(record);
+    await this.rejectHalfway(record, goal);
     if (goal.choice === undefined) notify(`using the applied ${describeState(goal.state)}`);
     else reportChoice({ warn: notify }, goal.choice, request.at);
     if (source !== undefined) await rejectLiveSource(source, goal, record, request);
     if (approach !== undefined) await approach.verify();
     else if (request.dryRun === true) await this.readDetails(goal.state);
+  }
+
+  /** An interrupted promotion can leave the standby at an earlier backup, which lacks writes that it has had (D766). */
+  private async rejectHalfway(record: StandbyRecord, { state: goal, choice }: Goal): Promise<void> {
+    const { limit, target } = record;
+    if (!target || limit === undefined || limit === nameState(goal)) return;
+    if (this.options.request.rewind === true || goal.point === 0) return;
+    const { changes = 0 } = await this.readDetails(goal);
+    if (changes >= (await this.records.countChanges(target))) return;
+    // The location may have another point with the number of the applied one.
+    const rest = choice === undefined ? ' and --force, without the location' : '';
+    throw new UsageError(
+      `another promotion was taking the standby to ${limit}, and ${describeState(goal)} may lack writes that it has had: ` +
+        `finish that promotion. To accept the loss, add --rewind with --point ${goal.point}${rest}`,
+    );
   }
 
   /** The commit point. Returns false if an agent has stored a later target first. */
@@ -154,7 +171,8 @@ export class Promotion {
     const { client, request, configure, notify, needsTokens = false } = this.options;
     const { applied: state, sinceMs } = record;
     assert(state, 'a promotion begins only at an applied state');
-    if (!(await this.isMetBy(record, state, goal))) throw createUnmetError(record, state, goal);
+    if (!(await this.isMetBy(record, state, goal)))
+      throw createUnmetError(record, state, goal, request);
     const isPromoted = record.state === 'promoted';
     const result = { state, ...(isPromoted && { promotedMs: sinceMs }) };
     if (!isPromoted) notify(`using ${describeState(state)}, whose promotion has already begun`);
@@ -175,6 +193,8 @@ export class Promotion {
     if (isExact(request) || source === undefined) return false;
     if (request.planned === true ? record.isPlanned : request.force === true && !record.isExact)
       return true;
+    // The source may have writes that are in no point. Only level 7 cannot tell whether the first command waited for them.
+    if (request.planned === true && (await this.records.storesDetails())) return false;
     const { changes = Infinity } = await source.readDetails(goal.state);
     return changes <= ((await this.readDetails(fixed)).changes ?? -1);
   }
@@ -218,7 +238,12 @@ function requireComplete(record: StandbyRecord, goal: StandbyTarget): StandbyTar
   );
 }
 
-function createUnmetError(record: StandbyRecord, fixed: StandbyTarget, goal: Goal): UsageError {
+function createUnmetError(
+  record: StandbyRecord,
+  fixed: StandbyTarget,
+  goal: Goal,
+  request: PromotionRequest,
+): UsageError {
   const since = new Date(record.sinceMs).toISOString();
   const [what, remedy] =
     record.state === 'promoted'
@@ -226,8 +251,12 @@ function createUnmetError(record: StandbyRecord, fixed: StandbyTarget, goal: Goa
           'this cluster was already promoted',
           'check --endpoints, or restore that state into new nodes',
         ]
-      : ['the promotion of this cluster began', `finish it with ${askForApplied(fixed)}`];
+      : ['the promotion of this cluster began', `finish it with ${askForApplied(fixed, request)}`];
+  const wanted =
+    request.planned === true
+      ? 'a state that is known to have all writes'
+      : describeState(goal.state);
   return new UsageError(
-    `${what} on ${since} at ${describeState(fixed)}, which cannot be changed to ${describeState(goal.state)}: ${remedy}`,
+    `${what} on ${since} at ${describeState(fixed)}, which cannot be changed to ${wanted}: ${remedy}`,
   );
 }
