@@ -168,6 +168,7 @@ describe('the status of a standby', () => {
   it('warns while a promotion holds it', async () => {
     const problems = listProblems(await gather(createStandby({ limit: 'point 7' }), 0));
     expect(problems.map(({ text }) => text)).to.eql(['a promotion holds the standby at point 7']);
+    expect(problems[0]?.remedy).to.include('with the same options');
   });
 
   it('warns only of the lag beyond its delay', async () => {

@@ -108,6 +108,8 @@ export class Promotion {
     await this.rejectHalfway(record, goal);
     if (goal.choice === undefined) notify(`using the applied ${describeState(goal.state)}`);
     else reportChoice({ warn: notify }, goal.choice, request.at);
+    if (record.limit !== undefined && record.limit !== nameState(goal.state))
+      notify(`warning: this replaces an unfinished promotion at ${record.limit}`);
     if (source !== undefined) await rejectLiveSource(source, goal, record, request);
     if (approach !== undefined) await approach.verify();
     else if (request.dryRun === true) await this.readDetails(goal.state);

@@ -170,6 +170,7 @@ describe('the state of a promotion', () => {
       await readFailure(standby.promote({ point: 2, rewind: true }, kill));
       await standby.promote({});
       await standby.expectPoint(3);
+      expect(standby.lines).to.include('warning: this replaces an unfinished promotion at point 2');
     });
 
     it('needs cluster level 8 to go back', async () => {
