@@ -86,7 +86,7 @@ class PrimaryClient extends QuorateClient {
 /** The client's own message names the options for the standby. */
 function blamePrimary(cause: unknown): never {
   throw new Unhealthy(
-    `cannot query the primary (${messageOf(cause)}): for the primary, check --primary, --primary-tls and QUORATE_PRIMARY_TOKEN`,
+    `cannot query the primary (${messageOf(cause)}): for the primary, check --primary, --primary-tls, --primary-tls-name and QUORATE_PRIMARY_TOKEN`,
     { cause },
   );
 }
