@@ -132,8 +132,7 @@ function checkLimit({ limit }: StandbySummary): StandbyProblem | undefined {
     kind: 'standby_held',
     text: `a promotion holds the standby at ${limit}`,
     remedy:
-      'Repeat `quorate standby promote` with the same options: without --at or --point, it takes the newest state. ' +
-      'Or let the standby follow again with `quorate standby follow --resume`.',
+      'Repeat `quorate standby promote` with the same options, or let the standby follow again with `quorate standby follow --resume`.',
   };
 }
 

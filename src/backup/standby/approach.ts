@@ -24,6 +24,13 @@ interface ApproachOptions extends ApplierOptions {
   readonly request: PromotionRequest;
 }
 
+const newestLimit = 'the newest state';
+
+/** Returns the limit that a promotion stores. The newest state has no fixed name, because the source may go on. */
+export function nameLimit(goal: StandbyTarget, request: PromotionRequest): string {
+  return isExact(request) ? nameState(goal) : newestLimit;
+}
+
 export class Approach {
   private readonly options: ApproachOptions;
   private readonly applier: StandbyApplier;
@@ -71,7 +78,7 @@ export class Approach {
     await this.plan(record);
     await this.verify();
     const { detour, goal, applier } = this;
-    const [targetId, limit] = [record.target?.id ?? 0, nameState(goal)];
+    const [targetId, limit] = [record.target?.id ?? 0, nameLimit(goal, this.options.request)];
     const needsLimit = record.limit !== undefined || (detour !== undefined && targetId > 0);
     if (needsLimit && record.limit !== limit && (await applier.records.storesDetails())) {
       if (this.hasStoredLimit)

@@ -13,7 +13,7 @@ import { messageOf } from '../../runtime/errors.js';
 import type { Configuration } from '../format/configuration.js';
 import { reportChoice } from '../points/choose-state.js';
 import { describeLogTimeSpreads } from '../restoring/log-times.js';
-import { Approach } from './approach.js';
+import { Approach, nameLimit } from './approach.js';
 import { decodeDetails, unknownDetails, type PointDetails } from './point-details.js';
 import type { PrimaryCheck } from './primary-check.js';
 import {
@@ -108,11 +108,21 @@ export class Promotion {
     await this.rejectHalfway(record, goal);
     if (goal.choice === undefined) notify(`using the applied ${describeState(goal.state)}`);
     else reportChoice({ warn: notify }, goal.choice, request.at);
-    if (record.limit !== undefined && record.limit !== nameState(goal.state))
-      notify(`warning: this replaces an unfinished promotion at ${record.limit}`);
+    this.checkReplacement(record, goal);
     if (source !== undefined) await rejectLiveSource(source, goal, record, request);
     if (approach !== undefined) await approach.verify();
     else if (request.dryRun === true) await this.readDetails(goal.state);
+  }
+
+  /** An operator who repeats an interrupted promotion without its options would get the very mistake that it was to undo. */
+  private checkReplacement({ limit }: StandbyRecord, { state, choice }: Goal): void {
+    const { request, notify } = this.options;
+    if ([undefined, nameState(state), nameLimit(state, request)].includes(limit)) return;
+    if (!isExact(request) && request.planned !== true && choice?.kind === 'point')
+      throw new UsageError(
+        `an unfinished promotion was taking the standby to ${limit}: repeat it with the same options. To replace it, use --point ${state.point}`,
+      );
+    notify(`warning: this replaces an unfinished promotion at ${limit}`);
   }
 
   /** An interrupted promotion can leave the standby at an earlier backup, which lacks writes that it has had (D766). */

@@ -168,7 +168,8 @@ describe('the state of a promotion', () => {
       await followFlush();
       const kill = killWhen(() => cluster.record.target?.point === 1);
       await readFailure(standby.promote({ point: 2, rewind: true }, kill));
-      await standby.promote({});
+      expect(await standby.refuse({})).to.include('To replace it, use --point 3');
+      await standby.promote({ point: 3 });
       await standby.expectPoint(3);
       expect(standby.lines).to.include('warning: this replaces an unfinished promotion at point 2');
     });

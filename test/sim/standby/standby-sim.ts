@@ -124,7 +124,10 @@ export class StandbySimulation {
     const point = this.site.contents.size;
     while (this.reported.length === 0) {
       expect(this.event, 'events until the promotion').to.be.below(faultyEvents + calmEventsMax);
-      if (this.count('promotion') === 0) this.startPromotion({ point, isExact: false });
+      // Only a named point replaces an unfinished promotion at another one.
+      const { limit, state } = this.cluster.record;
+      const isExact = limit !== undefined && state === 'following';
+      if (this.count('promotion') === 0) this.startPromotion({ point, isExact });
       await this.runEvent(() => this.deliverCalls());
     }
   }
