@@ -101,7 +101,7 @@ export class RocksSnapshot implements EngineSnapshot {
       this.heldIterators = [forward];
       if (!isForwardOnly) this.heldIterators = [forward, open(true)];
     } catch (error) {
-      // The damage fails this snapshot, and not the write that it was to be shielded from.
+      // Only the reads of this snapshot fail. The write that has triggered this call goes ahead.
       if (!isStateDamaged(error)) throw error;
       this.damage = error;
     }

@@ -39,7 +39,10 @@ export class ReadFailures {
   /** True while the replica stays in service despite its failure. */
   isLastResort = false;
   private first: QuarantineMarker | undefined;
-  /** Counts the ticks for which `isLastResort` should have changed. It changes late, so that followers can report first. */
+  /**
+   * For this many ticks, `isLastResort` has differed from `isNeeded()`. It is switched only after an election
+   * timeout, so that the followers have time to report whether they are intact.
+   */
   private ticksInDoubt = 0;
   private readonly group: ReadFailuresContext;
   private readonly quarantine: Quarantine;

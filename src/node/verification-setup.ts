@@ -86,7 +86,8 @@ export function createCheckRequests({
       log('error', fields, 'the totals of slots are contradicted: a replica is damaged');
       requests.add(id);
     };
-    // Below cluster level 8 no check can be requested, so a refused copy would be refused for up to a day.
+    // Below cluster level 8 no check can be requested. A copy that fails its audit would fail until the daily
+    // check.
     shard.copyAudit.isBeyondRepair = async () =>
       !view.features.has('auditedCopies') ||
       listShardsBeyondRepair(await fetchOverview()).some(

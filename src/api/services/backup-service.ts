@@ -33,7 +33,10 @@ interface ViewLimits {
    * restore points. Opening another closes the least recently used one.
    */
   readonly perShardMax: number;
-  /** Release spends about this long at most on finding content checksums, after writes have resumed. */
+  /**
+   * After writes have resumed, the RPC that releases a shard's write barrier spends at most about this long on
+   * computing the slots' checksums.
+   */
   readonly checksumMsMax: number;
 }
 

@@ -109,7 +109,10 @@ export class BackupRepository {
     this.clock = clock;
   }
 
-  /** Lists `backups/` twice, because nothing else would reveal an omitted manifest or marker (D774). */
+  /**
+   * Lists the backups and their markers. A faulty listing that omits a file looks complete, so this method
+   * merges two listings (D774).
+   */
   async list(): Promise<BackupListing> {
     const sizes = await listConfirmed(this.store, manifestDirectory);
     const files = [...sizes.keys()].sort();

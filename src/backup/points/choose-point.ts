@@ -82,7 +82,8 @@ export class PointChooser {
     const candidates = this.bases
       .filter(({ cutEndMs }) => cutEndMs <= timeMs)
       .sort((a, b) => a.cutEndMs - b.cutEndMs);
-    // A walk from the caller's own point would miss a clock that was set back before that point.
+    // The search starts at a backup if it can. Starting at `ownBase` would miss a clock that was set back
+    // earlier.
     const stored = candidates.findLast((each) => each !== this.ownBase);
     const base = stored?.isDetached === true ? candidates.at(-1) : stored;
     if (base === undefined || base.isDetached) return { kind: 'backup', manifest };

@@ -52,7 +52,10 @@ export class PointLog {
     this.store = store;
   }
 
-  /** Lists `log/` twice, because nothing else would reveal that the newest point was omitted (D774). */
+  /**
+   * Lists the restore points. A faulty listing that omits the newest one looks complete, so this method merges
+   * two listings (D774).
+   */
   async list(): Promise<LogListing> {
     const numbers: number[] = [];
     const packs: LogListing['packs'][number][] = [];

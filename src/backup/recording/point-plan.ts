@@ -78,9 +78,10 @@ export function findJournalStarts(
 }
 
 /**
- * Returns whether a shard's log contradicts its position at the previous point, as after all disks were put back to
- * an earlier state (D777). Such a log reuses the indexes, and even the terms, but not the log times: it begins with
- * an election, whose first command is either too late for an index up to that position, or follows too early a time.
+ * Returns true if a shard's Raft log is not the one from which the previous point was taken, as after all
+ * disks were restored from a snapshot (D777). Such a log reuses indexes and terms, so this function compares
+ * log times. The new history begins with an election, and the log times around that term's first command do
+ * not fit the index and the time that the point has recorded.
  */
 export function hasLogDiverged(
   { index, generation, logTimeMs }: ShardPosition,

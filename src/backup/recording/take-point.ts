@@ -36,7 +36,10 @@ export interface PointContext {
   readonly repository: BackupRepository;
   readonly tail: LogTail;
   readonly intervalMs: number;
-  /** It is undefined until the location has a backup with a point. */
+  /**
+   * What the newest backup has found out about the shards' checksums. It is undefined until a backup has been
+   * taken with a restore point.
+   */
   readonly confirmation: Confirmation | undefined;
   readonly signal: AbortSignal;
   readonly warn: (line: string) => void;

@@ -70,7 +70,7 @@ export class StandbyAgent {
   private readonly applier: StandbyApplier;
   private readonly backoff = new Backoff(firstRetryMs, retryMsMax);
   private failure = '';
-  /** The record of the last round. */
+  /** The standby record as the agent has last read it from the cluster. */
   private record: StandbyRecord | undefined;
   /** The last report that the cluster has stored, as JSON. */
   private reported = '';

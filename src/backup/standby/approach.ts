@@ -47,11 +47,15 @@ export class Approach {
     this.goal = goal;
   }
 
-  /** Finds the way from this record. Rejects with UsageError if the request does not allow it. */
+  /**
+   * Decides whether the standby can go forward, or must first copy a backup. Rejects with UsageError if that
+   * needs `--rewind`.
+   */
   async plan(record: StandbyRecord): Promise<void> {
     const { source, request } = this.options;
     const { target } = record;
-    // The newest state is still the newest if an agent has gone on to a later point of the same log.
+    // If the operator wants the newest state, and an agent has meanwhile passed the goal, its point becomes
+    // the goal.
     const isOvertaken =
       target !== undefined && this.goal.point > 0 && target.point > this.goal.point;
     if (!isExact(request) && isOvertaken && (await source.holds(target))) this.goal = target;

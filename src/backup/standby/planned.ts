@@ -17,7 +17,7 @@ const clockMarginMs = 2000;
 
 export interface PlannedWait {
   readonly source: StandbySource;
-  /** The number of the newest point when the command began. */
+  /** The number of the newest restore point in the backup location when `standby promote` started. */
   readonly newest: number;
   readonly intervalMs: number;
   /** Chooses the newest state that the standby can reach. */
@@ -27,10 +27,13 @@ export interface PlannedWait {
 
 /** Decides whether a point is late enough, because the location may be a copy that lags. */
 interface FinalPointRule {
-  /** The wait calls this before each poll. It throws to give up, and returns false to skip the poll. */
+  /**
+   * `waitForFinalPoint` calls this before it looks for a new point. It returns false if it is too early to
+   * look, and throws if the promotion must be refused.
+   */
   mayPoll(): boolean;
   isFinal(header: PointHeader): Promise<boolean>;
-  /** Completes the sentence "no restorable point has arrived". */
+  /** The end of the timeout's error message, which begins with "no restorable point has arrived". */
   readonly timeoutMessage: string;
 }
 

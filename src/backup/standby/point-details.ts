@@ -57,7 +57,10 @@ export function describePointState({ point, slots, configuration }: PointState):
   return { ...describeBackup({ slots: timed }), configuration };
 }
 
-/** Describes a point without its predecessors, which name the shards of its slots. The lowest log time expires no key early. */
+/**
+ * Describes a point whose predecessors are unreadable, so that the shards of its slots are unknown. All slots
+ * get the lowest log time of any shard, which expires no key early.
+ */
 export function describeLonePoint(
   { keys, shards }: Point,
   configuration: Configuration | undefined,

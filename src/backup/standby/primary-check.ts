@@ -63,7 +63,7 @@ export class PrimaryCheck {
   private failure: Error | undefined;
   /** Maps each shard that a client has written to the first such key. */
   private readonly writtenKeys = new Map<number, string>();
-  /** The hashes whose events are put down to field expiry. */
+  /** The Redis hashes in which a field has expired. Their events do not count as writes of a client. */
   private readonly expiringKeys = new Set<string>();
 
   constructor(access: PrimaryAccess, clock: Clock) {

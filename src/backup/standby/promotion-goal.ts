@@ -34,7 +34,10 @@ export interface PromotionRequest extends Omit<StateRequest, 'name'> {
 /** The state at which a standby is to be promoted. */
 export interface Goal {
   readonly state: StandbyTarget;
-  /** How the state was chosen from the location. Without it, the goal is the applied state, and the location is not needed. */
+  /**
+   * The restore point or backup that was chosen in the backup location. It is absent if the standby is
+   * promoted with the data that it already has, which needs no location.
+   */
   readonly choice?: Choice;
   /** The newest point of the location, if the command must make sure that no later one arrives. */
   readonly lastPoint?: number | undefined;
@@ -44,7 +47,7 @@ export function isExact({ at, point }: PromotionRequest): boolean {
   return (at ?? point) !== undefined;
 }
 
-/** Without a source, the command names no location. */
+/** Chooses the state at which to promote. `source` is undefined if the operator has named no backup location. */
 export async function chooseGoal(
   source: StandbySource | undefined,
   record: StandbyRecord,
@@ -125,7 +128,10 @@ function toTarget(source: StandbySource, choice: Choice): StandbyTarget {
   );
 }
 
-/** The lost points may have had later writes, so their loss needs the operator's consent (D694). */
+/**
+ * Rejects if the location has backups but has lost its restore points. Those may have had later writes, so the
+ * operator must accept their loss with `--point` (D694).
+ */
 function rejectLostLog(
   goal: StandbyTarget,
   applied: StandbyTarget | undefined,
@@ -139,7 +145,10 @@ function rejectLostLog(
   );
 }
 
-/** Such a time is usually in the wrong zone, and would apply the very writes that it was to exclude (D765). */
+/**
+ * Rejects an `--at` in the future, or long after the newest state. Such a time is usually in the wrong zone,
+ * and would apply the very writes that it was to exclude (D765).
+ */
 async function rejectUnreachedTime(
   { repository, log }: StandbySource,
   at: GivenTime,

@@ -41,7 +41,7 @@ export interface PromotionOptions {
   readonly request: PromotionRequest;
   /** Undefined unless a planned promotion names the primary. It is used only before the commit point. */
   readonly primary?: PrimaryCheck | undefined;
-  /** The promotion calls this with each line for the operator. */
+  /** Prints a progress message or a warning. */
   readonly notify: (line: string) => void;
   /**
    * The promotion calls this once its state is fixed, and before any client is served. A repeated
@@ -114,7 +114,10 @@ export class Promotion {
     else if (request.dryRun === true) await this.readDetails(goal.state);
   }
 
-  /** An operator who repeats an interrupted promotion without its options would get the very mistake that it was to undo. */
+  /**
+   * Refuses to replace an interrupted `--rewind` with a promotion at the newest point. An operator who merely
+   * forgets `--point` would otherwise get the very mistake that was to be undone.
+   */
   private checkReplacement({ limit }: StandbyRecord, { state, choice }: Goal): void {
     const { request, notify } = this.options;
     if ([undefined, nameState(state), nameLimit(state, request)].includes(limit)) return;
@@ -125,7 +128,10 @@ export class Promotion {
     notify(`warning: this replaces an unfinished promotion at ${limit}`);
   }
 
-  /** An interrupted promotion can leave the standby at an earlier backup, which lacks writes that it has had (D766). */
+  /**
+   * Refuses a state that lacks writes which the standby had before an interrupted promotion took it back to an
+   * earlier backup (D766).
+   */
   private async rejectHalfway(record: StandbyRecord, { state: goal, choice }: Goal): Promise<void> {
     const { limit, target } = record;
     if (!target || limit === undefined || limit === nameState(goal)) return;
@@ -198,7 +204,10 @@ export class Promotion {
     return result;
   }
 
-  /** A repeated command may find later points of a running source, which the first one could not know. */
+  /**
+   * Returns true if the state that an earlier command has fixed satisfies this command's options. A repeated
+   * `--force` or `--planned` does, even if the source has stored later points since.
+   */
   private async isMetBy(record: StandbyRecord, fixed: StandbyTarget, goal: Goal): Promise<boolean> {
     const { source, request } = this.options;
     if (isSameState(fixed, goal.state) && request.planned !== true) return true;
@@ -223,7 +232,8 @@ export class Promotion {
       if (source !== undefined) return await source.readDetails(state);
       throw new Unhealthy('no location is named');
     } catch (error) {
-      // An error that may pass is no reason to give up the settings and users.
+      // After a transient error the operator should repeat the command, so it gets no advice to use `--data-
+      // only`.
       if (request.dataOnly !== true && !(error instanceof Unhealthy)) throw error;
       const problem = `the standby has not stored the source's settings and users, and ${messageOf(error)}`;
       if (request.dataOnly !== true)

@@ -93,7 +93,8 @@ function createRewindError(
   target: StandbyTarget,
   goal: StandbyTarget,
 ): UsageError {
-  // The copy of a backup may lead back, but points only lead forward.
+  // This is the latest state that the standby has reached. An unfinished target counts only if it is a point,
+  // because a backup may be older than the applied state.
   const own = target.backup === '' ? target : (record.applied ?? target);
   const keep =
     findCompleteState(record) !== undefined

@@ -120,7 +120,8 @@ export class StandbySource {
     const isCopying = target?.id !== applied?.id && target?.backup !== '';
     if (!applied || applied.point === 0 || isCopying || divergence !== '') return undefined;
     if (await this.findMismatch(applied)) return undefined;
-    // A backup can outlive its points, and the chooser then treats it in its own way.
+    // The applied point counts only if the log still has it or its successor. A backup of that point is not
+    // enough.
     if (!(await this.holds({ ...applied, backup: '' }))) return undefined;
     const { point: number, hash, takenMs } = applied;
     const name = 'of the standby';

@@ -22,7 +22,10 @@ import { describeState, nameState, toBackupTarget, type StandbyRecord } from './
 export interface ApplierOptions {
   readonly client: StandbyClient;
   readonly source: StandbySource;
-  /** This signal interrupts the copy of a backup. Downloaded points are applied to their end, where a promotion needs no location. */
+  /**
+   * This signal interrupts only the copy of a backup. Downloaded points are applied completely, so that a
+   * stopped agent leaves a standby that can be promoted without the location.
+   */
   readonly signal?: AbortSignal;
   /** The applier calls this with a line for the operator when it begins or ends lengthy work. */
   readonly notify: (line: string) => void;
@@ -130,7 +133,10 @@ export class StandbyApplier {
     return isOwn && target.hash === next.hash ? target : undefined;
   }
 
-  /** Damaged details must not stop the standby, whose data does not depend on them. */
+  /**
+   * Reads the key count, log times, settings and users of a target. Damage to them only causes a warning,
+   * because the standby's data does not depend on them.
+   */
   private async readDetails(target: StandbyTarget): Promise<PointDetails | undefined> {
     const { source, notify } = this.options;
     try {

@@ -32,7 +32,7 @@ export class CredentialSource {
   private readonly region: string;
   private readonly http: HttpClient;
   private readonly warn: (line: string) => void;
-  /** The credentials that `get` has last returned from the current chain. */
+  /** The credentials in use. They come from `chain`, which is the AWS SDK's credential provider chain. */
   private current: Credentials | undefined;
   private chain: Promise<() => Promise<Credentials>> | undefined;
 

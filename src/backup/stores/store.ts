@@ -66,7 +66,7 @@ export async function createAndReadBack(
   bytes: Uint8Array,
   writeIfAbsent: () => Promise<void>,
 ): Promise<boolean> {
-  // A caller that has lost deletes its data files, so other content must be seen twice (D774).
+  // A caller that finds another writer's file deletes its own data files, so a mismatch is read twice (D774).
   const isOwn = (found: Buffer | undefined): boolean => found?.equals(bytes) === true;
   const stored =
     (await readExpecting(store, path, (found) => found === undefined || isOwn(found))) ??

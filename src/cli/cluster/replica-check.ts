@@ -36,7 +36,10 @@ const noProgressMessage =
   'did not reach the index in time, or stopped hashing: raise --within, or check its lag';
 const restoringMessage =
   'is still being rebuilt from a snapshot: raise --within, or check again later';
-/** The maximum number of comparisons per group. Each makes all its replicas read their data. */
+/**
+ * A group's replicas are compared at most this many times, because each attempt makes them read all their
+ * data.
+ */
 const attemptsPerGroupMax = 3;
 /** The interval between two overviews while a replica catches up. */
 const catchUpPollMs = 250;

@@ -1,4 +1,7 @@
-/** Connects `quorate standby promote --planned --primary` to the primary. */
+/**
+ * Opens the connection through which a planned promotion asks the primary cluster for its log positions and
+ * writes.
+ */
 import { PrimaryCheck, type PrimaryAccess } from '../../backup/standby/primary-check.js';
 import { takePrimaryCut } from '../../backup/standby/primary-cut.js';
 import { streamWatchBatches } from '../../client/coordination/watch-stream.js';

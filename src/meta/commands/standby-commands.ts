@@ -43,7 +43,8 @@ function updateRecord(before: StandbyRecord, update: Update, freshId: number): S
   if (completed) standby = completeTarget(standby, nowMs);
   if (divergence !== '') standby = withDivergence(standby, divergence);
   if (update.newLimit !== undefined) standby = withLimit(standby, update.newLimit);
-  // A limit holds every agent that does not work towards it, also one that knows no limits (D770).
+  // While a limit is stored, only requests that name it may choose a target. That also stops agents of 0.5.0
+  // (D770).
   if (update.limit !== standby.limit) return standby;
   // A backup can replace any data, but a point only holds the changes since an earlier point.
   if (next === undefined || (next.backup === '' && !equalsTarget(standby))) return standby;

@@ -89,7 +89,10 @@ function isIntact(replica: GroupStatusMessage | undefined): boolean {
   return replica?.restoring === false && !replica.quarantine && !replica.readFailure;
 }
 
-/** Waits while it is unknown which of the differing replicas is right. A rebuild could copy the wrong one (D633). */
+/**
+ * Returns a reason to wait if the group's replicas differ, and no check has shown which is right. A rebuild
+ * could then copy the wrong one (D633).
+ */
 function checkDispute(overview: ClusterOverview, { id }: GroupOverview): Wait | undefined {
   const isDisputed = findVerificationStatus(overview)?.findings.some(
     ({ groupId, state }) =>

@@ -18,7 +18,10 @@ interface TalliedSlot {
   readonly slot: Slot;
   readonly instance: number;
   readonly tally: SessionTally;
-  /** The tally's drift at the time of the snapshot. */
+  /**
+   * By how much the checksum of the slot's session records had changed, since its tally began, when the
+   * snapshot was taken.
+   */
   readonly drift: number;
 }
 

@@ -10,7 +10,7 @@ import {
 import { MiB } from '../../runtime/bytes.js';
 import { addToTotals } from '../apply/codecs/slot-totals.js';
 
-/** One step of the task reads about this much. */
+/** The scan runs in steps, each of which reads about this many bytes of session records. */
 const stepBytesMax = MiB;
 
 /** A position within the session records of a slot. */
