@@ -111,7 +111,9 @@ async function requireBase(source: StandbySource, goal: StandbyTarget): Promise<
   if (goal.point === 0) return source.repository.readListedManifest(goal.backup);
   const base = await source.findBackup({ ...noLimit, point: goal.point });
   if (base !== undefined) return base;
-  throw new Unhealthy(`the location has no intact backup from which to reach ${nameState(goal)}`);
+  throw new Unhealthy(
+    `the location has no intact backup from which to reach ${nameState(goal)}: choose another state from quorate backup list --points`,
+  );
 }
 
 /** Reads all files from a backup to the goal, so that damage cannot strand the standby at an older state (D767). */
