@@ -5,7 +5,8 @@
 import { X509Certificate } from 'node:crypto';
 import type { Socket } from 'node:net';
 import { connect, TLSSocket, type SecureContext } from 'node:tls';
-import { dialPlain, type Dial, type DialAddress } from '../../proto/dial.js';
+import { dialPlain, type Dial, type DialAddress } from '../runtime/network/dial.js';
+import { lookupNode } from '../runtime/network/lookup.js';
 import { defaultNodeName, parseIdentity } from './identity.js';
 
 /** With `prefer`, a connection falls back to plaintext if the other end does not speak TLS. */
@@ -38,6 +39,7 @@ function dialTls(
   const socket = connect({
     host,
     port,
+    lookup: lookupNode,
     servername: nodeName,
     secureContext: credentials.context,
     ALPNProtocols: ['h2'],

@@ -3,7 +3,7 @@
  * cluster.
  */
 import { KvError, messageOf, unavailableError, type Outcome } from '../runtime/errors.js';
-import type { Dial } from '../../proto/dial.js';
+import type { Dial } from '../runtime/network/dial.js';
 import { processClock, type Clock } from '../runtime/clock.js';
 import { createDial, type ClientTlsOptions } from './tls.js';
 import type { NodeConnection } from '../wire/node-connection.js';

@@ -4,7 +4,7 @@
 import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { createSecureContext } from 'node:tls';
-import { dialPlain, type Dial } from '../../proto/dial.js';
+import { dialPlain, type Dial } from '../runtime/network/dial.js';
 import { Credentials } from '../auth/credentials.js';
 import { createTlsDialer } from '../auth/dial.js';
 import { defaultNodeName } from '../auth/identity.js';

@@ -2,7 +2,7 @@
  * Sets up a node's TLS: its certificate, its listening ports, its outgoing connections, and the
  * warnings for operators.
  */
-import { dialPlain, type Dial } from '../../proto/dial.js';
+import { dialPlain, type Dial } from '../runtime/network/dial.js';
 import type { StatusReply } from '../../proto/messages.js';
 import { TlsPorts } from '../auth/accept.js';
 import { CertificateError, Credentials } from '../auth/credentials.js';

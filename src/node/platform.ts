@@ -5,7 +5,7 @@
 import { randomInt } from 'node:crypto';
 import { statfs } from 'node:fs/promises';
 import { join } from 'node:path';
-import type { Dial } from '../../proto/dial.js';
+import type { Dial } from '../runtime/network/dial.js';
 import { watchTopology, type TopologyWatchOptions } from '../wire/topology-watch.js';
 import { MemoryEngine, RocksEngine, defaultDependencies as realLog } from '../../storage/index.js';
 import {

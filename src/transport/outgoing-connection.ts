@@ -4,7 +4,7 @@
  */
 import type { Socket } from 'node:net';
 import { TLSSocket } from 'node:tls';
-import type { Dial } from '../../proto/dial.js';
+import type { Dial } from '../runtime/network/dial.js';
 import type { NodeId } from '../../raft/index.js';
 import { onceConnected } from '../auth/dial.js';
 import type { Cancel, Clock } from '../runtime/clock.js';

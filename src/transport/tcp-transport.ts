@@ -4,7 +4,7 @@
  */
 import { randomUUID } from 'node:crypto';
 import { createServer, type AddressInfo, type Server, type Socket } from 'node:net';
-import { dialPlain, type Dial } from '../../proto/dial.js';
+import { dialPlain, type Dial } from '../runtime/network/dial.js';
 import type { NodeId } from '../../raft/index.js';
 import type { TlsPorts } from '../auth/accept.js';
 import type { ConnectionBudget } from '../auth/connection-budget.js';

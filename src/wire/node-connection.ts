@@ -6,7 +6,7 @@
  */
 import { connect, type ClientHttp2Session, type ClientHttp2Stream } from 'node:http2';
 import type { Socket } from 'node:net';
-import { dialUrl, type Dial } from '../../proto/dial.js';
+import { dialUrl, type Dial } from '../runtime/network/dial.js';
 
 /** Calls `fire` after `ms` milliseconds, and returns a function that cancels the timer. */
 export type StartTimer = (ms: number, fire: () => void) => () => void;

@@ -2,7 +2,7 @@
  * A pool with one connection per node address. A connection is opened on first use, and reopened
  * after it fails.
  */
-import { dialPlain, type Dial } from '../../proto/dial.js';
+import { dialPlain, type Dial } from '../runtime/network/dial.js';
 import { NodeConnection, type StartTimer } from './node-connection.js';
 
 /**

@@ -3,7 +3,7 @@
  * nodes without a metadata replica. Missed heartbeats reveal a node that is still connected but no
  * longer responds.
  */
-import { dialPlain, type Dial } from '../../proto/dial.js';
+import { dialPlain, type Dial } from '../runtime/network/dial.js';
 import type { WatchEvent, WatchRequest } from '../../proto/messages.js';
 import { GrpcCall, type CallEnd } from './grpc-call.js';
 import { decodeGrpcMessage } from './grpc-frame.js';

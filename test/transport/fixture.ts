@@ -3,7 +3,7 @@
  * byte, and a proxy that can cut, blackhole or corrupt a connection.
  */
 import { createServer, connect, type AddressInfo, type Server, type Socket } from 'node:net';
-import type { Dial } from '../../proto/dial.js';
+import type { Dial } from '../../src/runtime/network/dial.js';
 import { groupId, nodeId, replicaId, type Message, type NodeId } from '../../raft/index.js';
 import type { TlsPorts } from '../../src/auth/accept.js';
 import { supportedClusterLevel } from '../../src/config/level.js';

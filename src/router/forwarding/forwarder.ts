@@ -6,7 +6,7 @@
  * Invariant: a request is never sent twice. For example, if the connection breaks after a put may
  * have been sent, the outcome is reported as unknown (rule D04).
  */
-import type { Dial } from '../../../proto/dial.js';
+import type { Dial } from '../../runtime/network/dial.js';
 import {
   messageOf,
   unavailableError,
