@@ -70,7 +70,7 @@ async function checkLiveness(cluster: LocalCluster, problems: string[]): Promise
     return 0;
   }
   const topology = await cluster.admin.topology({ timeoutMs: Math.min(45_000, left()) });
-  const keys = findKeyPerShard(topology);
+  const keys = findKeyPerShard(topology, 'alive');
   for (const [shard, key] of keys) {
     try {
       const timeoutMs = Math.min(45_000, left());
@@ -82,14 +82,17 @@ async function checkLiveness(cluster: LocalCluster, problems: string[]): Promise
   return keys.size;
 }
 
-/** Finds one key for each shard that owns slots. */
-function findKeyPerShard({ slots }: TopologyReply): ReadonlyMap<number, string> {
+/** Finds one key with this prefix for each shard that owns slots. */
+export function findKeyPerShard(
+  { slots }: TopologyReply,
+  prefix: string,
+): ReadonlyMap<number, string> {
   const wanted = new Set(slots.map(({ shardId }) => shardId));
   const found = new Map<number, string>();
   for (let n = 0; n < keySearchAttemptsMax && found.size < wanted.size; n++) {
-    const slot = slotOf(encodeUtf8(`alive-${n}`));
+    const slot = slotOf(encodeUtf8(`${prefix}-${n}`));
     const owner = slots.find(({ first, last }) => slot >= first && slot <= last)?.shardId;
-    if (owner !== undefined && !found.has(owner)) found.set(owner, `alive-${n}`);
+    if (owner !== undefined && !found.has(owner)) found.set(owner, `${prefix}-${n}`);
   }
   return found;
 }

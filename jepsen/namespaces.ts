@@ -6,13 +6,15 @@
 import { describeMissingPrograms, runCommand } from './shell.js';
 import type { Link, Network, NodeAddresses } from '../src/testing/network/network.js';
 
-const bridgeName = 'quorate0';
+export const bridgeName = 'quorate0';
 const nftTableName = 'bridge quorate';
 const subnetPrefix = '10.77.0';
 const bridgeHostOctet = 254;
+/** Each node has its own namespace, so all nodes use the same ports. */
+export const nodePorts = { client: 7400, peer: 7401, http: 7402, redisPlain: 7403 } as const;
 
 const formatVethName = (node: number): string => `quorate-v${node}`;
-const formatNamespaceName = (node: number): string => `quorate-n${node}`;
+export const formatNamespaceName = (node: number): string => `quorate-n${node}`;
 
 export class NamespaceNetwork implements Network {
   readonly kind = 'namespaces';
@@ -59,13 +61,13 @@ export class NamespaceNetwork implements Network {
   attachNode(node: number): Promise<NodeAddresses> {
     const address = (port: number): string => `${subnetPrefix}.${node}:${port}`;
     return Promise.resolve({
-      clientAddress: address(7400),
-      peerAddress: address(7401),
-      httpAddress: address(7402),
+      clientAddress: address(nodePorts.client),
+      peerAddress: address(nodePorts.peer),
+      httpAddress: address(nodePorts.http),
       redisAddress: undefined,
-      redisPlainAddress: address(7403),
-      advertisedClientAddress: address(7400),
-      advertisedPeerAddress: address(7401),
+      redisPlainAddress: address(nodePorts.redisPlain),
+      advertisedClientAddress: address(nodePorts.client),
+      advertisedPeerAddress: address(nodePorts.peer),
     });
   }
 

@@ -22,6 +22,7 @@ import { checkNoResets, keepsWatchHistory } from './checkers/watch.js';
 import { nemeses as allNemeses } from './nemesis/all.js';
 import type { NemesisContext, Nemesis, NemesisSetupContext } from './nemesis/nemesis.js';
 import type { Network } from '../src/testing/network/network.js';
+import { NodeNames } from './node-names.js';
 import { Random } from './random.js';
 import { HistoryRecorder } from '../src/testing/history/recorder.js';
 import { detectSandbox } from './sandbox.js';
@@ -126,7 +127,8 @@ export async function executePlan(
   const volumes = plan.nemeses.includes('power')
     ? await Volumes.open(folder, nodes)
     : 'no power cuts are wanted';
-  const surroundings = { network, volumes };
+  const names = await openNames(plan, network, folder, nodes);
+  const surroundings = { network, volumes, names };
   const { able, skipped } = await probeNemeses(plan, { ...surroundings, folder }, say);
   const directoryOf = (node: number): string =>
     typeof volumes === 'string' ? join(folder, `node-${node}`) : volumes.directoryOf(node);
@@ -151,12 +153,16 @@ export async function executePlan(
         leases: String(plan.leases),
         ...buildHttp2Flag(plan),
       },
+      nodeFlags: (node) =>
+        typeof names === 'string' ? {} : names.buildNodeFlags(node, nodes.slice(0, plan.nodes)),
       nodeEnvironment: (node) => ({
         ...mergeNemesisEnvironments(able, folder, node, directoryOf(node)),
         ...buildPriorityVariable(plan, node),
       }),
     });
-    say(`${nodes.length} nodes serve (${network.kind})`);
+    say(
+      `${nodes.length} nodes serve (${network.kind}${typeof names === 'string' ? '' : ', by name'})`,
+    );
     const workload = createWorkload(plan);
     const keys = (): readonly string[] => workload.keys.slice(-activeKeyCount);
     const taken = new Set<number>();
@@ -174,6 +180,7 @@ export async function executePlan(
     return { plan, network: network.kind, skipped, ...played };
   } finally {
     await cluster?.stop();
+    if (typeof names !== 'string') names.close();
     if (typeof volumes !== 'string') await volumes.close(nodes);
     rmSync(folder, { recursive: true, force: true });
   }
@@ -232,6 +239,19 @@ async function openNetwork(
   return new LoopbackNetwork();
 }
 
+/** Gives the nodes names if a requested fault needs them. Otherwise returns the reason why they have none. */
+async function openNames(
+  plan: RunPlan,
+  network: Network,
+  folder: string,
+  nodes: readonly number[],
+): Promise<NodeNames | string> {
+  if (!plan.nemeses.some((name) => allNemeses.get(name)?.needsNames === true))
+    return 'no faults of names are wanted';
+  if (network.kind !== 'namespaces') return 'names need the sandbox and its network namespaces';
+  return NodeNames.open(folder, nodes);
+}
+
 /**
  * Splits the requested nemeses into those that this machine supports and those that are skipped.
  */
@@ -269,7 +289,7 @@ async function runWorkloadWithFaults(options: {
   const recorder = new HistoryRecorder({ file: join(plan.report, 'history.jsonl') });
   const verification =
     plan.verify === true ? await ContinuousVerification.start(cluster) : undefined;
-  const clients = new Clients({ ...plan, ...listAddresses(cluster), random, recorder, workload });
+  const clients = new Clients({ ...plan, ...listAddresses(field), random, recorder, workload });
   const schedule = new FaultScheduler({
     field,
     nemeses: able,
@@ -331,14 +351,17 @@ async function runWorkloadWithFaults(options: {
 }
 
 function listAddresses({
-  endpoints,
-  nodes,
-}: LocalCluster): Pick<
+  cluster,
+  names,
+}: NemesisContext): Pick<
   ClientsOptions,
   'endpoints' | 'redisEndpoints' | 'advertisedEndpoints' | 'readerNodes'
 > {
+  const nodes = cluster.nodes.map((node) =>
+    typeof names === 'string' ? node : names.describeForClients(node),
+  );
   return {
-    endpoints,
+    endpoints: nodes.map((node) => node.clientAddress),
     redisEndpoints: nodes.map(({ redisPlainAddress = '' }) => redisPlainAddress),
     advertisedEndpoints: nodes.map((node) => node.advertisedClientAddress),
     readerNodes: nodes.filter(({ role }) => role === 'reader'),

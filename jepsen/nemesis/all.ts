@@ -6,6 +6,7 @@ import { killAllNemesis, killNemesis } from './kill.js';
 import { largeSnapshotNemesis } from './large-snapshot.js';
 import { membershipNemesis } from './membership.js';
 import { migrationNemesis } from './migrate.js';
+import { deadNameNemesis, slowNameNemesis, staleNameNemesis } from './names.js';
 import type { Nemesis } from './nemesis.js';
 import { partitionNemesis } from './partition.js';
 import { pauseNemesis } from './pause.js';
@@ -25,6 +26,9 @@ const allNemeses: readonly Nemesis[] = [
   partitionNemesis,
   packetLossNemesis,
   slowNetworkNemesis,
+  slowNameNemesis,
+  deadNameNemesis,
+  staleNameNemesis,
   leaderTransferNemesis,
   migrationNemesis,
   splitMergeNemesis,

@@ -1,6 +1,12 @@
 /** Changes Raft membership: replaces one replica of a shard, or drains and undrains a node. */
 import type { ShardInfo } from '../../src/client/index.js';
-import { tryRequest, type Fault, type NemesisContext, type Nemesis } from './nemesis.js';
+import {
+  listVotingNodes,
+  tryRequest,
+  type Fault,
+  type NemesisContext,
+  type Nemesis,
+} from './nemesis.js';
 import type { Random } from '../random.js';
 
 const timeoutMs = 5000;
@@ -13,10 +19,6 @@ export const membershipNemesis: Nemesis = {
   inject: (context, random) =>
     random.chance(0.4) ? injectNodeDrain(context, random) : injectReplicaSwap(context, random),
 };
-
-function listVotingNodes({ cluster, nodes }: NemesisContext): readonly number[] {
-  return nodes.filter((node) => cluster.node(node).role !== 'reader');
-}
 
 async function injectNodeDrain(
   context: NemesisContext,

@@ -5,6 +5,7 @@
 import type { LocalCluster } from '../../src/testing/local-cluster.js';
 import { KvError } from '../../src/client/index.js';
 import type { Network } from '../../src/testing/network/network.js';
+import type { NodeNames } from '../node-names.js';
 import type { Random } from '../random.js';
 import type { Volumes } from '../volumes.js';
 
@@ -24,6 +25,8 @@ export interface NemesisContext {
   readonly folder: string;
   /** Volumes that can simulate a power cut, or the reason why there are none. */
   readonly volumes: Volumes | string;
+  /** The DNS names of the nodes, or the reason why the nodes use IP addresses. */
+  readonly names: NodeNames | string;
   /** Describes each incorrect behaviour of a node that a nemesis has observed. */
   readonly violations: string[];
 }
@@ -46,6 +49,8 @@ export interface Nemesis {
   readonly gapMs: readonly [number, number];
   /** If true, no other fault may be active at the same time. */
   readonly isAlone?: boolean;
+  /** If true, the nodes and clients of a run with this nemesis know each other only by name. */
+  readonly needsNames?: boolean;
   /**
    * Returns the reason why this machine cannot inject the fault, or undefined if it can. Called
    * once, before the nodes start.
@@ -64,6 +69,11 @@ export interface Nemesis {
 export interface NemesisSetupContext {
   readonly network: Network;
   readonly volumes: Volumes | string;
+  readonly names: NodeNames | string;
+}
+
+export function listVotingNodes({ cluster, nodes }: NemesisContext): readonly number[] {
+  return nodes.filter((node) => cluster.node(node).role !== 'reader');
 }
 
 /** Reserves up to `count` of the candidates that have no active fault, in the given order. */

@@ -181,7 +181,7 @@ export class LocalCluster {
     const { network, flags, environment, execArguments = process.execArgv } = this.options;
     const node = this.node(id);
     const variables = { ...this.options.nodeEnvironment?.(id), ...extraEnvironment };
-    const allFlags = { ...flags, ...extraFlags };
+    const allFlags = { ...flags, ...this.options.nodeFlags?.(id), ...extraFlags };
     const args = buildServerArgs(node, this.nodes, allFlags);
     const server = [this.execPath, ...execArguments, this.program, ...args];
     const prefix = network?.commandPrefix(id) ?? [];

@@ -57,6 +57,8 @@ export interface LocalClusterOptions {
   readonly program?: string;
   /** Changes to the environment that the nodes inherit. An undefined value removes a variable. */
   readonly environment?: Readonly<Record<string, string | undefined>>;
+  /** Returns server options for one node, which override `flags`. Called each time that node starts. */
+  readonly nodeFlags?: (node: number) => Variables;
   /** Returns additional environment variables for one node. Called each time that node starts. */
   readonly nodeEnvironment?: (node: number) => Variables;
   /** Injects link faults, and is closed with the cluster. Without it, nodes connect directly. */

@@ -13,6 +13,7 @@ const field: NemesisContext = {
   keys: () => [],
   folder: '',
   volumes: 'none',
+  names: 'none',
   violations: [],
 };
 
