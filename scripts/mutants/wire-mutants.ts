@@ -28,4 +28,12 @@ export const wireMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: 'writes.length > 0',
     checks: [batchReplyTests],
   },
+  {
+    name: 'call-reaches-the-wrong-node',
+    breaks: 'After a stale name, a call for one node is served by another (D795)',
+    file: 'src/wire/identity-check.ts',
+    find: 'isSameCluster && found.nodeId === expected.nodeId',
+    replace: 'isSameCluster',
+    checks: [tests('wire/identity-check')],
+  },
 ];

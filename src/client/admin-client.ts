@@ -6,6 +6,7 @@ import type {
   GetConfigurationReply,
   InitClusterRequest,
   InitStandbyRequest,
+  NodeInfo,
   PlanRebalanceReply,
   PlanRebalanceRequest,
   PollCollectionCheckReply,
@@ -48,6 +49,12 @@ import { RetryingRpcCaller } from './retried-calls.js';
 import { Routes } from './routing/routes.js';
 import { callUnary } from './unary-call.js';
 
+/** One node, and the topology that lists it. */
+export interface NodeTarget {
+  readonly topology: Pick<TopologyReply, 'clusterId' | 'identity'>;
+  readonly node: Pick<NodeInfo, 'nodeId' | 'clientAddress'>;
+}
+
 export abstract class AdminClient {
   protected readonly connections: Connections;
   protected readonly routes: Routes;
@@ -66,6 +73,8 @@ export abstract class AdminClient {
     assignClock(this, clock);
     this.routes = new Routes(endpoints, () => clock.monotonicMs(), zone);
     this.connections = new Connections(() => this.routes.clusterIdentity, access, clock);
+    this.connections.findAdvertisedNode = (endpoint) => this.routes.findAdvertisedNode(endpoint);
+    this.routes.onMisdirected = (endpoint) => this.connections.reconnect(endpoint);
     this.calls = new RetryingRpcCaller(this.connections, this.routes);
   }
 
@@ -256,7 +265,7 @@ export abstract class AdminClient {
     return this.at(endpoint, rpc.replicaHash, request, options);
   }
 
-  /** Sends one RPC to one specific node, without routing or retries. */
+  /** Sends one RPC to whichever node is at `endpoint`, without routing or retries. */
   async at<Q extends object, R extends object>(
     endpoint: string,
     method: RpcMethod<Q, R>,
@@ -266,6 +275,26 @@ export abstract class AdminClient {
     return callUnary(this.connections, method, request, {
       ...this.createContext(options),
       endpoint,
+      expected: 'any',
+    });
+  }
+
+  /**
+   * Sends one RPC to one node, without routing or retries. If another node or cluster
+   * answers at its address, the call fails without effect.
+   */
+  async atNode<Q extends object, R extends object>(
+    target: NodeTarget,
+    method: RpcMethod<Q, R>,
+    request: Q,
+    options: OperationOptions = {},
+  ): Promise<R> {
+    const { clusterId, identity = '' } = target.topology;
+    const { nodeId, clientAddress: endpoint } = target.node;
+    return callUnary(this.connections, method, request, {
+      ...this.createContext(options),
+      endpoint,
+      expected: { clusterId, nodeId, identity },
     });
   }
 

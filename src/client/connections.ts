@@ -6,6 +6,7 @@ import { KvError, messageOf, unavailableError, type Outcome } from '../runtime/e
 import type { Dial } from '../runtime/network/dial.js';
 import { processClock, type Clock } from '../runtime/clock.js';
 import { createDial, type ClientTlsOptions } from './tls.js';
+import { clusterHeader, type NodeName } from '../wire/identity-check.js';
 import type { NodeConnection } from '../wire/node-connection.js';
 import { NodeConnections } from '../wire/node-connections.js';
 import { formatAddress, parseAddress, type Address } from '../config/address.js';
@@ -21,13 +22,24 @@ export interface AuthOptions extends ClientTlsOptions {
 /** A node accepts 1,024 concurrent calls on one connection. */
 const streamsPerConnectionMax = 1000;
 
+/**
+ * The connections to an endpoint that seems to lead to the wrong node are replaced at most this often.
+ * Behind a tunnel or a load balancer, new ones may be no better.
+ */
+export const reconnectIntervalMs = 5000;
+
 export class Connections {
+  /** Returns the node that the cluster has advertised at an endpoint. The client's routes know it. */
+  findAdvertisedNode: (endpoint: string) => NodeName | undefined = () => undefined;
   /** Opens a socket to a node, with TLS if it is configured. */
   readonly dial: Dial;
   readonly clock: Clock;
   private readonly connections: NodeConnections;
   /** Server streams have their own connections, so that any number of them leaves room for other calls. */
   private readonly streamPools: NodeConnections[] = [];
+  /** The time of the last `reconnect` that took effect, by endpoint. */
+  private readonly reconnectedAtMs = new Map<string, number>();
+  private readonly addressMap: ReadonlyMap<string, Address>;
   private readonly closeController = new AbortController();
   private readonly getClusterIdentity: () => string;
   private readonly authHeaders: Readonly<Record<string, string>>;
@@ -45,6 +57,7 @@ export class Connections {
     const { token } = access;
     const dial = createDial(access);
     const addressMap = parseAddressMap(access.addressMap ?? {});
+    this.addressMap = addressMap;
     this.dial = (given) => {
       const address = addressMap.get(formatAddress(given)) ?? given;
       // Check every address, not only the configured ones, because nodes can redirect the client to
@@ -63,9 +76,7 @@ export class Connections {
    */
   get headers(): Readonly<Record<string, string>> {
     const identity = this.getClusterIdentity();
-    return identity === ''
-      ? this.authHeaders
-      : { ...this.authHeaders, 'x-quorate-cluster': identity };
+    return identity === '' ? this.authHeaders : { ...this.authHeaders, [clusterHeader]: identity };
   }
 
   /** A signal that is aborted when the client closes, which cancels everything that is waiting. */
@@ -89,6 +100,23 @@ export class Connections {
       const connection = this.getPooledConnection(pool, endpoint);
       if (connection.callCount < streamsPerConnectionMax) return connection;
     }
+  }
+
+  /**
+   * Returns the node that must serve the calls to an endpoint, or undefined if any node may. The
+   * option `addressMap` may send the calls for all nodes to one load balancer.
+   */
+  findExpectedNode(endpoint: string): NodeName | undefined {
+    const isMapped = this.addressMap.size > 0 && this.addressMap.has(endpoint.toLowerCase());
+    return isMapped ? undefined : this.findAdvertisedNode(endpoint);
+  }
+
+  /** Lets the next call to an endpoint that seems to lead to the wrong node look its name up again. */
+  reconnect(endpoint: string): void {
+    const nowMs = this.clock.monotonicMs();
+    if (nowMs - (this.reconnectedAtMs.get(endpoint) ?? -Infinity) < reconnectIntervalMs) return;
+    this.reconnectedAtMs.set(endpoint, nowMs);
+    for (const pool of [this.connections, ...this.streamPools]) pool.abandon(endpoint);
   }
 
   private createPool(): NodeConnections {

@@ -1,7 +1,7 @@
 /** Runs one server-streaming RPC as an async generator. The node sends only as fast as the caller reads. */
 import type { RpcMethod } from '../../proto/rpc-method.js';
 import type { KvError } from '../runtime/errors.js';
-import { GrpcCall } from '../wire/grpc-call.js';
+import { startCall } from '../wire/identity-check.js';
 import { fillDefaults } from '../wire/own-fields.js';
 import { unwatchAbort, watchAbort } from './abort-watch.js';
 import { closedError, type Connections } from './connections.js';
@@ -38,7 +38,8 @@ export async function* callStream<Request extends object, Reply extends object>(
   let end: KvError | 'complete' | undefined;
   let wake = (): void => undefined;
   const headers = { ':path': method.path, ...connections.headers };
-  const call = new GrpcCall(connections.getStreamConnection(endpoint), headers, {
+  const connection = connections.getStreamConnection(endpoint);
+  const call = startCall(connection, connections.findExpectedNode(endpoint), headers, {
     onMessage: (message) => {
       // The copy keeps a retained value from holding on to the whole receive buffer.
       if (unread.push(Buffer.from(message)) > 1) call.pause();

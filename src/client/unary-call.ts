@@ -2,7 +2,8 @@
 import type { RpcMethod } from '../../proto/rpc-method.js';
 import { formatTimeout } from '../wire/grpc-frame.js';
 import { invalid, KvError, messageOf, type Outcome } from '../runtime/errors.js';
-import { GrpcCall, type CallEnd } from '../wire/grpc-call.js';
+import type { CallEnd } from '../wire/grpc-call.js';
+import { clusterHeader, startCall, type NodeName } from '../wire/identity-check.js';
 import { fillDefaults } from '../wire/own-fields.js';
 import { statusToError } from '../wire/status.js';
 import { unwatchAbort, watchAbort } from './abort-watch.js';
@@ -100,6 +101,15 @@ export interface CallOptions {
   readonly signal?: AbortSignal | undefined;
 }
 
+interface CallTarget {
+  readonly endpoint: string;
+  /**
+   * The node that must serve the call, with the identity of its cluster. By default, the client's
+   * routes decide which node must be at the endpoint.
+   */
+  readonly expected?: (NodeName & { readonly identity: string }) | 'any';
+}
+
 /**
  * Makes one attempt at one endpoint. Rejects with KvError, also if the client is closed in the
  * meantime.
@@ -108,7 +118,7 @@ export function callUnary<Request extends object, Reply extends object>(
   connections: Connections,
   method: RpcMethod<Request, Reply>,
   request: Request,
-  { endpoint, deadline, attemptMs = Infinity, signal }: CallOptions & { readonly endpoint: string },
+  { endpoint, expected, deadline, attemptMs = Infinity, signal }: CallOptions & CallTarget,
 ): Promise<Reply> {
   return new Promise((resolve, reject) => {
     if (signal?.aborted === true) throw cancelledError('notApplied');
@@ -126,8 +136,11 @@ export function callUnary<Request extends object, Reply extends object>(
       ':path': method.path,
       'grpc-timeout': formatTimeout(timeoutMs),
       ...connections.headers,
+      ...(typeof expected === 'object' && { [clusterHeader]: expected.identity }),
     };
-    const call = new GrpcCall(connection, headers, {
+    const node =
+      expected === 'any' ? undefined : (expected ?? connections.findExpectedNode(endpoint));
+    const call = startCall(connection, node, headers, {
       onMessage: (message) => {
         reply = message;
       },

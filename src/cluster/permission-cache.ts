@@ -28,10 +28,10 @@ export interface PermissionCacheOptions {
   readonly write: (rights: Permissions) => void;
   /** Returns the version of the permissions according to this node's topology. */
   readonly requiredVersion: () => number;
-  /** Returns the client addresses of the nodes that host the metadata group. */
-  readonly addresses: () => readonly string[];
+  /** Returns the other nodes that host the metadata group. */
+  readonly listSources: () => readonly number[];
   /** Fetches the permissions from another node. Rejects with KvError. */
-  readonly fetchPermissions: (address: string) => Promise<Permissions>;
+  readonly fetchPermissions: (node: number) => Promise<Permissions>;
 }
 
 export class PermissionCache {
@@ -113,15 +113,17 @@ export class PermissionCache {
   }
 
   private async fetchUntilCurrent(): Promise<void> {
-    const { clock, log, addresses, fetchPermissions } = this.options;
+    const { clock, log, listSources, fetchPermissions } = this.options;
     this.isFetching = true;
     for (let attempt = 0; !this.isCurrent && !this.closed; attempt++) {
-      const all = addresses();
-      const address = all[attempt % Math.max(1, all.length)];
+      const all = listSources();
+      const node = all[attempt % Math.max(1, all.length)];
       let reason = 'no node with the metadata group is known';
       try {
-        if (address !== undefined) this.adopt(await fetchPermissions(address));
-        reason = `${address ?? ''} does not have them yet`;
+        if (node !== undefined) {
+          this.adopt(await fetchPermissions(node));
+          reason = `node ${node} does not have them yet`;
+        }
       } catch (error) {
         reason = messageOf(error);
       }

@@ -37,7 +37,7 @@ export function startHistoryBackfill(components: NodeComponents): HistoryBackfil
     call: (node, request) => {
       const address = findClientAddress(node);
       if (address === undefined) return Promise.reject(unavailableError('its address is unknown'));
-      return link.call(address, rpc.readHistory, request, { withinMs: callTimeoutMs });
+      return link.call({ node, address }, rpc.readHistory, request, { withinMs: callTimeoutMs });
     },
     waitForBulkLimits: (bytes) =>
       host.bulkRate.wait(bytes).then(() => host.throttle.wait('bulk', bytes)),

@@ -237,13 +237,6 @@ export class ClientServices {
     return endpoint;
   }
 
-  private listPeerClientAddresses(): readonly string[] {
-    const { view, findClientAddress, infrastructure } = this.options.components;
-    return view.topology.nodes
-      .filter(({ id }) => id !== infrastructure.node)
-      .flatMap(({ id }) => findClientAddress(id) ?? []);
-  }
-
   /**
    * Flushes the shards that own these hash slots, and resolves with the slots that have no key
    * left. Rejects with KvError.
@@ -296,17 +289,15 @@ export class ClientServices {
   }
 
   private createRelay(features: ClusterFeatures): PubSubRelay {
-    const { clock, config, infrastructure, view, findClientAddress } = this.options.components;
+    const { clock, config, infrastructure, view, locateNode } = this.options.components;
     return new PubSubRelay({
       calls: infrastructure.forwarder,
-      addresses: () => this.listPeerClientAddresses(),
-      isReader: (address) =>
-        view.topology.nodes.some(
-          ({ id, state }) =>
-            state !== 'removed' &&
-            findClientAddress(id) === address &&
-            isRedisReplica(view.topology, id),
-        ),
+      listPeers: () =>
+        view.topology.nodes
+          .filter(({ id, state }) => id !== infrastructure.node && state !== 'removed')
+          .map(({ id }) => id),
+      locateNode,
+      isReader: (node) => isRedisReplica(view.topology, node),
       queuedBytesMax: divideMemory(config).redisOutputBytes / 2,
       messageBytesMax: resolveValueLimits(config).redisRequestBytesMax,
       features,

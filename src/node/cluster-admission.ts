@@ -148,7 +148,12 @@ export class ClusterAdmission {
       ...(role === 'reader' && { role }),
     };
     const fetchStatus = (address: string): Promise<StatusReply> =>
-      infrastructure.link.call(address, rpc.status, {}, { withinMs: statusTimeoutMs });
+      infrastructure.link.call(
+        { node: undefined, address },
+        rpc.status,
+        {},
+        { withinMs: statusTimeoutMs },
+      );
     // The disk check runs concurrently with the node replacement checks, because each can take
     // `statusTimeoutMs`.
     const diskCheck =

@@ -3,6 +3,7 @@
  * name. Such a cluster appears if all seeds lose their disks and bootstrap again. The peer
  * handshake refuses its nodes, and this class reports them to the operator (D95).
  */
+import type { Config } from '../config/config.js';
 import { IdentityMismatch } from '../config/identity.js';
 import type { Topology } from '../meta/topology/topology.js';
 import type { Clock } from '../runtime/clock.js';
@@ -18,12 +19,14 @@ export class ClusterIdentity implements ClusterCheck {
    * The cluster's identity from the topology. Until one arrives, it is `--expect-cluster` or empty.
    */
   identity: string;
+  readonly clusterId: string;
   private readonly clock: Clock;
   private readonly log: Log;
   private lastConflict = { text: '', untilMs: 0 };
 
-  constructor(expected: string | undefined, clock: Clock, log: Log) {
-    this.identity = expected ?? '';
+  constructor(config: Pick<Config, 'clusterId' | 'expectCluster'>, clock: Clock, log: Log) {
+    this.identity = config.expectCluster ?? '';
+    this.clusterId = config.clusterId;
     this.clock = clock;
     this.log = log;
   }

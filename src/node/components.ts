@@ -39,6 +39,7 @@ import { HistoryRing } from '../shard/history/history-ring.js';
 import { JournalRetention } from '../shard/history/journal/journal-retention.js';
 import { getJournalPolicy } from './journal-policy.js';
 import { HistoryRetention } from '../shard/history/stored/history-retention.js';
+import type { Destination } from '../router/forwarding/forwarder.js';
 import { rpc } from '../wire/rpc.js';
 import { RankMemory } from '../shard/values/ranks/rank-cache.js';
 
@@ -83,6 +84,8 @@ export interface NodeComponents {
    * undefined for an unknown node.
    */
   readonly findClientAddress: (node: number) => string | undefined;
+  /** Returns the destination of a call to a node. The call fails if the node is unknown. */
+  readonly locateNode: (node: number) => Destination;
 }
 
 /** Recovers the node's state from disk and opens its Raft groups. Errors name the remedy. */
@@ -156,6 +159,7 @@ export async function openComponents(options: SecuredOptions): Promise<NodeCompo
     announced,
     listClientAddresses: addressesOf,
     findClientAddress: addressOf,
+    locateNode: (node) => ({ node, address: addressOf(node) ?? '' }),
   };
 }
 
@@ -333,12 +337,11 @@ function createPermissionCache(
       });
     },
     requiredVersion: () => view.topology.rightsVersion,
-    addresses: () =>
-      view.topology.metadata
-        .filter(({ node }) => node !== own)
-        .flatMap(({ node }) => view.findClientAddress(node) ?? []),
-    fetchPermissions: async (address) =>
-      JSON.parse((await link.call(address, rpc.getRights, {})).document) as Permissions,
+    listSources: () => view.topology.metadata.map(({ node }) => node).filter((id) => id !== own),
+    fetchPermissions: async (node) => {
+      const to = { node, address: view.findClientAddress(node) ?? '' };
+      return JSON.parse((await link.call(to, rpc.getRights, {})).document) as Permissions;
+    },
   });
 }
 

@@ -63,12 +63,11 @@ export function createClusterSource(
   services: ClientServices,
   adminMethods: AdminMethods,
 ): ClusterSource {
-  const { view, accessControl, findClientAddress, infrastructure } = components;
+  const { view, accessControl, locateNode, infrastructure } = components;
   const { node: own, link } = infrastructure;
   const callNode: ClusterSource['callNode'] = (node, method, request) => {
     const local = adminMethods[toMethodLabel(method.path)];
-    if (node !== own || local === undefined)
-      return link.call(findClientAddress(node) ?? '', method, request);
+    if (node !== own || local === undefined) return link.call(locateNode(node), method, request);
     // The cast is safe, because a handler resolves with the reply of its own method.
     return local(request, false) as Promise<ReturnType<typeof method.reply.decode>>;
   };

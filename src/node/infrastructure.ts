@@ -201,10 +201,9 @@ function createConnectionBudget({ log, clock }: InfrastructureOptions): Connecti
 export async function openInfrastructure(options: SecuredOptions): Promise<NodeInfrastructure> {
   const { config, log, clock, onFatal, tls, budget, platform = realPlatform } = options;
   const meters = new Meters(createStopwatch(clock));
-  const forwarder = platform.openForwarder(clock, tls.dial);
+  const cluster = new ClusterIdentity(config, clock, log);
+  const forwarder = platform.openForwarder(clock, cluster, tls.dial);
   const link = new NodeLink(forwarder, clock);
-  const cluster = new ClusterIdentity(config.expectCluster, clock, log);
-  forwarder.cluster = () => cluster.identity;
   const storage = await openStorage(options, { link, meters, tls, budget });
   const { engine, identity, topology, raftLog, initialNodes } = storage;
   const startPeers = collectPeerAddresses(initialNodes, undefined);

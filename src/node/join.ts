@@ -75,7 +75,7 @@ export async function resolveMembership(
     if (topology !== undefined) log('info', { joined: found.nodeId }, 'joined the cluster');
   } else if (config.join.length > 0) {
     topology ??= await retryAcrossAddresses(options, async (address) =>
-      parseTopology((await link.getTopology(address)).document),
+      parseTopology((await link.getTopology({ node: undefined, address })).document),
     );
   }
   const known = topology && findNode(topology, identity.nodeId);

@@ -58,7 +58,7 @@ export class KeyspaceNotifications {
 
   /** Changes the setting, and waits for the nodes, so that the client's next write already counts. */
   private async storeFlags(value: number): Promise<void> {
-    const { view, infrastructure, findClientAddress } = this.components;
+    const { view, infrastructure } = this.components;
     if (value !== 0) view.features.require('keyspaceNotifications', 'notify-keyspace-events');
     // Applications repeat the command on every connection.
     if (value === this.notifier.flags) return;
@@ -66,17 +66,17 @@ export class KeyspaceNotifications {
     const { version } = await this.metadataCalls.submitJsonCommand(command, false);
     // Only leaders publish the notifications of writes, so read replicas can learn the setting later.
     const others = view.topology.nodes.filter(
-      ({ id }) => id !== infrastructure.node && !isRedisReplica(view.topology, id),
+      ({ id, state }) =>
+        id !== infrastructure.node && state !== 'removed' && !isRedisReplica(view.topology, id),
     );
-    const addresses = others.flatMap(({ id }) => findClientAddress(id) ?? []);
-    await Promise.all(addresses.map((address) => this.waitForVersion(address, version)));
+    await Promise.all(others.map(({ id }) => this.waitForVersion(id, version)));
   }
 
   /** Gives up on a node that is slow or unreachable, which learns the setting later. */
-  private async waitForVersion(address: string, version: number): Promise<void> {
-    const { clock, infrastructure } = this.components;
+  private async waitForVersion(node: number, version: number): Promise<void> {
+    const { clock, infrastructure, locateNode } = this.components;
     await pollUntil(clock, { intervalMs: pollIntervalMs, timeoutMs: propagationTimeoutMs }, () =>
-      infrastructure.link.getTopology(address, version).then(
+      infrastructure.link.getTopology(locateNode(node), version).then(
         (reply) => reply.version >= version,
         () => true,
       ),

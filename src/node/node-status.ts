@@ -36,6 +36,8 @@ import type { KeyIndex } from '../shard/apply/state/key-index.js';
 import { sampleLocks } from '../shard/transactions/lock-sample.js';
 import type { NodeComponents } from './components.js';
 import { listDistanceWarnings } from './distance-warnings.js';
+import { listPeerWarnings } from './peer-warnings.js';
+import { findLookupProblem } from '../runtime/network/lookup.js';
 import { ReplicaSizes, type StoredReplica } from './replica-sizes.js';
 import { packageVersion } from '../config/package-version.js';
 import { noClusterMessage } from '../runtime/errors.js';
@@ -68,7 +70,7 @@ export class NodeStatus {
   private readonly components: NodeComponents;
   private readonly listMigrationStats: MigrationStatsSource;
   private readonly startedMs: number;
-  private readonly statusRequests = new Map<string, Promise<StatusReply>>();
+  private readonly statusRequests = new Map<number, Promise<StatusReply>>();
   private readonly replicaSizes: ReplicaSizes;
   private readonly memoryWarnings: readonly string[];
   /** True while a node that started empty may still lack replicas of the node that it replaces. */
@@ -250,17 +252,16 @@ export class NodeStatus {
    * the leader does not answer.
    */
   async fetchMembershipReport(id: GroupId): Promise<MembershipReport | undefined> {
-    const { infrastructure, view, findClientAddress } = this.components;
+    const { infrastructure, view } = this.components;
     const local = infrastructure.host.allGroups().find((group) => group.id === id);
     if (local?.isLeader === true) return toMembershipReport(this.groupStatus(local));
     const record = findShard(view.topology, id);
     if (record === undefined) return undefined;
     const remote = view.getRemoteReplicas(record);
     const node = local?.leaderNode ?? remote.bestNode;
-    const address = node === undefined ? undefined : findClientAddress(node);
-    if (node === undefined || address === undefined) return undefined;
+    if (node === undefined) return undefined;
     try {
-      const { groups } = await this.fetchSharedStatus(address);
+      const { groups } = await this.fetchSharedStatus(node);
       const found = groups.find(({ groupId: group }) => group === id);
       if (found?.role === 'leader') return toMembershipReport(found);
       if (found !== undefined && found.leaderNode > 0) remote.learnLeader(found.leaderNode);
@@ -276,16 +277,28 @@ export class NodeStatus {
    * Requests a node's status once for all callers in this tick. After a node is replaced, the
    * controller asks about all its shards at once, and each status lists all of them.
    */
-  private fetchSharedStatus(address: string): Promise<StatusReply> {
+  private fetchSharedStatus(node: number): Promise<StatusReply> {
     const { statusRequests, components } = this;
     if (statusRequests.size === 0)
       runAsMicrotask(() => {
         statusRequests.clear();
       });
     const request =
-      statusRequests.get(address) ?? components.infrastructure.link.call(address, rpc.status, {});
-    statusRequests.set(address, request);
+      statusRequests.get(node) ??
+      components.infrastructure.link.call(components.locateNode(node), rpc.status, {});
+    statusRequests.set(node, request);
     return request;
+  }
+
+  listPeerWarnings(): readonly string[] {
+    const { infrastructure, view, findClientAddress } = this.components;
+    return listPeerWarnings({
+      peers: infrastructure.transport.peers(),
+      peerAddresses: collectPeerAddresses(infrastructure.initialNodes, view.topology),
+      findClientAddress,
+      findLookupProblem,
+      findWrongAnswer: (node) => infrastructure.forwarder.findWrongAnswer(node),
+    });
   }
 
   nodeStatus(): Omit<StatusReply, 'groups'> {
@@ -336,6 +349,7 @@ export class NodeStatus {
       warnings: [
         ...tls.warnings,
         ...(isOpen ? [permissionsOffWarning] : []),
+        ...this.listPeerWarnings(),
         ...listCatchUpWarnings(infrastructure.host),
         ...this.memoryWarnings,
         ...listIndexMemoryWarnings(

@@ -358,7 +358,7 @@ export class QuorateNode {
   }
 
   private createFigureSource(): FigureSource {
-    const { infrastructure, findClientAddress } = this.components;
+    const { infrastructure, locateNode } = this.components;
     return {
       fetchStatus: (node) =>
         node === infrastructure.node
@@ -366,7 +366,7 @@ export class QuorateNode {
               ...this.readStatus(),
               verification: this.status.describeVerification() ?? null,
             })
-          : infrastructure.link.call(findClientAddress(node) ?? '', rpc.status, {}),
+          : infrastructure.link.call(locateNode(node), rpc.status, {}),
       fetchSlots: (shardId) =>
         this.leaderCalls.call(
           'shardFigures',
@@ -468,8 +468,7 @@ export class QuorateNode {
    * and move keys into and out of pins (dedicated slots for a key or prefix).
    */
   private buildDriverOptions(): MigrationDriversOptions<Shard> {
-    const { clock, log, view, shards, onFatal, infrastructure, findClientAddress } =
-      this.components;
+    const { clock, log, view, shards, onFatal, infrastructure, locateNode } = this.components;
     return {
       clock,
       log,
@@ -479,11 +478,10 @@ export class QuorateNode {
       getDistanceMs: () => infrastructure.transport.distanceMs,
       stepAtTarget: createStepSender(this.leaderCalls),
       readReplicaSlots: async (node, shardId, slots) => {
-        const address = findClientAddress(node) ?? '';
         const request = { shardId, slots: [...slots] };
         const { states } = await (node === infrastructure.node
           ? this.replicaAdmin.replicaSlots(request)
-          : infrastructure.link.call(address, rpc.replicaSlots, request));
+          : infrastructure.link.call(locateNode(node), rpc.replicaSlots, request));
         return parseSlotStates(slots, states);
       },
       requestCheck: (shard) => this.checkRequests.add(shard),

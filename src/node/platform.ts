@@ -17,7 +17,7 @@ import {
 import type { Engine, RaftLogDependencies } from '../../storage/index.js';
 import type { Permissions } from '../auth/permissions.js';
 import { MiB } from '../runtime/bytes.js';
-import { Forwarder, type RpcForwarder } from '../router/forwarding/forwarder.js';
+import { Forwarder, type OwnCluster, type RpcForwarder } from '../router/forwarding/forwarder.js';
 import { readPermissionsFile, writePermissionsFile } from '../cluster/permission-cache.js';
 import { readTopologyCache, writeTopologyCache } from '../cluster/topology-cache.js';
 import type { Config } from '../config/config.js';
@@ -96,7 +96,7 @@ export interface Platform {
   /** Returns the time for which the event loop has been busy since the process started. */
   eventLoopBusyMs(): number;
   /** Creates the RPC client that forwards requests to the client ports of other nodes. */
-  openForwarder(clock: Clock, dial: Dial): RpcForwarder;
+  openForwarder(clock: Clock, cluster: OwnCluster, dial: Dial): RpcForwarder;
   watchTopology(options: TopologyWatchOptions): () => void;
   createTransport(options: TcpTransportOptions): PeerTransport;
   /** Returns a random unsigned 32-bit integer. */
@@ -176,7 +176,7 @@ export const realPlatform: Platform = {
     return { freeBytes: bavail * bsize, sizeBytes: (blocks - bfree + bavail) * bsize };
   },
   eventLoopBusyMs: readEventLoopBusyMs,
-  openForwarder: (clock, dial) => new Forwarder(clock, dial),
+  openForwarder: (clock, cluster, dial) => new Forwarder(clock, cluster, dial),
   watchTopology,
   createTransport: (options) => new TcpTransport(options),
   randomSeed: () => randomInt(2 ** 32),

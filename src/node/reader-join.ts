@@ -20,9 +20,9 @@ export type JoinLink = Pick<NodeLink, 'discover' | 'getTopology' | 'join'>;
 export function createReaderLink(link: JoinLink, usableDiskBytes: number): JoinLink {
   return {
     discover: (address) => link.discover(address),
-    getTopology: (address) => link.getTopology(address),
+    getTopology: (to) => link.getTopology(to),
     join: async (address, request) => {
-      const { version, level } = await link.getTopology(address);
+      const { version, level } = await link.getTopology({ node: undefined, address });
       if (version === 0) throw unavailableError(noClusterMessage, { retryAfterMs });
       if (!hasFeature(decodeClusterLevel(level), 'readReplicas'))
         throw invalid(

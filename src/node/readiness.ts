@@ -50,7 +50,10 @@ const rejectionsOfThisNode = new Set(['OTHER_DIRECTORY', 'UNKNOWN_NODE', 'RUNS_T
 
 export class Readiness {
   private readonly sources: ReadinessSources;
-  private readonly status: Pick<NodeStatus, 'describeRemoval' | 'describeStartup' | 'describeLag'>;
+  private readonly status: Pick<
+    NodeStatus,
+    'describeRemoval' | 'describeStartup' | 'describeLag' | 'listPeerWarnings'
+  >;
   private readonly catchingUp = new Set<Replica>();
   private startedMs = 0;
   private hasBeenReady = false;
@@ -126,7 +129,8 @@ export class Readiness {
     const reachesLeader = ({ leaderNode }: Replica): boolean =>
       leaderNode !== undefined && !lost.has(leaderNode);
     if (2 * lost.size <= peers.length || host.allGroups().some(reachesLeader)) return undefined;
-    return `it is isolated: it reaches no leader, and ${peers.length - lost.size} of ${peers.length} other nodes`;
+    const text = `it is isolated: it reaches no leader, and ${peers.length - lost.size} of ${peers.length} other nodes`;
+    return [text, ...this.status.listPeerWarnings()].join('. It ');
   }
 
   /**

@@ -30,7 +30,7 @@ export function createVerifier(
   leaderCalls: LeaderCalls,
   fetchOverview: () => Promise<ClusterOverview>,
 ): Verifier {
-  const { clock, log, metadata, view, infrastructure, findClientAddress } = components;
+  const { clock, log, metadata, view, infrastructure, locateNode } = components;
   const methods: { [Key in ReplicaRpc]: RpcMethod<RpcRequest<Key>, RpcReply<Key>> } = rpc;
   const local: { [Key in ReplicaRpc]: (request: RpcRequest<Key>) => Promise<RpcReply<Key>> } = {
     checkReplica: (request) => checkLocalReplica(components, request, undefined),
@@ -45,7 +45,7 @@ export function createVerifier(
     callNode: (node, key, request) =>
       node === infrastructure.node
         ? local[key](request)
-        : infrastructure.link.call(findClientAddress(node) ?? '', methods[key], request),
+        : infrastructure.link.call(locateNode(node), methods[key], request),
     callLeader: (key, request) => leaderCalls.call(key, request),
     fetchOverview,
   });

@@ -28,7 +28,11 @@ const finalCodes: readonly ErrorCode[] = ['KV_INVALID', 'KV_UNAUTHENTICATED', 'K
 export interface BigKeySearchOptions {
   readonly clock: Clock;
   readonly fetchTopology: () => Promise<TopologyReply>;
-  readonly fetchPage: (node: NodeInfo, request: BigKeysRequest) => Promise<BigKeysReply>;
+  readonly fetchPage: (
+    node: NodeInfo,
+    request: BigKeysRequest,
+    topology: TopologyReply,
+  ) => Promise<BigKeysReply>;
   readonly limit: number;
   readonly prefixes: readonly Uint8Array[];
   /** The search gives up after this time without progress. */
@@ -126,7 +130,7 @@ class BigKeySearch {
     const request = { shardId, slots, limit, bytesMin, resumeSlot, resumeKey };
     for (const node of this.sortReplicas(topology, shardId))
       try {
-        const page = await fetchPage(node, { ...request, prefixes: [...prefixes] });
+        const page = await fetchPage(node, { ...request, prefixes: [...prefixes] }, topology);
         for (const key of page.keys) this.largest.add(key);
         for (const slot of page.finishedSlots) this.finishedSlots.add(slot);
         this.keysRead += page.keysRead;

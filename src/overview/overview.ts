@@ -9,7 +9,7 @@ import type {
   StatusReply,
   TopologyReply,
 } from '../../proto/messages.js';
-import { KvError } from '../runtime/errors.js';
+import { describeWrongNode, KvError } from '../runtime/errors.js';
 import { formatNames } from './format.js';
 import { isUnfinished } from './slot-moves.js';
 
@@ -137,14 +137,11 @@ async function fetchNodeStatus(
   fetchStatus: (node: NodeInfo) => Promise<StatusReply>,
 ): Promise<NodeStatus> {
   try {
-    const reply = await fetchStatus(node);
-    if (reply.nodeId === node.nodeId) return { node, reply, error: '' };
-    return {
-      node,
-      reply: undefined,
-      error: `is not at ${node.clientAddress}: node ${reply.nodeId} answers there`,
-    };
+    return { node, reply: await fetchStatus(node), error: '' };
   } catch (error) {
+    const other = describeWrongNode(error);
+    if (other !== undefined)
+      return { node, reply: undefined, error: `is not at ${node.clientAddress}: ${other}` };
     const why = error instanceof KvError ? error.code : String(error);
     return { node, reply: undefined, error: `does not answer at ${node.clientAddress} (${why})` };
   }

@@ -216,3 +216,14 @@ export const noClusterMessage =
 export function asError(thrown: unknown): Error {
   return thrown instanceof Error ? thrown : new Error(String(thrown));
 }
+
+/** The cause of a call's failure if another node than the expected one has answered at its address. */
+export class WrongNode extends Error {}
+
+/** Says who has answered if a call has failed because its address leads to the wrong node or cluster. */
+export function describeWrongNode(error: unknown): string | undefined {
+  if (error instanceof WrongNode) return error.message;
+  if (!(error instanceof KvError)) return undefined;
+  if (error.code === 'KV_WRONG_CLUSTER') return 'a node of another cluster answers there';
+  return describeWrongNode(error.cause);
+}

@@ -137,7 +137,7 @@ export function validateHello(
   if (hello.toNodeId !== own.nodeId) {
     return {
       code: 'OTHER_NODE',
-      message: `this is node ${own.nodeId}, not ${hello.toNodeId}: check --initial-cluster`,
+      message: `this is node ${own.nodeId}, not ${hello.toNodeId}: if this lasts, check the name server, or --initial-cluster`,
     };
   }
   if (hello.nodeId === own.nodeId) {

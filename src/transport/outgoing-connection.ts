@@ -5,6 +5,7 @@
 import type { Socket } from 'node:net';
 import { TLSSocket } from 'node:tls';
 import type { Dial } from '../runtime/network/dial.js';
+import { forgetAddress } from '../runtime/network/lookup.js';
 import type { NodeId } from '../../raft/index.js';
 import { onceConnected } from '../auth/dial.js';
 import type { Cancel, Clock } from '../runtime/clock.js';
@@ -355,6 +356,8 @@ export class OutgoingConnection {
           'the peer refused the connection, or is another node than expected',
         );
       this.lastLoggedProblem = code;
+      if (code === 'OTHER_NODE' || code === 'OTHER_CLUSTER')
+        forgetAddress(this.options.address().host);
       this.backoffMs = this.options.limits.reconnectMsMax;
       socket.destroy();
       return;

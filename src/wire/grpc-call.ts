@@ -5,6 +5,7 @@
 import { constants, type ClientHttp2Stream, type IncomingHttpHeaders } from 'node:http2';
 import { framePrefixBytes, frameMessage, encodeFramePrefix } from './grpc-frame.js';
 import type { NodeConnection } from './node-connection.js';
+import { GrpcStatus, statusToError } from './status.js';
 import { explainTlsFailure } from './tls-problem.js';
 
 /** The size limit of a received message. */
@@ -47,10 +48,22 @@ export interface CallEvents {
   readonly onEnd: (end: CallEnd) => void;
 }
 
+/** Sends a call that was held back, or ends it unsent with `failure`. */
+export type ReleaseCall = (failure: CallEnd | undefined) => void;
+
+/**
+ * Holds a call back until it calls `release`, which it never does synchronously. Returns a function
+ * that withdraws the call.
+ */
+export type HoldCall = (release: ReleaseCall) => () => void;
+
 export class GrpcCall {
   receivedBytes = 0;
   private readonly connection: NodeConnection;
-  private readonly stream: ClientHttp2Stream;
+  /** The stream is undefined while the call is held back, and if it has ended without being sent. */
+  private stream: ClientHttp2Stream | undefined;
+  /** Withdraws a call that is held back. */
+  private withdraw: (() => void) | undefined;
   private readonly events: CallEvents;
   private status: IncomingHttpHeaders | undefined;
   private chunks: Buffer[] = [];
@@ -62,8 +75,8 @@ export class GrpcCall {
   private neededBytes = framePrefixBytes;
   private ended = false;
   /**
-   * Frames that wait while a long message is uploaded. An `undefined` element marks the end of the
-   * stream.
+   * Frames that wait while the call is held back, or while a long message is uploaded. An `undefined`
+   * element marks the end of the stream.
    */
   private readonly unsentFrames: (Uint8Array | undefined)[] = [];
   private isUploading = false;
@@ -76,39 +89,27 @@ export class GrpcCall {
     connection: NodeConnection,
     headers: Readonly<Record<string, string>>,
     events: CallEvents,
+    hold?: HoldCall,
   ) {
     this.connection = connection;
     this.events = events;
-    this.stream = connection.open(headers);
-    this.stream.on('response', (fields) => {
-      if (fields['grpc-status'] !== undefined) this.status = fields;
-      else if (fields[':status'] !== 200)
-        this.stream.destroy(
-          new Error(`HTTP status ${String(fields[':status'])}: no gRPC is spoken there`),
-        );
+    if (hold === undefined) {
+      this.openStream(headers);
+      return;
+    }
+    const withdraw = hold((failure) => {
+      if (this.ended) return;
+      this.withdraw = undefined;
+      const end = failure ?? this.sendHeldFrames(headers);
+      connection.removeCall();
+      if (end !== undefined) this.end(end);
     });
-    this.stream.on('trailers', (fields) => {
-      this.status = fields;
-    });
-    this.stream.on('data', (chunk: Buffer) => {
-      this.onData(chunk);
-    });
-    this.stream.on('end', () => {
-      // A node may reply before it has read the whole request. Ending our side lets the stream emit
-      // 'close'.
-      this.stream.end();
-    });
-    this.stream.on('error', (cause) => {
-      this.end(this.describeFailure(cause));
-    });
-    this.stream.on('close', () => {
-      const { status, stream } = this;
-      if (status?.['grpc-status'] !== undefined) this.end({ kind: 'status', status });
-      else
-        this.end(
-          this.describeFailure(new Error(`the stream was closed with code ${stream.rstCode}`)),
-        );
-    });
+    // A call that is held back counts as one in flight, so it has its place and keeps the process alive.
+    connection.addCall();
+    this.withdraw = () => {
+      withdraw();
+      connection.removeCall();
+    };
   }
 
   send(message: Uint8Array): void {
@@ -118,7 +119,7 @@ export class GrpcCall {
   /** Sends an optional last message and half-closes the stream. The node can still reply. */
   finish(message?: Uint8Array): void {
     const frame = message && frameMessage(message);
-    if (!this.isUploading && (frame?.byteLength ?? 0) <= uploadChunkBytes) {
+    if (this.stream && !this.isUploading && (frame?.byteLength ?? 0) <= uploadChunkBytes) {
       this.stream.end(frame);
       return;
     }
@@ -134,37 +135,87 @@ export class GrpcCall {
 
   /** Stops reading, so that HTTP/2 flow control holds the node back. Messages of the current chunk still arrive. */
   pause(): void {
-    this.stream.pause();
+    this.stream?.pause();
   }
 
   resume(): void {
-    this.stream.resume();
+    this.stream?.resume();
   }
 
   /** Cancels the call. No further events are delivered. */
   cancel(): void {
     this.ended = true;
-    this.stream.close(constants.NGHTTP2_CANCEL);
+    this.withdraw?.();
+    this.withdraw = undefined;
+    this.stream?.close(constants.NGHTTP2_CANCEL);
     // A paused stream closes only after its buffered data has been read.
-    this.stream.resume();
+    this.stream?.resume();
+  }
+
+  private openStream(headers: Readonly<Record<string, string>>): void {
+    const stream = this.connection.open(headers);
+    this.stream = stream;
+    stream.on('response', (fields) => {
+      if (fields['grpc-status'] !== undefined) this.status = fields;
+      else if (fields[':status'] !== 200)
+        stream.destroy(
+          new Error(`HTTP status ${String(fields[':status'])}: no gRPC is spoken there`),
+        );
+    });
+    stream.on('trailers', (fields) => {
+      this.status = fields;
+    });
+    stream.on('data', (chunk: Buffer) => {
+      this.onData(chunk);
+    });
+    stream.on('end', () => {
+      // A node may reply before it has read the whole request. Ending our side lets the stream emit
+      // 'close'.
+      stream.end();
+    });
+    stream.on('error', (cause) => {
+      this.end(this.describeFailure(cause));
+    });
+    stream.on('close', () => {
+      const { status } = this;
+      if (status?.['grpc-status'] === undefined) {
+        const cause = new Error(`the stream was closed with code ${stream.rstCode}`);
+        this.end(this.describeFailure(cause));
+        return;
+      }
+      if (isFromOtherCluster(status)) this.connection.abandonAddress();
+      this.end({ kind: 'status', status });
+    });
+  }
+
+  /** Sends a call that was held back. Returns its end if the connection has closed in the meantime. */
+  private sendHeldFrames(headers: Readonly<Record<string, string>>): CallEnd | undefined {
+    if (!this.connection.acceptsCalls) {
+      const cause = new Error('the connection closed before the call was sent');
+      return { kind: 'broken', cause, neverProcessed: true, tlsProblem: undefined };
+    }
+    this.openStream(headers);
+    for (const frame of this.unsentFrames.splice(0)) this.write(frame);
+    return undefined;
   }
 
   private write(bytes: Uint8Array | undefined): void {
-    if (this.isUploading) this.unsentFrames.push(bytes);
-    else if (bytes === undefined) this.stream.end();
-    else if (bytes.byteLength <= uploadChunkBytes) this.stream.write(bytes);
-    else this.uploadInChunks(bytes);
+    const { stream } = this;
+    if (stream === undefined || this.isUploading) this.unsentFrames.push(bytes);
+    else if (bytes === undefined) stream.end();
+    else if (bytes.byteLength <= uploadChunkBytes) stream.write(bytes);
+    else this.uploadInChunks(stream, bytes);
   }
 
   /**
    * Writes a long message one chunk at a time, with a ping after each chunk to confirm its arrival.
    * If all chunks were queued at once, the pings would overtake them.
    */
-  private uploadInChunks(bytes: Uint8Array): void {
+  private uploadInChunks(stream: ClientHttp2Stream, bytes: Uint8Array): void {
     this.isUploading = true;
-    this.stream.write(bytes.subarray(0, uploadChunkBytes), () => {
+    stream.write(bytes.subarray(0, uploadChunkBytes), () => {
       // The call ended during the write, and the stream's events report how.
-      if (!this.stream.writable) return;
+      if (!stream.writable) return;
       this.connection.pingToConfirmUpload();
       this.isUploading = false;
       for (const next of [bytes.subarray(uploadChunkBytes), ...this.unsentFrames.splice(0)])
@@ -182,11 +233,11 @@ export class GrpcCall {
     // When a connection fails, its streams report only a cancellation, and the real error is in
     // `cause`.
     const reason = cause.cause instanceof Error ? cause.cause : cause;
-    const problem = explainTlsFailure(reason, this.stream.rstCode);
+    const problem = explainTlsFailure(reason, this.stream?.rstCode);
     const neverProcessed =
       problem !== undefined ||
       !this.connection.wasConnected ||
-      this.stream.rstCode === constants.NGHTTP2_REFUSED_STREAM ||
+      this.stream?.rstCode === constants.NGHTTP2_REFUSED_STREAM ||
       ('code' in cause && neverSentErrorCodes.has(cause.code));
     return { kind: 'broken', cause: reason, neverProcessed, tlsProblem: problem };
   }
@@ -202,7 +253,7 @@ export class GrpcCall {
       this.chunks = [all];
       const length = framePrefixBytes + all.readUInt32BE(1);
       if (all[0] !== 0 || length > receivedMessageBytesMax) {
-        this.stream.destroy(new Error('a reply is compressed, or larger than 64 MiB'));
+        this.stream?.destroy(new Error('a reply is compressed, or larger than 64 MiB'));
         return;
       }
       this.neededBytes = length;
@@ -217,4 +268,9 @@ export class GrpcCall {
     this.neededBytes = framePrefixBytes;
     this.events.onMessage(all.subarray(framePrefixBytes, length));
   }
+}
+
+function isFromOtherCluster(status: IncomingHttpHeaders): boolean {
+  const mayBe = Number(status['grpc-status']) === GrpcStatus.FAILED_PRECONDITION;
+  return mayBe && statusToError(status, '').code === 'KV_WRONG_CLUSTER';
 }

@@ -7,6 +7,7 @@
 import { connect, type ClientHttp2Session, type ClientHttp2Stream } from 'node:http2';
 import type { Socket } from 'node:net';
 import { dialUrl, type Dial } from '../runtime/network/dial.js';
+import { forgetAddress } from '../runtime/network/lookup.js';
 
 /** Calls `fire` after `ms` milliseconds, and returns a function that cancels the timer. */
 export type StartTimer = (ms: number, fire: () => void) => () => void;
@@ -41,6 +42,8 @@ export class NodeConnection {
   progress = 0;
   private readonly session: ClientHttp2Session;
   private socket: Socket | undefined;
+  /** The host of the address, as the connection has dialled it. */
+  private host = '';
   private readonly startTimer: StartTimer;
   private readonly options: NodeConnectionOptions;
   private callsInFlight = 0;
@@ -68,7 +71,10 @@ export class NodeConnection {
       settings: { initialWindowSize: windowBytes, enablePush: false },
       maxSessionMemory: 1024,
       maxOutstandingPings: unansweredPingsMax,
-      createConnection: (authority) => (this.socket = dialUrl(dial, authority)),
+      createConnection: (authority) => {
+        this.host = authority.hostname;
+        return (this.socket = dialUrl(dial, authority));
+      },
     });
     this.session.unref();
     this.session.on('connect', () => {
@@ -107,21 +113,29 @@ export class NodeConnection {
       te: 'trailers',
       ...headers,
     });
-    this.callsInFlight += 1;
-    if (this.callsInFlight === 1) {
-      if (this.options.keepsProcessAlive) this.session.ref();
-      if (this.options.checksLiveness) this.scheduleLivenessCheck();
-    }
+    this.addCall();
     stream.on('error', (cause) => {
       // Stream ids run out after 2^30 calls. Unless it is closed, the session would stay open and
       // reject every new call.
       if ('code' in cause && cause.code === 'ERR_HTTP2_OUT_OF_STREAMS') this.closeGracefully();
     });
     stream.on('close', () => {
-      this.callsInFlight -= 1;
-      if (this.callsInFlight === 0) this.onIdle();
+      this.removeCall();
     });
     return stream;
+  }
+
+  /** Counts a call as in flight until `removeCall`. `open` does this for each stream. */
+  addCall(): void {
+    this.callsInFlight += 1;
+    if (this.callsInFlight > 1) return;
+    if (this.options.keepsProcessAlive) this.session.ref();
+    if (this.options.checksLiveness) this.scheduleLivenessCheck();
+  }
+
+  removeCall(): void {
+    this.callsInFlight -= 1;
+    if (this.callsInFlight === 0) this.onIdle();
   }
 
   /**
@@ -139,6 +153,15 @@ export class NodeConnection {
   /** Stops accepting calls, and lets the calls in flight finish. */
   closeGracefully(): void {
     this.session.close();
+  }
+
+  /**
+   * Closes a connection that has led to the wrong node, once its calls have finished. The next
+   * connection to this address looks the name up again.
+   */
+  abandonAddress(): void {
+    forgetAddress(this.host);
+    this.closeGracefully();
   }
 
   /** Closes the connection immediately, which fails the calls in flight. */

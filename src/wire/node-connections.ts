@@ -36,6 +36,16 @@ export class NodeConnections {
     return connection;
   }
 
+  /** Gives up the connection to an address that has led to the wrong node, if there is one. */
+  abandon(address: string): void {
+    this.byAddress.get(address)?.abandonAddress();
+  }
+
+  /** Lets the calls in flight finish, and later calls open new connections. */
+  closeGracefully(): void {
+    for (const connection of this.byAddress.values()) connection.closeGracefully();
+  }
+
   /** Destroys all connections, which fails the calls in flight. */
   close(): void {
     for (const connection of this.byAddress.values()) connection.destroy();

@@ -5,8 +5,9 @@
  */
 import { dialPlain, type Dial } from '../runtime/network/dial.js';
 import type { WatchEvent, WatchRequest } from '../../proto/messages.js';
-import { GrpcCall, type CallEnd } from './grpc-call.js';
+import type { CallEnd } from './grpc-call.js';
 import { decodeGrpcMessage } from './grpc-frame.js';
+import { startCall, type NodeName } from './identity-check.js';
 import { NodeConnection, type StartTimer } from './node-connection.js';
 import { rpc } from './rpc.js';
 
@@ -18,6 +19,8 @@ const missedHeartbeatsMax = 3;
 export interface TopologyWatchOptions {
   /** The node's client address, as host:port. */
   readonly endpoint: string;
+  /** The node that must be at that address. Without it, any node may serve the watch. */
+  readonly expected?: NodeName | undefined;
   readonly request: WatchRequest;
   /** Request headers in addition to the standard gRPC ones. */
   readonly headers?: Readonly<Record<string, string>>;
@@ -80,7 +83,7 @@ export function watchTopology(options: TopologyWatchOptions): () => void {
       checksLiveness: false,
     });
     const headers = { ':path': rpc.watchTopology.path, ...options.headers };
-    const call = new GrpcCall(connection, headers, { onMessage, onEnd });
+    const call = startCall(connection, options.expected, headers, { onMessage, onEnd });
     call.finish(rpc.watchTopology.request.encode(options.request));
     endAfter(firstEventTimeoutMs);
   } catch (error) {

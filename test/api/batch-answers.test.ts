@@ -112,7 +112,7 @@ function ask(
   const router = new Router({
     features: ClusterFeatures.at(supportedClusterLevel),
     clock,
-    forwarder: new Forwarder(clock),
+    forwarder: new Forwarder(clock, { clusterId: '', identity: '' }),
     findRoute: (slot) => ({ kind: 'local', shard: shardOf(slot) }),
     findSlot: slotOf,
     findScanStart: () => ({ hashSlot: nowhere, slot: () => nowhere }),

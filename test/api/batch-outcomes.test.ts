@@ -37,7 +37,7 @@ function serviceOf(routeOf: (slot: number) => Route, onAsked: () => void): Batch
   const router = new Router({
     features: ClusterFeatures.at(supportedClusterLevel),
     clock,
-    forwarder: new Forwarder(clock),
+    forwarder: new Forwarder(clock, { clusterId: '', identity: '' }),
     findRoute: routeOf,
     findSlot: slotOf,
     findScanStart: () => ({ hashSlot: slotOf(bytes('')), slot: () => slotOf(bytes('')) }),

@@ -60,10 +60,9 @@ for (const kind of endpointKinds)
         outcome(callUnary(connections, rpc.status, {}, { endpoint, deadline })),
         outcome(batch),
       ]);
-      const forwarder = new Forwarder(systemClock);
-      forwarder.cluster = () => cluster;
+      const forwarder = new Forwarder(systemClock, { clusterId: '', identity: cluster });
       const ofNode = await outcome(
-        new NodeLink(forwarder, systemClock).call(endpoint, rpc.status, {}),
+        new NodeLink(forwarder, systemClock).call({ node: 5, address: endpoint }, rpc.status, {}),
       );
       forwarder.close();
       connections.close();

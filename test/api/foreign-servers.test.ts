@@ -104,7 +104,7 @@ async function withStranger(
   });
   server.on('session', (session) => session.on('error', () => undefined));
   await new Promise<void>((resolve) => server.listen(0, '127.0.0.1', resolve));
-  const forwarder = new Forwarder(systemClock);
+  const forwarder = new Forwarder(systemClock, { clusterId: '', identity: '' });
   try {
     await run(`127.0.0.1:${(server.address() as AddressInfo).port}`, forwarder);
   } finally {
@@ -158,11 +158,15 @@ describe("RPCs to a node's address at which some other kind of server is listeni
     it(`fails only the affected RPC when the server sends ${what}`, () =>
       withStranger(answer, async (address, forwarder) => {
         const link = new NodeLink(forwarder, systemClock);
-        expect((await errorOf(link.getTopology(address))).message).to.not.equal('none');
+        expect(
+          (await errorOf(link.getTopology({ node: undefined, address }))).message,
+        ).to.not.equal('none');
         const { results = [] } = await batchAt(address, forwarder);
         expect(results.map(({ error }) => error?.code ?? 'none')).to.not.include('none');
         // The next RPC may use the same connection or a new one.
-        expect((await errorOf(link.call(address, rpc.status, {}))).message).to.not.equal('none');
+        expect(
+          (await errorOf(link.call({ node: 2, address }, rpc.status, {}))).message,
+        ).to.not.equal('none');
       }));
 
   it('D04: treats "unavailable" as an unknown outcome, because a proxy may have forwarded the write', () =>
@@ -177,8 +181,10 @@ describe("RPCs to a node's address at which some other kind of server is listeni
 describe('an invalid node address', () => {
   for (const address of ['', 'no address', 'a:1:2', '[::1', '127.0.0.1:99999'])
     it(`fails an RPC to the address '${address}'`, async () => {
-      const forwarder = new Forwarder(systemClock);
-      const error = await errorOf(new NodeLink(forwarder, systemClock).getTopology(address));
+      const forwarder = new Forwarder(systemClock, { clusterId: '', identity: '' });
+      const error = await errorOf(
+        new NodeLink(forwarder, systemClock).getTopology({ node: 2, address }),
+      );
       expect([error.code, error.outcome]).to.deep.equal(['KV_UNAVAILABLE', 'notApplied']);
       forwarder.close();
     });

@@ -58,7 +58,7 @@ async function passedOn(
   fields: KvErrorFields,
 ): Promise<{ error: KvError | undefined; learned: Map<Slot, Omit<OwnerHint, 'node'>> }> {
   const server = await refusing(new KvError('not here', fields));
-  const forwarder = new Forwarder(systemClock);
+  const forwarder = new Forwarder(systemClock, { clusterId: '', identity: '' });
   const learned = new Map<Slot, Omit<OwnerHint, 'node'>>();
   const place = { hashSlot: home, slot: () => home };
   const { port } = server.address() as AddressInfo;

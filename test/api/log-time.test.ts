@@ -19,7 +19,7 @@ function read(
   const router = new Router({
     features: ClusterFeatures.at(supportedClusterLevel),
     clock,
-    forwarder: new Forwarder(clock),
+    forwarder: new Forwarder(clock, { clusterId: '', identity: '' }),
     findRoute: () => ({ kind: 'local', shard }),
     findSlot: slotOf,
     findScanStart: () => place,

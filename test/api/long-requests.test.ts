@@ -61,7 +61,7 @@ class HeldNode {
     const { clock, shard } = this;
     const router = new Router({
       clock,
-      forwarder: new Forwarder(clock),
+      forwarder: new Forwarder(clock, { clusterId: '', identity: '' }),
       findRoute: () => ({ kind: 'local', shard }),
       findSlot: slotOf,
       findScanStart: () => expect.fail('no scan was sent'),

@@ -5,17 +5,15 @@ import { toKvError } from '../../src/wire/status.js';
 import { ManualClock } from '../support/manual-clock.js';
 
 /** Simulates a partitioned node: no reply arrives, and the connection reports no error. */
-const silence: RpcForwarder = {
+const silence: Pick<RpcForwarder, 'forward'> = {
   forward: () => undefined,
-  forwarded: 0,
-  close: () => undefined,
 };
 
 describe('an RPC to another node', () => {
   it('R79: times out early on an unresponsive node, so that the caller can try another one', async () => {
     const clock = new ManualClock();
     const link = new NodeLink(silence, clock);
-    const asked = link.changeCluster('10.0.0.9:7400', { command: '{}' }).then(
+    const asked = link.changeCluster({ node: 9, address: '10.0.0.9:7400' }, { command: '{}' }).then(
       () => undefined,
       (error: unknown) => toKvError(error),
     );

@@ -29,18 +29,15 @@ async function check(pending: (poll: number) => Partial<ReplicaHashReply>): Prom
 }> {
   let [polls, hashesTaken] = [0, 0];
   const none = { appliedIndex: 7, hash: '', keys: 0, pending: true };
-  const client = {
-    takeHash: () => Promise.resolve({ index: 6 + ++hashesTaken }),
-    replicaHash: () =>
-      Promise.resolve(
-        ++polls > 5 ? { ...none, hash: 'abc', pending: false } : { ...none, ...pending(polls) },
-      ),
-  };
   const group = { id: 1, name: 'shard 1', nodes: [1] } as unknown as GroupOverview;
   const node = { node: { nodeId: 1, clientAddress: '' }, reply: {} } as NodeStatus;
   const overview = { groups: [group], nodes: [node] };
   const run = new ReplicaCheck({
-    client,
+    client: { takeHash: () => Promise.resolve({ index: 6 + ++hashesTaken }) },
+    replicaHash: () =>
+      Promise.resolve(
+        ++polls > 5 ? { ...none, hash: 'abc', pending: false } : { ...none, ...pending(polls) },
+      ),
     clock: new SkippingClock(),
     stallMsMax: 10,
     overview,
@@ -112,15 +109,15 @@ describe('`quorate cluster check` with a replica that misses the index of the co
           hasScan = now().replica === current;
           return Promise.resolve({ index: index + hashesTaken++ });
         },
-        replicaHash: () => expect.fail('a shard has a hash tree'),
       },
+      replicaHash: () => expect.fail('a shard has a hash tree'),
       overview: buildOverview(),
       fetchOverview: () =>
         now().isOverviewLost
           ? Promise.reject(new Error('no topology'))
           : Promise.resolve(buildOverview()),
-      checkReplica: (address, { atIndex }) =>
-        address === 'node 1' || hasScan
+      checkReplica: (node, { atIndex }) =>
+        node === 1 || hasScan
           ? Promise.resolve({ appliedIndex: atIndex, readBytes: 0, nodes: [], root })
           : Promise.reject(invalid('has no scan')),
     }).checkAllGroups();

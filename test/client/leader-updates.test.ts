@@ -1,9 +1,11 @@
 import { expect } from 'chai';
 import type { NodeInfo, TopologyReply } from '../../proto/messages.js';
+import { Connections } from '../../src/client/connections.js';
+import { notAppliedError } from '../../src/runtime/errors.js';
 import { Routes } from '../../src/client/routing/routes.js';
 import { slot, slotCount } from '../../src/slots/slot.js';
-import { bytes, errorOf, withNodes } from './support/fake-cluster.js';
-import { refusal } from './support/fake-node.js';
+import { bytes, errorOf, until, withNodes } from './support/fake-cluster.js';
+import { FakeNode, refusal } from './support/fake-node.js';
 
 const node = (nodeId: number, clientAddress: string): NodeInfo => ({
   nodeId,
@@ -72,4 +74,47 @@ describe('a client whose node reports another cluster', () => {
       expect(code).to.equal('KV_WRONG_CLUSTER');
       expect(fields.attemptCount).to.be.within(2, 4);
     }));
+});
+
+describe('D796: a client, while an address leads to the wrong node', () => {
+  it('sends nothing to another node at an advertised address, and uses its endpoint instead', () =>
+    withNodes({}, async ({ client, node: given, store }) => {
+      const stranger = await new FakeNode(store).start();
+      try {
+        stranger.nodeId = 3;
+        const { version, shards, slots } = topology;
+        Object.assign(given, { version, shards, slots, nodes: [node(2, stranger.endpoint)] });
+        given.onWatch = (watcher) =>
+          given.tell(watcher, { leaders: [{ shardId: 1, nodeId: 2, term: 1 }] });
+        await client.put({ key: bytes('a'), value: bytes('1') });
+        await until('the topology', () => given.watchers.size > 0);
+        for (let n = 0; n < 1000 && stranger.unary.length === 0; n++)
+          await client.put({ key: bytes('a'), value: bytes('2') });
+        expect(new Set(stranger.unary.map(({ method }) => method))).to.deep.equal(
+          new Set(['Status']),
+        );
+        expect([stranger.streams, store.values.get('a')]).to.deep.equal([0, '2']);
+      } finally {
+        stranger.kill();
+      }
+    }));
+
+  it('accepts any node at an endpoint, and reconnects if that redirects to itself', () => {
+    const routes = new Routes(['a:1']);
+    const misdirected: string[] = [];
+    routes.onMisdirected = (endpoint) => misdirected.push(endpoint);
+    routes.applyTopology(topology);
+    expect(routes.findAdvertisedNode('a:1')).to.equal(undefined);
+    expect(routes.findAdvertisedNode('b:1')).to.deep.equal({ clusterId: 'c', nodeId: 2 });
+    for (const leaderAddress of ['b:1', 'a:1'])
+      routes.onFailure(slot(1), 'a:1', notAppliedError('KV_NOT_LEADER', '', { leaderAddress }));
+    expect(misdirected).to.deep.equal(['a:1']);
+  });
+
+  it('accepts any node at an address that `addressMap` replaces', () => {
+    const connections = new Connections(undefined, { addressMap: { 'a:1': 'balancer:1' } });
+    connections.findAdvertisedNode = () => ({ clusterId: 'c', nodeId: 1 });
+    const expected = ['a:1', 'b:1'].map((each) => connections.findExpectedNode(each)?.nodeId);
+    expect(expected).to.deep.equal([undefined, 1]);
+  });
 });

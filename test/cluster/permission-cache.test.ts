@@ -18,7 +18,7 @@ describe("a node's cache of access permissions", () => {
       log: () => undefined,
       write: () => undefined,
       requiredVersion: () => state.wanted,
-      addresses: () => ['node'],
+      listSources: () => [2],
       fetchPermissions: () => Promise.resolve(state.answer),
     });
 

@@ -43,7 +43,12 @@ function start(
     rejection: /^[A-Z]/.test(code) ? { code, message: 'why' } : undefined,
   }));
   const infrastructure = { host: { allGroups: () => replicas }, transport: { peers: () => peers } };
-  const status = { describeRemoval: () => removal, describeStartup, describeLag: () => undefined };
+  const status = {
+    describeRemoval: () => removal,
+    describeStartup,
+    describeLag: () => undefined,
+    listPeerWarnings: () => [],
+  };
   const readiness = new Readiness(
     { clock, infrastructure, retention, view: { topology: emptyTopology } },
     status,

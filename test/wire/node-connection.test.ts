@@ -35,12 +35,12 @@ async function withNode(run: (node: Node, line: Line) => Promise<void>): Promise
   await new Promise<void>((resolve) => server.listen(0, '127.0.0.1', resolve));
   const target = `127.0.0.1:${(server.address() as AddressInfo).port}`;
   const line = await Line.open({ target });
-  const forwarder = new Forwarder(systemClock);
+  const forwarder = new Forwarder(systemClock, { clusterId: '', identity: '' });
   const ask = (): Promise<KvError | undefined> =>
     new Promise((resolve) => {
       const deadlineMs = systemClock.monotonicMs() + 60_000;
       const request = { address: line.endpoint, path: '/x', request: new Uint8Array() };
-      forwarder.forward({ ...request, call: new Call(deadlineMs) }, resolve);
+      forwarder.forward({ node: undefined, ...request, call: new Call(deadlineMs) }, resolve);
     });
   try {
     await run({ address: target, sessions, ask, forwarder }, line);

@@ -14,7 +14,9 @@ import { digestTopology, applyPatch } from '../../meta/topology/patch.js';
 import { findNode, parseTopology, type Topology } from '../../meta/topology/topology.js';
 import type { Cancel, Clock } from '../../runtime/clock.js';
 import type { Log } from '../../observe/log.js';
-import { clusterHeader, formatClusterIdentity } from '../../router/admission/cluster-guard.js';
+import { formatClusterIdentity } from '../../router/admission/cluster-guard.js';
+import { locateNodes, type Destination } from '../../router/forwarding/forwarder.js';
+import { clusterHeader } from '../../wire/identity-check.js';
 import type { NodeLink } from '../../router/forwarding/node-link.js';
 
 /** The interval between checks of whether to start, stop or rotate the watch. */
@@ -134,9 +136,10 @@ export class TopologyFeed {
   }
 
   private watchNextNode(): void {
-    const { view, clock, log, watch = watchTopology } = this.options;
-    const endpoint = this.chooseNextWatchAddress();
-    if (endpoint === undefined) return;
+    const { view, clock, log, clusterId, watch = watchTopology } = this.options;
+    const source = this.chooseNextSource();
+    if (source === undefined) return;
+    const { node, address: endpoint } = source;
     this.endWatch();
     this.watchedSinceMs = clock.monotonicMs();
     const onEnd = (reason: string): void => {
@@ -150,6 +153,7 @@ export class TopologyFeed {
     let watchedTopology = view.topology;
     this.stopWatch = watch({
       endpoint,
+      expected: node === undefined ? undefined : { clusterId, nodeId: node },
       request: {
         fromVersion: watchedTopology.version,
         fromDigest: this.getRequestDigest(watchedTopology),
@@ -174,15 +178,11 @@ export class TopologyFeed {
   }
 
   /**
-   * Returns the next address to watch. Only nodes with a metadata replica qualify, because the
+   * Returns the next node to watch. Only nodes with a metadata replica qualify, because the
    * others could end up watching each other in a cycle.
    */
-  private chooseNextWatchAddress(): string | undefined {
-    const { view, initialAddresses } = this.options;
-    const sources =
-      view.version === 0
-        ? initialAddresses
-        : this.toClientAddresses(view.topology.metadata.map(({ node }) => node));
+  private chooseNextSource(): Destination | undefined {
+    const sources = this.locateSources(this.options.view.topology.metadata.map(({ node }) => node));
     return sources[this.roundRobinCounter++ % Math.max(1, sources.length)];
   }
 
@@ -261,9 +261,9 @@ export class TopologyFeed {
     const { view, link } = this.options;
     const known = view.topology;
     const before = known.version;
-    for (const address of this.choosePollTargets()) {
+    for (const to of this.choosePollTargets()) {
       try {
-        const topology = await link.getTopology(address, before, this.getRequestDigest(known));
+        const topology = await link.getTopology(to, before, this.getRequestDigest(known));
         const { version, patches = [] } = topology;
         if (version > view.version)
           this.adoptTopology(
@@ -278,27 +278,23 @@ export class TopologyFeed {
   }
 
   /**
-   * Returns the addresses for one poll. The list starts with the metadata nodes, and successive
+   * Returns the nodes for one poll. The list starts with the metadata nodes, and successive
    * polls rotate through it.
    */
-  private choosePollTargets(): readonly string[] {
-    const { view, initialAddresses } = this.options;
-    const { metadata, nodes } = view.topology;
+  private choosePollTargets(): readonly Destination[] {
+    const { metadata, nodes } = this.options.view.topology;
     const present = nodes.filter(({ state }) => state !== 'removed').map(({ id }) => id);
-    const addresses =
-      view.version === 0
-        ? initialAddresses
-        : this.toClientAddresses([...metadata.map((each) => each.node), ...present]);
-    const first =
-      addresses.length <= nodesPerPollMax ? 0 : this.roundRobinCounter++ % addresses.length;
-    return [...addresses.slice(first), ...addresses.slice(0, first)].slice(0, nodesPerPollMax);
+    const all = this.locateSources([...metadata.map((each) => each.node), ...present]);
+    const first = all.length <= nodesPerPollMax ? 0 : this.roundRobinCounter++ % all.length;
+    return [...all.slice(first), ...all.slice(0, first)].slice(0, nodesPerPollMax);
   }
 
-  private toClientAddresses(nodes: readonly number[]): readonly string[] {
-    const { view, node: own } = this.options;
-    return [...new Set(nodes)]
-      .filter((node) => node !== own)
-      .map((node) => view.findClientAddress(node))
-      .filter((address) => address !== undefined);
+  /** Locates these nodes except this one. While no topology is known, it lists the initial addresses. */
+  private locateSources(nodes: readonly number[]): readonly Destination[] {
+    const { view, node: own, initialAddresses } = this.options;
+    if (view.version === 0)
+      return initialAddresses.map((address) => ({ node: undefined, address }));
+    const others = [...new Set(nodes)].filter((node) => node !== own);
+    return locateNodes(others, (node) => view.findClientAddress(node));
   }
 }

@@ -3,6 +3,7 @@
  * timers.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
+import type { NodeTarget } from '../../client/admin-client.js';
 import type { QuorateClient } from '../../client/index.js';
 import { decodeClusterLevel } from '../../config/level.js';
 import { fetchVoterOverview } from '../cluster/cluster-overview.js';
@@ -13,9 +14,20 @@ import { processClock } from '../../runtime/clock.js';
 import { UsageError } from '../../runtime/command-errors.js';
 
 export function createClusterAccess(client: QuorateClient, signal?: AbortSignal): ClusterAccess {
+  // A backup must never take a shard from another cluster that answers at a leader's address.
+  const targetsByAddress = new Map<string, NodeTarget>();
   return {
-    findLeaders: () => findShardLeaders(client),
-    callNode: (address, method, request, options) => client.at(address, method, request, options),
+    findLeaders: async () => {
+      const overview = await fetchVoterOverview(client);
+      const { topology, nodes } = overview;
+      for (const { node } of nodes) targetsByAddress.set(node.clientAddress, { topology, node });
+      return findShardLeaders(overview);
+    },
+    callNode: async (address, method, request, options) => {
+      const target = targetsByAddress.get(address);
+      if (target === undefined) throw new RangeError(`no node has the address ${address}`);
+      return client.atNode(target, method, request, options);
+    },
     sleep: (ms) => sleep(ms, undefined, { signal }),
     startInterval: (ms, run) => processClock.every(ms, run),
     wallMs: () => Date.now(),
@@ -38,8 +50,11 @@ function summarizeChecks({ nodes }: Pick<ClusterOverview, 'nodes'>): ReplicaChec
   };
 }
 
-async function findShardLeaders(client: QuorateClient): ReturnType<ClusterAccess['findLeaders']> {
-  const { topology, groups, nodes } = await fetchVoterOverview(client);
+function findShardLeaders({
+  topology,
+  groups,
+  nodes,
+}: ClusterOverview): Awaited<ReturnType<ClusterAccess['findLeaders']>> {
   if (awaitsPromotion(topology))
     throw new UsageError(
       `cluster '${topology.clusterId}' is a standby, and has no consistent state until it is promoted: use its primary, or the primary's backups`,

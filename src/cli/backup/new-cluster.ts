@@ -13,6 +13,7 @@ import {
   type RetryOptions,
 } from '../../backup/restoring/call-retries.js';
 import type { RestoreOptions } from '../../backup/restoring/restore.js';
+import type { NodeTarget } from '../../client/admin-client.js';
 import { KvError, type QuorateClient } from '../../client/index.js';
 import { processClock } from '../../runtime/clock.js';
 import { unavailableError } from '../../runtime/errors.js';
@@ -173,11 +174,11 @@ async function waitUntilPermissionsEnforced(client: QuorateClient): Promise<void
   const enforcing = new Set<number>();
   let lateNode: number | undefined;
   await pollUntil(processClock, polling, async () => {
-    const { nodes } = await withCallRetries(client, reportedRetries).topology();
-    const waiting = nodes.filter(({ state }) => state !== 'removed' && state !== 'down');
-    for (const { nodeId, clientAddress } of waiting)
-      if (!enforcing.has(nodeId) && (await enforcesPermissions(client, clientAddress)))
-        enforcing.add(nodeId);
+    const topology = await withCallRetries(client, reportedRetries).topology();
+    const waiting = topology.nodes.filter(({ state }) => state !== 'removed' && state !== 'down');
+    for (const node of waiting)
+      if (!enforcing.has(node.nodeId) && (await enforcesPermissions(client, { topology, node })))
+        enforcing.add(node.nodeId);
     lateNode = waiting.find(({ nodeId }) => !enforcing.has(nodeId))?.nodeId;
     return lateNode === undefined;
   });
@@ -188,10 +189,10 @@ async function waitUntilPermissionsEnforced(client: QuorateClient): Promise<void
     );
 }
 
-async function enforcesPermissions(client: QuorateClient, address: string): Promise<boolean> {
+async function enforcesPermissions(client: QuorateClient, target: NodeTarget): Promise<boolean> {
   try {
-    const { document } = await client.at(
-      address,
+    const { document } = await client.atNode(
+      target,
       rpc.getRights,
       {},
       { timeoutMs: requestTimeoutMs },

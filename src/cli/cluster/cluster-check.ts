@@ -6,10 +6,11 @@
 import { createHash } from 'node:crypto';
 import type { QuorateClient } from '../../client/index.js';
 import { decodeClusterLevel, hasFeature } from '../../config/level.js';
+import type { NodeTarget } from '../../client/admin-client.js';
 import { rpc } from '../../wire/rpc.js';
 import { processClock } from '../../runtime/clock.js';
 import { sumBy } from '../../runtime/collections.js';
-import { fetchClusterOverview } from './cluster-overview.js';
+import { fetchClusterOverview, requireNode } from './cluster-overview.js';
 import {
   DeepCheck,
   describeFinding,
@@ -38,19 +39,25 @@ export async function runClusterCheck(
   flags: CheckFlags,
   withinMs: number,
 ): Promise<void> {
-  const fetchOverview = (): Promise<ClusterOverview> =>
-    fetchClusterOverview(client, parseTimeoutMs(flags));
-  const overview = await fetchOverview();
+  const overview = await fetchClusterOverview(client, parseTimeoutMs(flags));
+  let latest = overview;
+  const fetchOverview = async (): Promise<ClusterOverview> =>
+    (latest = await fetchClusterOverview(client, parseTimeoutMs(flags)));
   if (flags.deep === true) requireDeepCheckSupport(overview.nodes);
   const hasTrees = hasFeature(decodeClusterLevel(overview.topology.level), 'verification');
+  const locate = (id: number): NodeTarget => ({
+    topology: latest.topology,
+    node: requireNode(latest, id),
+  });
   const check = new ReplicaCheck({
     client,
     clock: processClock,
     stallMsMax: withinMs,
     overview,
     fetchOverview,
+    replicaHash: async (node, request) => client.atNode(locate(node), rpc.replicaHash, request),
     checkReplica: hasTrees
-      ? (address, request) => client.at(address, rpc.checkReplica, request, {})
+      ? async (node, request) => client.atNode(locate(node), rpc.checkReplica, request)
       : undefined,
   });
   const results = await showProgress(check, check.checkAllGroups());

@@ -2,6 +2,7 @@
 import type { NodeInfo, ShardInfo, TopologyReply } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
 import { gatherOverview, type ClusterOverview } from '../../overview/overview.js';
+import { rpc } from '../../wire/rpc.js';
 import { Unhealthy } from '../output.js';
 import { noClusterMessage } from '../../runtime/errors.js';
 
@@ -42,8 +43,8 @@ function fetchStatuses(
   topology: TopologyReply,
   timeoutMs: number,
 ): Promise<ClusterOverview> {
-  return gatherOverview(topology, ({ clientAddress }) =>
-    client.status(clientAddress, { timeoutMs }),
+  return gatherOverview(topology, (node) =>
+    client.atNode({ topology, node }, rpc.status, {}, { timeoutMs }),
   );
 }
 

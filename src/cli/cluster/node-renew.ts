@@ -40,8 +40,8 @@ async function renewNode(client: QuorateClient, id: number, flags: ClientFlags):
     'quorate node renew',
   );
   for (let shown = ''; ; await sleep(pollIntervalMs)) {
-    const address = requireNode(before, id).clientAddress;
-    const { waitingFor } = await client.at(address, rpc.renewState, {}, {});
+    const target = { topology: before.topology, node: requireNode(before, id) };
+    const { waitingFor } = await client.atNode(target, rpc.renewState, {});
     if (waitingFor === '') break;
     if (waitingFor !== shown && flags.output !== 'json') console.error(`waiting for ${waitingFor}`);
     shown = waitingFor;

@@ -6,7 +6,12 @@
  * A replica that installs a snapshot skips the log index of the comparison. The check waits until that
  * replica has caught up, and then compares its group again at a new index.
  */
-import type { CheckReplicaReply, CheckReplicaRequest } from '../../../proto/messages.js';
+import type {
+  CheckReplicaReply,
+  CheckReplicaRequest,
+  ReplicaHashReply,
+  ReplicaHashRequest,
+} from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
 import {
   metadataGroupId,
@@ -65,7 +70,7 @@ export interface GroupResult {
   readonly location?: readonly string[];
 }
 
-type CheckReplica = (address: string, request: CheckReplicaRequest) => Promise<CheckReplicaReply>;
+type CheckReplica = (node: number, request: CheckReplicaRequest) => Promise<CheckReplicaReply>;
 
 type Overview = Pick<ClusterOverview, 'groups' | 'nodes'>;
 
@@ -82,11 +87,13 @@ type CatchUp =
   | { readonly kind: 'unknown' };
 
 export interface ReplicaCheckOptions extends Patience {
-  readonly client: Pick<QuorateClient, 'takeHash' | 'replicaHash'>;
+  readonly client: Pick<QuorateClient, 'takeHash'>;
   /** The overview at the start of the check. */
   readonly overview: Overview;
   /** The check calls this repeatedly while it waits for a replica to catch up. */
   readonly fetchOverview: () => Promise<Overview>;
+  /** Reads the flat hash of a node's replica. */
+  readonly replicaHash: (node: number, request: ReplicaHashRequest) => Promise<ReplicaHashReply>;
   /** Reads a replica's hash tree. Without it, all groups use the flat hash. */
   readonly checkReplica: CheckReplica | undefined;
 }
@@ -208,8 +215,7 @@ export class ReplicaCheck {
       shardId: id,
       atIndex,
       nodes: members.filter((node) => findNode(view, node)?.reply !== undefined),
-      checkReplica: (node, request) =>
-        checkReplica(findNode(view, node)?.node.clientAddress ?? '', request),
+      checkReplica,
       pace: (bytes) => Promise.resolve(void (this.hashedBytes += bytes)),
     });
     const describe = (node: number): ReplicaResult => {
@@ -243,7 +249,6 @@ export class ReplicaCheck {
     atIndex: number,
     node: number,
   ): Promise<ReplicaResult> {
-    const { client } = this.options;
     const groupId = view.group.id;
     const none = { node, hash: '', keys: 0 };
     const found = findNode(view, node);
@@ -251,7 +256,7 @@ export class ReplicaCheck {
     try {
       const reply = await waitForStateHash(
         this.options,
-        () => client.replicaHash(found.node.clientAddress, { groupId, atIndex }),
+        () => this.options.replicaHash(node, { groupId, atIndex }),
         (bytes) => (this.hashedBytes += bytes),
       );
       if (reply === undefined) return { ...none, error: noProgressMessage };

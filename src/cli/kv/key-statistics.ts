@@ -52,11 +52,12 @@ read are listed. The exit code is 3 if a node did not answer.`,
     )
     .action(async (flags: ListFlags, command: Command) => {
       const limit = parseInteger('--limit', flags.limit, 1, listedKeysMax);
-      const { keys, warnings } = await withClient(flags, async (client) =>
-        gatherHotKeys(await fetchTopology(client), ({ clientAddress }) =>
-          client.at(clientAddress, rpc.hotKeys, {}, {}),
-        ),
-      );
+      const { keys, warnings } = await withClient(flags, async (client) => {
+        const topology = await fetchTopology(client);
+        return gatherHotKeys(topology, (node) =>
+          client.atNode({ topology, node }, rpc.hotKeys, {}),
+        );
+      });
       const shown = keys.slice(0, limit).map((key) => addConnectionFlags(key, command));
       if (flags.output === 'json') printJson({ keys: shown.map(formatHotKeyJson), warnings });
       else printHotKeys(shown);
@@ -80,8 +81,8 @@ is 3 if some slots could not be searched for the time of --timeout.`,
         findBigKeys({
           clock: systemClock,
           fetchTopology: () => fetchTopology(client),
-          fetchPage: ({ clientAddress }, request) =>
-            client.at(clientAddress, rpc.bigKeys, request, {}),
+          fetchPage: (node, request, topology) =>
+            client.atNode({ topology, node }, rpc.bigKeys, request),
           limit,
           prefixes: [Buffer.from(flags.prefix ?? '')],
           stallMsMax: parseTimeoutMs(flags),

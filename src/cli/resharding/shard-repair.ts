@@ -96,10 +96,10 @@ async function releaseReplica(
   client: QuorateClient,
   { topology }: ClusterOverview,
   groupId: number,
-  node: number,
+  id: number,
 ): Promise<void> {
-  const address = topology.nodes.find(({ nodeId }) => nodeId === node)?.clientAddress;
-  if (address === undefined) throw invalid(`there is no node ${node}: see quorate node list`);
+  const node = topology.nodes.find(({ nodeId }) => nodeId === id);
+  if (node === undefined) throw invalid(`there is no node ${id}: see quorate node list`);
   const request = {
     groupId,
     replicaId: 0,
@@ -107,7 +107,7 @@ async function releaseReplica(
     reason: '',
     recordKeys: [],
   };
-  await client.at(address, rpc.repairReplica, request, {});
+  await client.atNode({ topology, node }, rpc.repairReplica, request);
 }
 
 /** Waits until the controller has answered the request, and has verified any rebuilt replicas. */

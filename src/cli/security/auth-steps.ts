@@ -12,7 +12,8 @@ import { isTransientError } from '../../client/attempts.js';
 import type { QuorateClient } from '../../client/index.js';
 import { isSecondaryInstance } from '../../config/instance-label.js';
 import { hasFeature } from '../../config/level.js';
-import { KvError } from '../../runtime/errors.js';
+import { KvError, unavailableError } from '../../runtime/errors.js';
+import { compareNodes } from '../../wire/identity-check.js';
 import { dayMs } from '../duration.js';
 
 const adminTokenLifetimeDays = 365;
@@ -58,7 +59,7 @@ export async function addToken(
 export async function findNodesWithoutTls(
   client: Pick<QuorateClient, 'topology' | 'status'>,
 ): Promise<readonly number[]> {
-  const { nodes } = await client.topology();
+  const { clusterId, nodes } = await client.topology();
   // If a host runs several server instances, only the first is asked. Right after `cluster init`,
   // the others have joined but may not be listening yet.
   const present = nodes.filter(
@@ -66,8 +67,11 @@ export async function findNodesWithoutTls(
   );
   const modes = await Promise.all(
     present.map(async ({ nodeId, clientAddress }) => {
-      const { tls } = await client.status(clientAddress);
-      return { nodeId, tls };
+      const status = await client.status(clientAddress);
+      const other = compareNodes({ clusterId, nodeId }, status)?.message;
+      if (other !== undefined)
+        throw unavailableError(`node ${nodeId} is not at ${clientAddress}: ${other}`);
+      return { nodeId, tls: status.tls };
     }),
   );
   return modes.filter(({ tls }) => tls !== 'require').map(({ nodeId }) => nodeId);

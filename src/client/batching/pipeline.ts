@@ -8,7 +8,8 @@
 import type { BatchReply, BatchRequest } from '../../../proto/messages.js';
 import { unknownOutcomeError, type ErrorCode, type KvError } from '../../runtime/errors.js';
 import { TransientMap } from '../../runtime/transient-map.js';
-import { GrpcCall, type CallEnd } from '../../wire/grpc-call.js';
+import type { CallEnd, GrpcCall } from '../../wire/grpc-call.js';
+import { startCall } from '../../wire/identity-check.js';
 import type { NodeConnection } from '../../wire/node-connection.js';
 import type { Cancel } from '../../runtime/clock.js';
 import type { Connections } from '../connections.js';
@@ -102,8 +103,9 @@ export class Pipeline {
   private openStream(): PipelineStream {
     const connection = this.connections.getConnection(this.endpoint);
     const { path, reply: codec } = rpc.pipeline;
-    const call = new GrpcCall(
+    const call = startCall(
       connection,
+      this.connections.findExpectedNode(this.endpoint),
       { ':path': path, ...this.connections.headers },
       {
         onMessage: (message) => {

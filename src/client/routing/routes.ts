@@ -13,6 +13,7 @@ import type {
   RequestHeader,
 } from '../../../proto/messages.js';
 import { receivedMessageBytesMax } from '../../wire/grpc-call.js';
+import type { NodeName } from '../../wire/identity-check.js';
 import { isRedirect, type ErrorCode, type KvError } from '../../runtime/errors.js';
 import { isPin, Pins } from '../../slots/pins.js';
 import { toSlotOrPin, pinSlotOr, slotOf, type Slot } from '../../slots/slot.js';
@@ -58,6 +59,8 @@ interface SlotOwner {
 export class Routes {
   /** Called when an endpoint reports a newer slot map version than the client has. */
   onNewerMapVersion: (endpoint: string, version: number) => void = () => undefined;
+  /** Called when one of the given endpoints redirects to itself, which shows that it leads to another node. */
+  onMisdirected: (endpoint: string) => void = () => undefined;
   /**
    * The identity of the first cluster that the client reached. Empty until a node has reported one.
    */
@@ -94,6 +97,8 @@ export class Routes {
   private pinOwners: ReadonlyMap<Slot, PinInfo> = new Map();
   /** The client addresses of the current cluster members, by node id. */
   private addresses: ReadonlyMap<number, string> = new Map();
+  /** The members by their client addresses, without the addresses that the client was given. */
+  private expectedNodes: ReadonlyMap<string, number> = new Map();
   /** The addresses of each shard's replicas, with the preferred leader first. */
   private readonly replicas = new Map<number, readonly string[]>();
   /** Slot owners that nodes reported with a higher epoch than the slot map has (D31). */
@@ -162,6 +167,16 @@ export class Routes {
     return this.pickRoundRobin(this.endpoints) ?? this.pickLeaderEndpoint(undefined);
   }
 
+  /**
+   * Returns the node that must be at an address which the client has learned from the cluster. The
+   * endpoints that it was given may be load balancers, behind which any node is right.
+   */
+  findAdvertisedNode(endpoint: string): NodeName | undefined {
+    const nodeId = this.expectedNodes.get(endpoint);
+    if (nodeId === undefined || this.topology === undefined) return undefined;
+    return { clusterId: this.topology.clusterId, nodeId };
+  }
+
   /** Returns the shard that owns a slot, or undefined while the slot map is unknown. */
   findShard(slot: Slot): number | undefined {
     return (this.ownerHints.get(slot) ?? this.findOwner(slot))?.shardId;
@@ -201,6 +216,8 @@ export class Routes {
     this.notifyIfMapVersionIsNewer(endpoint, fields.mapVersion);
     const isStale = slot !== undefined && !this.recordOwnerHint(slot, fields);
     const shardOrSlot = slot === undefined ? undefined : (this.findShard(slot) ?? slot);
+    if (isRedirect(code, fields) && leaderAddress === endpoint && this.isSeed(endpoint))
+      this.onMisdirected(endpoint);
     if (unreachable || leaveZoneCodes.has(code)) this.nearby?.recordFailure(endpoint);
     if (unreachable || code === 'KV_WRONG_CLUSTER') this.avoidEndpoint(endpoint);
     else if (isRedirect(error.code, error.fields) && shardOrSlot !== undefined && !isStale) {
@@ -282,6 +299,8 @@ export class Routes {
     const present = nodes.filter(({ state }) => state !== 'removed');
     const before = this.addresses;
     this.addresses = new Map(present.map((node) => [node.nodeId, node.clientAddress]));
+    const learned = present.filter(({ clientAddress }) => !this.isSeed(clientAddress));
+    this.expectedNodes = new Map(learned.map((node) => [node.clientAddress, node.nodeId]));
     this.updateEndpoints(nodes);
     this.nearby?.update(nodes);
     const named = [...removed, ...changed.map(({ nodeId }) => nodeId)];
@@ -421,6 +440,10 @@ export class Routes {
     const { length } = this.endpoints;
     if (this.endpoints[this.defaultEndpointIndex % length] === endpoint)
       this.defaultEndpointIndex = (this.defaultEndpointIndex + 1) % length;
+  }
+
+  private isSeed(address: string): boolean {
+    return this.seedEndpoints.includes(address);
   }
 
   private isAvoided(address: string): boolean {

@@ -168,7 +168,7 @@ export function askSeeds(
 
 /** A release without Discover takes no part in a bootstrap, but its cluster can be joined. */
 async function askOldSeed(link: SeedLink, address: string): Promise<NodeReport> {
-  const { version, clusterId, document } = await link.getTopology(address);
+  const { version, clusterId, document } = await link.getTopology({ node: undefined, address });
   if (version === 0) throw new Error('it runs a release without --seeds, and has no cluster');
   const node = {
     directoryId: '',

@@ -92,7 +92,9 @@ export class PeerCalls {
     try {
       const address = findAddress(node);
       if (address === undefined) throw new Error('its address is unknown');
-      const reply = await link.call(address, method, request, { withinMs: peerTimeoutMs });
+      const reply = await link.call({ node, address }, method, request, {
+        withinMs: peerTimeoutMs,
+      });
       if (clock.monotonicMs() - startMs <= recoveryMsMax && this.unresponsive.delete(node))
         log('info', { peer: node }, 'Redis commands include a node again');
       return reply;

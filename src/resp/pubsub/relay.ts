@@ -13,7 +13,7 @@ import type { ClusterFeatures } from '../../config/level.js';
 import { recordValueBytesMax } from '../../config/limits.js';
 import type { Clock } from '../../runtime/clock.js';
 import { redisFlowCounts } from '../../observe/keyspace-counts.js';
-import type { RpcForwarder } from '../../router/forwarding/forwarder.js';
+import type { Destination, RpcForwarder } from '../../router/forwarding/forwarder.js';
 import { Semaphore } from '../../runtime/semaphore.js';
 import { nextTick, sleep, withTimeout } from '../../runtime/waits.js';
 import { Call } from '../../shard/base/call.js';
@@ -41,10 +41,11 @@ export interface PubSubRelayOptions {
   /** Sends RPCs to other nodes. */
   readonly calls: Pick<RpcForwarder, 'forward'>;
   readonly clock: Clock;
-  /** Returns the gRPC client addresses of the other nodes. */
-  readonly addresses: () => readonly string[];
-  /** Returns true if the node at this address is a read replica. */
-  readonly isReader: (address: string) => boolean;
+  /** Returns the ids of the other members of the cluster. */
+  readonly listPeers: () => readonly number[];
+  readonly locateNode: (node: number) => Destination;
+  /** Returns true if the node is a read replica. */
+  readonly isReader: (node: number) => boolean;
   readonly features: ClusterFeatures;
   /**
    * A longer queue is dropped. Publishers already wait at a quarter of it, which leaves room for the
@@ -97,7 +98,7 @@ class PeerQueue {
 
 export class PubSubRelay {
   private readonly options: PubSubRelayOptions;
-  private readonly queuesByAddress = new Map<string, PeerQueue>();
+  private readonly queuesByNode = new Map<number, PeerQueue>();
   private readonly waitingPublishers: (() => void)[] = [];
   private readonly encodingMutex = new Semaphore(1);
   private isClosed = false;
@@ -107,15 +108,15 @@ export class PubSubRelay {
   }
 
   send(message: Message): void {
-    const { addresses, clock, queuedBytesMax, messageBytesMax = 0 } = this.options;
-    for (const address of addresses()) {
-      const queue = this.queuesByAddress.get(address) ?? new PeerQueue();
-      this.queuesByAddress.set(address, queue);
+    const { listPeers, clock, queuedBytesMax, messageBytesMax = 0 } = this.options;
+    for (const node of listPeers()) {
+      const queue = this.queuesByNode.get(node) ?? new PeerQueue();
+      this.queuesByNode.set(node, queue);
       if (queue.bytes > queuedBytesMax + messageBytesMax) queue.dropBefore(Infinity);
       queue.messages.push(message);
       queue.bytes += estimateMessageBytes(message);
       queue.queuedAtMs = clock.monotonicMs();
-      queue.sending ??= this.sendQueue(address, queue);
+      queue.sending ??= this.sendQueue(node, queue);
     }
   }
 
@@ -128,7 +129,7 @@ export class PubSubRelay {
   /** Gives the queued messages a short time to be sent, and stops probing. Called at shutdown. */
   async close(): Promise<void> {
     this.isClosed = true;
-    const sending = [...this.queuesByAddress.values()].flatMap((queue) =>
+    const sending = [...this.queuesByNode.values()].flatMap((queue) =>
       queue.isReachable ? (queue.sending ?? []) : [],
     );
     await withTimeout(this.options.clock, closeTimeoutMs, Promise.all(sending), () => undefined);
@@ -136,8 +137,8 @@ export class PubSubRelay {
 
   private get isCongested(): boolean {
     const { queuedBytesMax, isReader } = this.options;
-    for (const [address, { isReachable, bytes }] of this.queuesByAddress)
-      if (isReachable && bytes > queuedBytesMax / 4 && !isReader(address)) return true;
+    for (const [node, { isReachable, bytes }] of this.queuesByNode)
+      if (isReachable && bytes > queuedBytesMax / 4 && !isReader(node)) return true;
     return false;
   }
 
@@ -145,7 +146,7 @@ export class PubSubRelay {
     if (!this.isCongested) for (const resume of this.waitingPublishers.splice(0)) resume();
   }
 
-  private async sendQueue(address: string, queue: PeerQueue): Promise<void> {
+  private async sendQueue(node: number, queue: PeerQueue): Promise<void> {
     const { clock, features } = this.options;
     // The messages of one event-loop tick share one RPC.
     await nextTick(clock);
@@ -154,12 +155,12 @@ export class PubSubRelay {
       const end = queue.sequence + batch.length;
       // Without this feature, the receiver may not recognise a repeated batch.
       const mayRepeat = features.has('numberedPublishes');
-      if (await this.sendBatch(address, queue, batch)) {
+      if (await this.sendBatch(node, queue, batch)) {
         queue.removeBefore(end);
         failures = 0;
       } else {
         if (!mayRepeat || ++failures >= attemptsMax) queue.dropBefore(end);
-        await this.probeUntilReachable(address, queue);
+        await this.probeUntilReachable(node, queue);
       }
       this.wakePublishers();
     }
@@ -167,18 +168,18 @@ export class PubSubRelay {
   }
 
   /** Ends when the node answers, when it has left the cluster, or when this node stops. */
-  private async probeUntilReachable(address: string, queue: PeerQueue): Promise<void> {
-    const { clock, addresses } = this.options;
-    while (!this.isClosed && addresses().includes(address)) {
+  private async probeUntilReachable(node: number, queue: PeerQueue): Promise<void> {
+    const { clock, listPeers } = this.options;
+    while (!this.isClosed && listPeers().includes(node)) {
       await sleep(clock, probeIntervalMs);
       const end = queue.sequence + queue.messages.length;
-      queue.isReachable = await this.sendBatch(address, queue, []);
+      queue.isReachable = await this.sendBatch(node, queue, []);
       if (queue.isReachable) return;
       queue.dropBefore(end);
       this.wakePublishers();
     }
     queue.dropBefore(Infinity);
-    this.queuesByAddress.delete(address);
+    this.queuesByNode.delete(node);
   }
 
   /**
@@ -201,11 +202,11 @@ export class PubSubRelay {
 
   /** Resolves to whether the node has acknowledged the batch in time. */
   private async sendBatch(
-    address: string,
+    node: number,
     queue: PeerQueue,
     batch: readonly Message[],
   ): Promise<boolean> {
-    const { calls, clock, features } = this.options;
+    const { calls, clock, features, locateNode } = this.options;
     const { stream, sequence, lostAtMs } = queue;
     const nowMs = clock.monotonicMs();
     const lostAgoMs = lostAtMs === undefined ? 0 : Math.max(1, Math.floor(nowMs - lostAtMs));
@@ -223,7 +224,7 @@ export class PubSubRelay {
     const call = new Call(deadlineMs);
     return new Promise((resolve) => {
       const cancel = clock.after(timeoutMs, () => resolve(false));
-      calls.forward({ address, path: rpc.command.path, request, call }, (error) => {
+      calls.forward({ ...locateNode(node), path: rpc.command.path, request, call }, (error) => {
         cancel();
         // A probe without a number is an invalid request, whose rejection is answer enough.
         resolve(error === undefined || (batch.length === 0 && error.code === 'KV_INVALID'));

@@ -9,6 +9,7 @@ import type { Group } from '../../group/group.js';
 import { metadataGroup, findShard } from '../../meta/topology/topology.js';
 import type { Clock } from '../../runtime/clock.js';
 import { rpc, type RpcKey, type RpcReply, type RpcRequest } from '../../wire/rpc.js';
+import { locateNodes, type Destination } from '../forwarding/forwarder.js';
 import type { NodeLink } from '../forwarding/node-link.js';
 import { runAtLeader } from './run-at-leader.js';
 
@@ -72,20 +73,15 @@ export class LeaderCalls {
       forwarded,
       ...(timeoutMs === undefined ? {} : { timeoutMs }),
       executeLocally: () => (findGroup(id)?.isLeader === true ? handlers[key](request) : undefined),
-      forwardTo: (address, remainingMs) =>
-        link.call(
-          address,
-          method,
-          request,
-          timeoutMs === undefined ? {} : { withinMs: remainingMs },
-        ),
-      addresses: () => this.listGroupAddresses(id, findGroup(id)),
+      forwardTo: (to, remainingMs) =>
+        link.call(to, method, request, timeoutMs === undefined ? {} : { withinMs: remainingMs }),
+      listDestinations: () => this.listGroupNodes(id, findGroup(id)),
       notLeaderError: () => this.notLeaderError(id, findGroup(id)),
     });
   }
 
-  /** Returns the client addresses of the group's nodes, with the known leader first. */
-  private listGroupAddresses(id: number, group: LocalGroup | undefined): readonly string[] {
+  /** Returns the group's nodes, with the known leader first. */
+  private listGroupNodes(id: number, group: LocalGroup | undefined): readonly Destination[] {
     const { view, findAddress } = this.options;
     const { topology } = view;
     const shard = findShard(topology, id);
@@ -95,7 +91,7 @@ export class LeaderCalls {
     const nodes = replicas.map(({ node }): number => node);
     const leader = group?.leaderNode;
     const sorted = leader === undefined ? nodes : [leader, ...nodes.filter((n) => n !== leader)];
-    return sorted.map(findAddress).filter((address) => address !== undefined);
+    return locateNodes(sorted, findAddress);
   }
 
   private notLeaderError(id: number, group: LocalGroup | undefined): KvError {

@@ -14,6 +14,7 @@ import { ZodError } from 'zod';
 import { parseMetaCommand, type MetaCommand } from '../../meta/meta-machine.js';
 import type { Clock } from '../../runtime/clock.js';
 import { pollUntil } from '../../runtime/retry.js';
+import type { Destination } from '../forwarding/forwarder.js';
 import type { NodeLink } from '../forwarding/node-link.js';
 import { runAtLeader } from './run-at-leader.js';
 
@@ -67,8 +68,8 @@ export class MetadataCalls {
     return runAtLeader<StandbyDetailsReply>(clock, {
       forwarded,
       executeLocally: () => (metadata.isLeader ? metadata.readStandbyDetails() : undefined),
-      forwardTo: (address) => link.getStandbyDetails(address),
-      addresses: () => this.listMetadataNodeAddresses(),
+      forwardTo: (to) => link.getStandbyDetails(to),
+      listDestinations: () => this.listMetadataNodes(),
       notLeaderError: noLeaderError,
     });
   }
@@ -100,20 +101,20 @@ export class MetadataCalls {
     return runAtLeader(clock, {
       forwarded,
       executeLocally: () => (metadata.isLeader ? executeLocally() : undefined),
-      forwardTo: (address) => link.changeCluster(address, request),
-      addresses: () => this.listMetadataNodeAddresses(),
+      forwardTo: (to) => link.changeCluster(to, request),
+      listDestinations: () => this.listMetadataNodes(),
       notLeaderError: noLeaderError,
     });
   }
 
-  /** Returns the client addresses of the metadata group's nodes, with the known leader first. */
-  private listMetadataNodeAddresses(): readonly string[] {
+  /** Returns the metadata group's nodes with the known leader first, and then their other addresses. */
+  private listMetadataNodes(): readonly Destination[] {
     const { metadata, view, listAddresses } = this.options;
     const leader = metadata.leaderNode;
     const nodes = view.topology.metadata.map(({ node }) => node);
     const sorted = leader === undefined ? nodes : [leader, ...nodes.filter((n) => n !== leader)];
-    const [best, others] = [sorted.map((n) => listAddresses(n)[0]), sorted.flatMap(listAddresses)];
-    return [...new Set([...best, ...others])].filter((each) => each !== undefined);
+    const all = sorted.map((node) => listAddresses(node).map((address) => ({ node, address })));
+    return [...all.flatMap((each) => each.slice(0, 1)), ...all.flatMap((each) => each.slice(1))];
   }
 }
 

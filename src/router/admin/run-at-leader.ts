@@ -3,6 +3,7 @@ import type { KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
 import { retry } from '../../runtime/retry.js';
 import { toKvError } from '../../wire/status.js';
+import type { Destination } from '../forwarding/forwarder.js';
 
 /** The delay between two attempts to reach a leader. */
 const retryDelayMs = 100;
@@ -18,9 +19,9 @@ export interface LeaderRequest<T> {
   /** Executes the request on this node, or returns undefined if it is not the leader. */
   executeLocally(): Promise<T> | undefined;
   /** Forwards the request to another node, which must reply within `remainingMs`. */
-  forwardTo(address: string, remainingMs: number): Promise<T>;
-  /** Returns the client addresses of the group's nodes, with the likeliest leader first. */
-  addresses(): readonly string[];
+  forwardTo(to: Destination, remainingMs: number): Promise<T>;
+  /** Returns the group's nodes, with the likeliest leader first. */
+  listDestinations(): readonly Destination[];
   /** Builds the error for a request that can be neither executed here nor forwarded. */
   notLeaderError(): KvError;
 }
@@ -35,10 +36,10 @@ export function runAtLeader<T>(clock: Clock, call: LeaderRequest<T>): Promise<T>
   const send = async (attempt: number): Promise<T> => {
     const localResult = call.executeLocally();
     if (localResult !== undefined) return localResult;
-    const addresses = forwarded ? [] : call.addresses();
-    const address = addresses[attempt % Math.max(1, addresses.length)];
-    if (address === undefined) throw call.notLeaderError();
-    return call.forwardTo(address, Math.max(1, deadline - clock.monotonicMs()));
+    const destinations = forwarded ? [] : call.listDestinations();
+    const to = destinations[attempt % Math.max(1, destinations.length)];
+    if (to === undefined) throw call.notLeaderError();
+    return call.forwardTo(to, Math.max(1, deadline - clock.monotonicMs()));
   };
   return retry(clock, send, (error) => {
     const problem = toKvError(error);

@@ -5,12 +5,6 @@
 import type { Topology } from '../../meta/topology/topology.js';
 import { notAppliedError, type KvError } from '../../runtime/errors.js';
 
-/**
- * The header that carries the caller's cluster identity on any RPC. It is absent if the caller
- * knows none yet.
- */
-export const clusterHeader = 'x-quorate-cluster';
-
 const bootstrapIdLength = 12;
 
 /**

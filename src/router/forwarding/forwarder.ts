@@ -8,6 +8,7 @@
  */
 import type { Dial } from '../../runtime/network/dial.js';
 import {
+  describeWrongNode,
   messageOf,
   unavailableError,
   unknownOutcomeError,
@@ -15,16 +16,33 @@ import {
 } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
 import { Call } from '../../shard/base/call.js';
-import { GrpcCall, type CallEnd } from '../../wire/grpc-call.js';
+import type { CallEnd, GrpcCall } from '../../wire/grpc-call.js';
+import { clusterHeader, startCall } from '../../wire/identity-check.js';
 import { NodeConnections } from '../../wire/node-connections.js';
 import { statusToError } from '../../wire/status.js';
-import { clusterHeader } from '../admission/cluster-guard.js';
 import { formatTimeout } from '../../wire/grpc-frame.js';
 import { forwardedHeader, type UnaryDone } from '../calls/unary.js';
 
-export interface ForwardRequest {
-  /** The leader's client address, as host:port. */
+/** Where a call to another node goes. */
+export interface Destination {
+  /** The node that must serve the call, or undefined if any will do, as at the address of a seed. */
+  readonly node: number | undefined;
+  /** The node's client address, as host:port. */
   readonly address: string;
+}
+
+/** Lists the destinations of these nodes in their order, without those that have no known address. */
+export function locateNodes(
+  nodes: readonly number[],
+  findAddress: (node: number) => string | undefined,
+): Destination[] {
+  return nodes.flatMap((node) => {
+    const address = findAddress(node);
+    return address === undefined ? [] : [{ node, address }];
+  });
+}
+
+export interface ForwardRequest extends Destination {
   /** The gRPC method path, such as "/quorate.v1.KV/Put". */
   readonly path: string;
   readonly request: Uint8Array;
@@ -67,6 +85,22 @@ interface BlockingPool {
  */
 const callsPerPoolMax = 1000;
 
+/**
+ * A connection for calls to any node is replaced after this long. Nothing checks where it leads, so
+ * it would otherwise follow a stale name for good.
+ */
+export const uncheckedConnectionMsMax = 5000;
+
+/** The status names a wrong answer for this long, unless the right node answers sooner. */
+const wrongAnswerReportMs = 10_000;
+
+/** The cluster of the node that sends. */
+export interface OwnCluster {
+  readonly clusterId: string;
+  /** The cluster's identity, by which a node of another cluster rejects a request. It may be empty. */
+  readonly identity: string;
+}
+
 /** Sends RPCs from this node to the client ports of other nodes. */
 export interface RpcForwarder {
   /**
@@ -76,11 +110,8 @@ export interface RpcForwarder {
   forward(request: ForwardRequest, done: UnaryDone): void;
   /** The number of requests forwarded for other callers since the start. */
   readonly forwarded: number;
-  /**
-   * Returns this node's cluster identity, so that a receiver in another cluster can reject the
-   * request.
-   */
-  cluster?: () => string;
+  /** Says who has answered at a node's address within the last seconds, if that was another node. */
+  findWrongAnswer(node: number): string | undefined;
   close(): void;
 }
 
@@ -89,20 +120,26 @@ export class Forwarder implements RpcForwarder {
   private readonly blockingPools: BlockingPool[] = [];
   private readonly createConnectionPool: () => NodeConnections;
   private readonly clock: Clock;
+  private readonly cluster: OwnCluster;
+  /** The connections for calls to any node, and the time at which they were last replaced. */
+  private readonly unchecked: { readonly connections: NodeConnections; sinceMs: number };
+  private readonly wrongAnswers = new Map<number, { text: string; untilMs: number }>();
   private closed = false;
   forwarded = 0;
-  cluster = (): string => '';
 
-  constructor(clock: Clock, dial?: Dial) {
+  constructor(clock: Clock, cluster: OwnCluster, dial?: Dial) {
     this.clock = clock;
+    this.cluster = cluster;
     this.createConnectionPool = () =>
       new NodeConnections((ms, fire) => clock.after(ms, fire), dial);
     this.connections = this.createConnectionPool();
+    this.unchecked = { connections: this.createConnectionPool(), sinceMs: clock.monotonicMs() };
   }
 
   forward(request: ForwardRequest, done: UnaryDone): void {
     if (request.blocking === undefined) {
-      this.send(this.connections, request, done);
+      const pool = request.node === undefined ? this.getUncheckedPool() : this.connections;
+      this.send(pool, request, done);
       return;
     }
     const pool = this.findFreePool();
@@ -114,6 +151,27 @@ export class Forwarder implements RpcForwarder {
       pool.calls--;
       onReply(error, reply);
     });
+  }
+
+  findWrongAnswer(node: number): string | undefined {
+    const answer = this.wrongAnswers.get(node);
+    return answer && this.clock.monotonicMs() < answer.untilMs ? answer.text : undefined;
+  }
+
+  private recordAnswer(node: number, error: KvError | undefined): void {
+    const text = describeWrongNode(error);
+    const untilMs = this.clock.monotonicMs() + wrongAnswerReportMs;
+    if (text !== undefined) this.wrongAnswers.set(node, { text, untilMs });
+    else if (error === undefined) this.wrongAnswers.delete(node);
+  }
+
+  private getUncheckedPool(): NodeConnections {
+    const { unchecked, clock } = this;
+    if (clock.monotonicMs() - unchecked.sinceMs >= uncheckedConnectionMsMax) {
+      unchecked.connections.closeGracefully();
+      unchecked.sinceMs = clock.monotonicMs();
+    }
+    return unchecked.connections;
   }
 
   /**
@@ -130,26 +188,29 @@ export class Forwarder implements RpcForwarder {
 
   private send(
     connections: NodeConnections,
-    { address, path, request, tail, call, asOrigin = false }: ForwardRequest,
+    { node, address, path, request, tail, call, asOrigin = false }: ForwardRequest,
     done: UnaryDone,
   ): void {
     const remainingMs = call.deadlineMs - this.clock.monotonicMs();
+    const { clusterId, identity } = this.cluster;
+    const expected = node === undefined ? undefined : { clusterId, nodeId: node };
     const headers = {
       ':path': path,
       'grpc-timeout': formatTimeout(remainingMs),
-      [clusterHeader]: this.cluster(),
+      [clusterHeader]: identity,
       ...(asOrigin ? {} : { [forwardedHeader]: '1' }),
     };
     let reply: Uint8Array | undefined;
     let sent: GrpcCall;
     try {
       if (this.closed) throw new Error('this node is stopping');
-      sent = new GrpcCall(connections.getConnection(address), headers, {
+      sent = startCall(connections.getConnection(address), expected, headers, {
         onMessage: (message) => {
           reply = message;
         },
         onEnd: (end) => {
           const error = toForwardingError(end, address, reply);
+          if (node !== undefined) this.recordAnswer(node, error);
           if (error?.outcome === 'notApplied') call.markNotApplied();
           done(error, error === undefined ? reply : undefined);
         },
@@ -170,7 +231,7 @@ export class Forwarder implements RpcForwarder {
   close(): void {
     this.closed = true;
     this.connections.close();
-    for (const { connections } of this.blockingPools) connections.close();
+    for (const { connections } of [this.unchecked, ...this.blockingPools]) connections.close();
   }
 }
 

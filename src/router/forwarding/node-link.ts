@@ -12,7 +12,7 @@ import type { RpcMethod } from '../../../proto/rpc-method.js';
 import { KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
 import { runTimedCall } from '../calls/timed-call.js';
-import type { RpcForwarder } from './forwarder.js';
+import type { Destination, RpcForwarder } from './forwarder.js';
 import { toKvError } from '../../wire/status.js';
 import { rpc, type RpcOptions } from '../../wire/rpc.js';
 
@@ -23,38 +23,38 @@ const defaultTimeoutMs = 2000;
  * the named methods exist only for components whose tests replace the link.
  */
 export class NodeLink {
-  private readonly forwarder: RpcForwarder;
+  private readonly forwarder: Pick<RpcForwarder, 'forward'>;
   private readonly clock: Clock;
 
-  constructor(forwarder: RpcForwarder, clock: Clock) {
+  constructor(forwarder: Pick<RpcForwarder, 'forward'>, clock: Clock) {
     this.forwarder = forwarder;
     this.clock = clock;
   }
 
   discover(address: string): Promise<DiscoverReply> {
-    return this.call(address, rpc.discover, {});
+    return this.call({ node: undefined, address }, rpc.discover, {});
   }
 
   join(address: string, request: JoinRequest): Promise<JoinReply> {
-    return this.call(address, rpc.join, request);
+    return this.call({ node: undefined, address }, rpc.join, request);
   }
 
-  changeCluster(address: string, request: ChangeClusterRequest): Promise<ChangeClusterReply> {
-    return this.call(address, rpc.changeCluster, request);
+  changeCluster(to: Destination, request: ChangeClusterRequest): Promise<ChangeClusterReply> {
+    return this.call(to, rpc.changeCluster, request);
   }
 
-  getStandbyDetails(address: string): Promise<StandbyDetailsReply> {
-    return this.call(address, rpc.getStandbyDetails, {});
+  getStandbyDetails(to: Destination): Promise<StandbyDetailsReply> {
+    return this.call(to, rpc.getStandbyDetails, {});
   }
 
   /** Fetches the topology. The reply omits the document if the peer's version is `knownVersion`. */
-  getTopology(address: string, knownVersion = 0, knownDigest = 0): Promise<TopologyReply> {
-    return this.call(address, rpc.getTopology, { knownVersion, knownDigest });
+  getTopology(to: Destination, knownVersion = 0, knownDigest = 0): Promise<TopologyReply> {
+    return this.call(to, rpc.getTopology, { knownVersion, knownDigest });
   }
 
   /** Sends an RPC, and waits for its reply for `withinMs`, or else for the timeout of its row. */
   call<Q extends object, R extends object>(
-    address: string,
+    { node, address }: Destination,
     method: RpcMethod<Q, R> & Partial<RpcOptions>,
     message: Q,
     { withinMs = method.timeoutMs ?? defaultTimeoutMs }: { readonly withinMs?: number } = {},
@@ -66,7 +66,7 @@ export class NodeLink {
       return new KvError(text, { code: 'KV_DEADLINE', outcome: 'unknown' });
     };
     return runTimedCall(this.clock, { timeoutMs: withinMs, createError }, (call, done) => {
-      const sent = { address, path, request: request.encode(message), call, asOrigin };
+      const sent = { node, address, path, request: request.encode(message), call, asOrigin };
       this.forwarder.forward(sent, (error, answer) => {
         try {
           done(error, error ? undefined : reply.decode(answer ?? new Uint8Array()));

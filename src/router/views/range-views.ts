@@ -251,7 +251,7 @@ export class RangeViews {
     const readsAhead = query.keysOnly === true && findIntervalSlot(query.range) !== undefined;
     try {
       return await (isRemote
-        ? openRemoteView({ link, clock, address, shard: shard.id }, query, readsAhead)
+        ? openRemoteView({ link, clock, node, address, shard: shard.id }, query, readsAhead)
         : this.openLocal(shard.id, query));
     } catch (error) {
       if (!isRemote) hints.failedLocally.add(shard.id);

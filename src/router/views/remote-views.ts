@@ -28,20 +28,21 @@ const pageTimeoutMs = 4000;
 export interface RemoteViewTarget {
   readonly link: Pick<NodeLink, 'call'>;
   readonly clock: Clock;
+  readonly node: number;
   readonly address: string;
   readonly shard: number;
 }
 
 /** Opens a view on another node. With `readsAhead`, its first page takes no further round trip. */
 export async function openRemoteView(
-  { link, clock, address, shard }: RemoteViewTarget,
+  { link, clock, node, address, shard }: RemoteViewTarget,
   { range, limit, ...flags }: ViewQuery,
   readsAhead: boolean,
 ): Promise<ShardView> {
   const viewId = randomUUID();
   const send = (request: Omit<ShardViewRequest, 'viewId'>): Promise<ShardViewReply> =>
     link.call(
-      address,
+      { node, address },
       rpc.shardView,
       { viewId, ...request },
       request.open ? {} : { withinMs: pageTimeoutMs },

@@ -37,7 +37,7 @@ class Stage {
       initialAddresses: [],
       view: this.view,
       link: {
-        getTopology: (address, knownVersion = 0) => {
+        getTopology: ({ address }, knownVersion = 0) => {
           this.asked.push(address);
           return Promise.resolve().then(() =>
             (this.answers.get(address) ?? unreachable)(knownVersion),

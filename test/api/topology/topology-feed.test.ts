@@ -36,7 +36,7 @@ function feedAt(
     initialAddresses: ['node-3:7400', 'node-1:7400'],
     view,
     link: {
-      getTopology: (address): Promise<TopologyReply> => {
+      getTopology: ({ address }): Promise<TopologyReply> => {
         asked.push(address);
         return address === 'node-1:7400'
           ? Promise.resolve(buildTopologyReply(there))

@@ -66,6 +66,8 @@ export interface Unary {
 }
 
 const detailCodec = createCodec<ErrorDetail>('quorate.v1.ErrorDetail');
+/** The node ids that the topologies of all fake nodes have named, by client address. */
+const advertisedIds = new Map<string, number>();
 const statusCodec = createCodec<object>('google.rpc.Status');
 
 /** Store that the nodes of a test share, so that a write through one is visible on all. */
@@ -193,6 +195,8 @@ export class FakeNode {
   /** Handles a watch of keys. By default the node never answers. */
   onKeyWatch: (watcher: KeyWatcher) => void = () => undefined;
   endpoint = '';
+  /** The id that the node reports in its status. By default, it has the id that a topology has given it. */
+  nodeId: number | undefined;
   private server: Server;
 
   constructor(store: FakeStore = new FakeStore()) {
@@ -217,6 +221,8 @@ export class FakeNode {
 
   get topology(): TopologyReply {
     const { version, slots, nodes, shards, pins } = this;
+    for (const { clientAddress, nodeId, state } of nodes)
+      if (state !== 'removed') advertisedIds.set(clientAddress, nodeId);
     const rest = { document: '', metadataNodes: [], operations: [], settings: [], migrations: [] };
     return { clusterId: 'fake', version, nodes, shards, slots, pins, ...rest };
   }
@@ -274,7 +280,8 @@ export class FakeNode {
         const asked = { method: name, request: call.request };
         this.unary.push(asked);
         // The node sends the whole topology, whatever version was requested.
-        if (this.onUnary(asked) !== 'silence') done(null, this.topology);
+        if (this.onUnary(asked) !== 'silence')
+          done(null, { ...this.topology, nodeId: this.nodeId ?? advertisedIds.get(this.endpoint) ?? 0 });
       };
     }
     server.addService(serviceDefinition('Admin'), admin);

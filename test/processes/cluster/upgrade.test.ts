@@ -45,7 +45,7 @@ describe('the cluster level (the feature version that all nodes must support)', 
         new RegExp(`node 1 runs a binary that supports level ${level}`),
       );
 
-      const forwarder = new Forwarder(systemClock);
+      const forwarder = new Forwarder(systemClock, { clusterId: '', identity: '' });
       const request: JoinRequest = {
         clusterId: 'local',
         directoryId: Buffer.alloc(16, 7),

@@ -124,7 +124,7 @@ export class PeerNetwork {
     return { redis, peers, broker };
   }
 
-  private createForwarder(from: number): RpcForwarder {
+  private createForwarder(from: number): Pick<RpcForwarder, 'forward'> {
     const forward: RpcForwarder['forward'] = ({ address, path, request, call }, done) => {
       this.callCount++;
       this.largestRequestBytes = Math.max(this.largestRequestBytes, request.length);
@@ -140,6 +140,6 @@ export class PeerNetwork {
       if (delayMs === undefined) this.clock.atEndOfTick(deliver);
       else this.clock.after(delayMs, deliver);
     };
-    return { forward, forwarded: 0, close: () => undefined };
+    return { forward };
   }
 }

@@ -15,8 +15,6 @@ function createNodeOne(leader: number) {
   const sent: { address: string; path: string; timeoutMs: number }[] = [];
   const link = new NodeLink(
     {
-      forwarded: 0,
-      close: () => undefined,
       forward: ({ address, path, call }, done) => {
         sent.push({ address, path, timeoutMs: call.deadlineMs - clock.monotonicMs() });
         done(undefined, new Uint8Array());

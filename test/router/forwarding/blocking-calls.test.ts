@@ -20,11 +20,11 @@ describe('blocking Redis commands (such as BLPOP) that are forwarded to another 
     });
     await once(server.listen(0, '127.0.0.1'), 'listening');
     const address = `127.0.0.1:${(server.address() as AddressInfo).port}`;
-    const forwarder = new Forwarder(new ManualClock());
+    const forwarder = new Forwarder(new ManualClock(), { clusterId: '', identity: '' });
     let answered = 0;
     const forward = (body: string, blocking?: BlockingControl): void => {
       const call = new Call(60_000);
-      const request = { address, path: '/test', request: Buffer.from(body), call, blocking };
+      const request = { node: undefined, address, path: '/test', request: Buffer.from(body), call, blocking };
       forwarder.forward(request, () => answered++);
     };
     try {

@@ -141,13 +141,16 @@ describe('a request for a shard on another node', () => {
     await once(server, 'listening');
     const { port } = server.address() as AddressInfo;
     const clock = new ManualClock();
-    const forwarder = new Forwarder(clock);
+    const forwarder = new Forwarder(clock, { clusterId: '', identity: '' });
     clock.stall(400);
     const address = `127.0.0.1:${port}`;
     await new Promise<void>((resolve) => {
-      forwarder.forward({ address, path, request: key, call: callOf(false) }, () => {
-        resolve();
-      });
+      forwarder.forward(
+        { node: undefined, address, path, request: key, call: callOf(false) },
+        () => {
+          resolve();
+        },
+      );
     });
     expect(await timeout).to.equal('600m');
     forwarder.close();

@@ -103,8 +103,6 @@ export class TwoNodes {
         forward: ({ request, call }, done) => {
           this.peer.server.handle(request, call, done);
         },
-        forwarded: 0,
-        close: () => undefined,
       },
       clock,
     );

@@ -2,6 +2,9 @@
  * Simulates RPCs from clients and nodes to the client ports of simulated nodes. An RPC over a cut
  * link hangs until the link is restored or its connection breaks, and an RPC fails if its target
  * process dies.
+ *
+ * A node keeps its connection to an address for as long as the other process lives, wherever a stale
+ * name has led it. Like the real connection, it refuses a call that is meant for another node.
  */
 import type { WatchEvent } from '../../../proto/messages.js';
 import { createCodec, serviceDefinition } from '../../../proto/definitions.js';
@@ -10,6 +13,7 @@ import type { TopologyWatchOptions } from '../../../src/wire/topology-watch.js';
 import type { Deadlines, DeadlineWaiter } from '../../../src/router/calls/deadlines.js';
 import type { ForwardRequest, RpcForwarder } from '../../../src/router/forwarding/forwarder.js';
 import type { ReplySink } from '../../../src/api/grpc/stream-methods.js';
+import { rpc } from '../../../src/wire/rpc.js';
 import { toKvError } from '../../../src/wire/status.js';
 import { deadlineError, computeDeadline } from '../../../src/api/grpc/unary-call.js';
 import type { UnaryDone } from '../../../src/router/calls/unary.js';
@@ -22,6 +26,11 @@ import { retransmitMs, type Links } from './links.js';
 
 const admin = { ...serviceDefinition('Admin'), ...serviceDefinition('Backup') };
 const eventCodec = createCodec<WatchEvent>('quorate.v1.WatchEvent');
+
+/** Only these calls go to a seed, or ask who is at an address. */
+const pathsForAnyNode = new Set(
+  [rpc.discover, rpc.join, rpc.getTopology, rpc.status].map(({ path }) => path),
+);
 
 /** The process that currently serves an address. */
 interface Endpoint {
@@ -38,13 +47,22 @@ export interface SimCall {
   readonly request: Uint8Array;
   readonly timeoutMs: number;
   readonly forwarded: boolean;
+  /** The connections of the calling node. A client has none, and its calls always find their way. */
+  readonly route?: Route;
+}
+
+interface Route {
+  /** The node that must serve the call, or undefined if any node may. */
+  readonly node: number | undefined;
+  /** The process at the other end of each of the caller's connections, by address. */
+  readonly connections: Map<string, Endpoint>;
 }
 
 export interface CallsOptions {
   readonly timeline: Timeline;
   readonly links: Links;
   readonly random: SimRandom;
-  readonly count: (what: 'call hung' | 'call broke') => void;
+  readonly count: (what: 'call hung' | 'call broke' | 'call misdirected') => void;
 }
 
 /** Routes RPCs to the client ports of all simulated nodes. */
@@ -70,17 +88,24 @@ export class Calls {
   }
 
   of(place: number, life: Life): RpcForwarder {
+    const connections = new Map<string, Endpoint>();
     const calls = {
       forwarded: 0,
+      findWrongAnswer: () => undefined,
       forward: (
-        { address, path, request, call, asOrigin = false }: ForwardRequest,
+        { node, address, path, request, call, asOrigin = false }: ForwardRequest,
         done: UnaryDone,
       ) => {
         if (!asOrigin) calls.forwarded++;
         const timeoutMs = call.deadlineMs - life.monotonicMs();
         call.markMayHaveApplied();
         const forwarded = !asOrigin;
-        this.call({ place, life, address, path, request, timeoutMs, forwarded }, (error, reply) => {
+        if (node === undefined && !pathsForAnyNode.has(path))
+          throw new Error(`${path} is sent to ${address} without the id of a node`);
+        // The real forwarder replaces a connection for calls to any node every few seconds.
+        const route = { node, connections: node === undefined ? new Map() : connections };
+        const sent = { place, life, address, path, request, timeoutMs, forwarded, route };
+        this.call(sent, (error, reply) => {
           if (error?.outcome === 'notApplied') call.markNotApplied();
           done(error, reply);
         });
@@ -132,12 +157,15 @@ export class Calls {
   /** Retries the delivery while the link is cut. The connection may break in the meantime. */
   private getThrough(
     from: number,
-    { address }: Pick<SimCall, 'address'>,
+    { address, route }: Pick<SimCall, 'address' | 'route'>,
     arrived: (endpoint: Endpoint | undefined) => void,
     brokeOnTheWay: () => void,
   ): void {
     const { timeline, links, random } = this.options;
-    const to = this.places.get(address) ?? 0;
+    const named = this.places.get(address) ?? 0;
+    const connected = route?.connections.get(address);
+    const staleTo = route && links.staleNames.get(named);
+    const to = connected?.life.isOver === false ? connected.place : (staleTo ?? named);
     const attempt = (hung: boolean): void => {
       if (links.isCut(from, to)) {
         if (!hung) this.options.count('call hung');
@@ -148,11 +176,27 @@ export class Calls {
           });
         return;
       }
-      arrived(this.endpoints.get(address));
+      const endpoint =
+        to === named
+          ? this.endpoints.get(address)
+          : [...this.endpoints.values()].find(({ place }) => place === to);
+      arrived(route && endpoint ? this.checkIdentity(endpoint, address, route) : endpoint);
     };
     timeline.after(links.delayMs(from, to), () => {
       attempt(false);
     });
+  }
+
+  /** Returns the endpoint if it may serve the call. Otherwise the caller gives up the connection. */
+  private checkIdentity(endpoint: Endpoint, address: string, route: Route): Endpoint | undefined {
+    const { node: found } = endpoint.port.components.infrastructure;
+    if (route.node === undefined || route.node === found) {
+      route.connections.set(address, endpoint);
+      return endpoint;
+    }
+    this.options.count('call misdirected');
+    route.connections.delete(address);
+    return undefined;
   }
 
   private wayBack(from: number, { place, life }: SimCall, arrived: (broke: boolean) => void): void {
@@ -185,7 +229,10 @@ export class Calls {
     };
     this.getThrough(
       place,
-      { address: options.endpoint },
+      {
+        address: options.endpoint,
+        route: { node: options.expected?.nodeId, connections: new Map() },
+      },
       (endpoint) => {
         if (endpoint === undefined) {
           end('connection refused');

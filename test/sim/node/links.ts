@@ -20,6 +20,8 @@ interface Link {
 
 export class Links {
   readonly wire: SimulatedWire;
+  /** The machines whose names are stale, with the machine to which each name leads. */
+  readonly staleNames = new Map<number, number>();
   private readonly links = new Map<string, Link>();
   private readonly timeline: Timeline;
   private readonly random: SimRandom;
@@ -60,6 +62,7 @@ export class Links {
 
   heal(): void {
     this.links.clear();
+    this.staleNames.clear();
     this.plan = healedPlan;
   }
 

@@ -16,6 +16,7 @@ const occurrences = [
   'held back for long',
   'call hung',
   'call broke',
+  'call misdirected',
   'calls on a peer connection',
   'peer connection reset',
   'snapshot sent',

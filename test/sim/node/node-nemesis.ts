@@ -101,7 +101,20 @@ export class NodeNemesis {
         return true;
       case 'flipped bit':
         return this.isLosable(node) && node.flipBit();
+      case 'addresses exchanged':
+        return this.exchangeAddresses(running);
     }
+  }
+
+  /** Restarts two nodes with each other's IP address, of which the name server learns late. */
+  private exchangeAddresses(running: readonly SimNode[]): boolean {
+    const { staleNames } = this.world.links;
+    const [one, other] = this.random.shuffled(running);
+    if (one === undefined || other === undefined || staleNames.size > 0) return false;
+    staleNames.set(one.place, other.place).set(other.place, one.place);
+    for (const node of [one, other]) node.crash('kill');
+    this.later(500, 5000, () => staleNames.clear());
+    return true;
   }
 
   private pause(node: SimNode): boolean {

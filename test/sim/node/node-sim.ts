@@ -23,7 +23,7 @@ import { nodeCovered, type NodeCovered } from './node-coverage.js';
 import { NodeNemesis } from './node-nemesis.js';
 import { NodeOperator } from './node-operator.js';
 import { Peers } from './peers.js';
-import { addPriorities, drawNodePlan, type NodePlan } from './plan.js';
+import { addPriorities, addStaleNames, drawNodePlan, type NodePlan } from './plan.js';
 import { ClientRecord } from './record.js';
 import { addressOf, SimNode } from './sim-node.js';
 import type { NodeWorld } from './sim-node.js';
@@ -88,7 +88,7 @@ const turn = (): Promise<void> =>
 
 /** Runs the simulation for one seed. Failures are returned, so this never rejects. */
 export function runNodeSim(options: NodeRunOptions): Promise<NodeRunResult> {
-  return runPlan(addForms(addPriorities(drawNodePlan(options.seed))), options);
+  return runPlan(addForms(addStaleNames(addPriorities(drawNodePlan(options.seed)))), options);
 }
 
 /** Runs a script while clients work, then heals and checks the cluster. This never rejects. */

@@ -79,6 +79,8 @@ export class Peers {
 
   canTalk(from: NodeId, to: NodeId): boolean {
     const { links } = this.options;
+    // The handshake refuses a connection that a stale name has led to another node.
+    if (links.staleNames.has(to)) return false;
     return this.open.has(to) && !links.isCut(from, to) && !links.isCut(to, from);
   }
 }

@@ -34,6 +34,7 @@ export const nodeFaults = [
   'wall clock jump',
   'node lost for good',
   'flipped bit',
+  'addresses exchanged',
 ] as const;
 export type NodeFault = (typeof nodeFaults)[number];
 
@@ -222,6 +223,12 @@ export function drawNodePlan(seed: number): NodePlan {
 export function addPriorities(plan: NodePlan): NodePlan {
   if (plan.seed % 7 !== 4) return plan;
   return { ...plan, operations: new Map(plan.operations).set('priority set', 700) };
+}
+
+/** Adds exchanges of addresses to one seed in seven. */
+export function addStaleNames(plan: NodePlan): NodePlan {
+  if (plan.seed % 7 !== 2 || plan.faults.size === 0) return plan;
+  return { ...plan, faults: new Map(plan.faults).set('addresses exchanged', 3000) };
 }
 
 function drawLinks(random: SimRandom): LinkPlan {

@@ -19,7 +19,7 @@ import type { Server, Socket } from 'node:net';
 import { status as statusCodes } from '@grpc/grpc-js';
 import { copyBytes } from '../../../runtime/bytes.js';
 import type { KvError } from '../../../runtime/errors.js';
-import { clusterHeader } from '../../../router/admission/cluster-guard.js';
+import { clusterHeader } from '../../../wire/identity-check.js';
 import { forwardedHeader } from '../../../router/calls/unary.js';
 import { TokenBucket } from '../../../runtime/token-bucket.js';
 import { hasRedirectDetail, toKvError, toStatusTrailers } from '../../../wire/status.js';

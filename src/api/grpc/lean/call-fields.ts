@@ -2,7 +2,7 @@
  * Extracts the headers that matter to a gRPC call in a single pass. If a header is repeated, the
  * first value wins.
  */
-import { clusterHeader } from '../../../router/admission/cluster-guard.js';
+import { clusterHeader } from '../../../wire/identity-check.js';
 import { forwardedHeader } from '../../../router/calls/unary.js';
 import type { RequestHead } from '../../http2/request-head.js';
 import type { IncomingCall } from '../auth-interceptor.js';
