@@ -39,7 +39,7 @@ RUN install -d -o 10001 -g 0 -m 0770 /data
 # Options are environment variables, so that `quorate probe` sees the same ones as the server.
 ENV PATH=/opt/quorate/node_modules/.bin:${PATH} \
     QUORATE_DATA_DIRECTORY=/data \
-    QUORATE_LISTEN_HOST=0.0.0.0 \
+    QUORATE_LISTEN_HOST=:: \
     QUORATE_ENGINE_MEMORY_MIB=auto
 # With this, glibc returns large buffers to the system when they are freed. With at least 4 GiB for
 # each node, these options of `docker run` make large values faster:

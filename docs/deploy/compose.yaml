@@ -25,7 +25,7 @@ x-environment: &environment
   QUORATE_BOOTSTRAP_SHARDS_DEFAULT: auto
   # After the first start, put the identity that `cluster status` shows into the file `.env`.
   QUORATE_EXPECT_CLUSTER: ${QUORATE_EXPECT_CLUSTER:-}
-  QUORATE_REDIS_PLAIN_ADDRESS: 0.0.0.0:6379
+  QUORATE_REDIS_PLAIN_ADDRESS: '[::]:6379'
   QUORATE_DASHBOARD: full
   # With a mem_limit of at least 4g, these two variables make large values faster.
   # MALLOC_MMAP_THRESHOLD_: '8388608'

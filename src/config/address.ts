@@ -61,6 +61,14 @@ export function isWildcardHost(host: string): boolean {
   return host === '0.0.0.0' || host === '::';
 }
 
+/**
+ * Returns the options for `listen` of a server. The host "::" stands for all interfaces, and is left
+ * out. Node.js then accepts both IPv6 and IPv4, or only IPv4 if the kernel has no IPv6.
+ */
+export function toListenOptions({ host, port }: Address): { host?: string; port: number } {
+  return host === '::' ? { port } : { host, port };
+}
+
 /** Returns a client address as host:port, adding the default port, or undefined if it is malformed. */
 export function completeClientAddress(text: string): string | undefined {
   const address = parseAddress(text, defaultPorts.client);

@@ -1,7 +1,7 @@
 /** Checks that the ports of all instances are free before any of them starts. */
 import { once } from 'node:events';
 import { createServer } from 'node:net';
-import { formatAddress } from '../config/address.js';
+import { formatAddress, toListenOptions } from '../config/address.js';
 import { invalid, messageOf } from '../runtime/errors.js';
 import type { InstancePort } from './layout.js';
 
@@ -11,7 +11,9 @@ import type { InstancePort } from './layout.js';
  */
 export async function checkPortsFree(ports: readonly InstancePort[]): Promise<void> {
   for (const { host, port, option, instance } of ports.filter(({ isRequired }) => isRequired)) {
-    const server = createServer((socket) => socket.destroy()).listen(port, host);
+    const server = createServer((socket) => socket.destroy()).listen(
+      toListenOptions({ host, port }),
+    );
     try {
       await once(server, 'listening');
     } catch (error) {

@@ -31,6 +31,7 @@ import type {
   TransportReceiver,
 } from './transport.js';
 import { enableSharedReads } from '../wire/shared-reads.js';
+import { toListenOptions } from '../config/address.js';
 
 export const defaultConnectionLimits: ConnectionLimits = {
   queueBytesMax: 64 * 1024 * 1024,
@@ -371,7 +372,7 @@ export class TcpTransport implements Transport {
         this.options.log('error', { error: error.message }, 'the peer port reported an error');
         reject(createListenError(this.options.listen, error));
       });
-      this.listener.listen({ ...this.options.listen }, resolve);
+      this.listener.listen(toListenOptions(this.options.listen), resolve);
     });
   }
 

@@ -8,7 +8,7 @@ import type { AddressInfo, Server as NetServer, Socket } from 'node:net';
 import { tlsRequiredMessage, type TlsPorts } from '../../auth/accept.js';
 import type { ConnectionBudget } from '../../auth/connection-budget.js';
 import type { Address } from '../../config/address.js';
-import { formatAddress } from '../../config/address.js';
+import { formatAddress, toListenOptions } from '../../config/address.js';
 import { messageOf } from '../../runtime/errors.js';
 import type { Metrics } from '../../observe/metrics.js';
 
@@ -98,7 +98,7 @@ export class HttpEndpoint {
             : `cannot be opened (${error.message}): use an address of this machine, or --advertise-host with --listen-host`;
         reject(new Error(`HTTP address ${formatAddress(address)} ${problem}`, { cause: error }));
       });
-      endpoint.listeningServer.listen({ host: address.host, port: address.port }, resolve);
+      endpoint.listeningServer.listen(toListenOptions(address), resolve);
     });
     return endpoint;
   }

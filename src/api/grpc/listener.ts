@@ -6,6 +6,7 @@ import type { RpcEnvironment } from '../../router/calls/unary.js';
 import { ErrorCode, goawayFrame, settingsFrame } from '../http2/frames.js';
 import type { MethodTable } from './method-table.js';
 import type { RequestBudget } from './request-budget.js';
+import { toListenOptions } from '../../config/address.js';
 
 /**
  * The options for client sockets. TCP keepalive detects dead clients, so that their connections are
@@ -91,7 +92,7 @@ export function listen(
     server.on('error', (error: NodeJS.ErrnoException) => {
       reject(error.code === 'EADDRINUSE' ? portInUseError(host, port, error) : error);
     });
-    server.listen({ host, port, backlog: 1024 }, resolve);
+    server.listen({ ...toListenOptions({ host, port }), backlog: 1024 }, resolve);
   });
 }
 

@@ -5,7 +5,7 @@
 import { createServer, type AddressInfo, type Server, type Socket } from 'node:net';
 import { tlsRequiredMessage, type TlsPorts } from '../../auth/accept.js';
 import type { ConnectionBudget } from '../../auth/connection-budget.js';
-import { formatAddress, type Address } from '../../config/address.js';
+import { formatAddress, type Address, toListenOptions } from '../../config/address.js';
 import type { CommandContext } from '../definition/command.js';
 import { BufferBudget } from './buffers/buffer-budget.js';
 import { RespConnection } from './connection.js';
@@ -115,7 +115,7 @@ export class RespListener {
           'stop it, or choose another port with --redis-address, --redis-plain-address or --redis-sentinel-address';
         reject(isInUse ? new Error(text, { cause }) : cause);
       });
-      listener.listeningServer.listen({ host, port }, resolve);
+      listener.listeningServer.listen(toListenOptions({ host, port }), resolve);
     });
     // A failure to accept one connection affects only that client, and must not crash the node.
     listener.listeningServer.on('error', () => undefined);

@@ -8,12 +8,13 @@ import { readFileSync } from 'node:fs';
 import { syncBuiltinESMExports } from 'node:module';
 import { isIP, Socket } from 'node:net';
 import { callbackify } from 'node:util';
+import { confineListeners } from './private-listeners.js';
 
 /** Resolves names only through `hostsFile`, a JSON map of names to addresses. Returns the undo. */
 export function resolveThrough(hostsFile: string, ownAddress = '127.0.0.1'): () => void {
   const original = { lookup: dns.lookup, promised: dns.promises.lookup };
   const resolve = (name: string): string => {
-    if (['0.0.0.0', '127.0.0.1', 'localhost'].includes(name)) return ownAddress;
+    if (['::', '0.0.0.0', '127.0.0.1', 'localhost'].includes(name)) return ownAddress;
     if (isIP(name) !== 0) return name;
     const address = (JSON.parse(readFileSync(hostsFile, 'utf8')) as Record<string, string>)[name];
     if (address !== undefined) return address;
@@ -52,4 +53,5 @@ const { TEST_HOSTS_FILE: hostsFile, TEST_OWN_ADDRESS: ownAddress } = process.env
 if (hostsFile !== undefined && ownAddress !== undefined) {
   resolveThrough(hostsFile, ownAddress);
   redirectLoopback(ownAddress);
+  confineListeners(ownAddress);
 }

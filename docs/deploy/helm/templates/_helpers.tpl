@@ -55,8 +55,8 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
   "seeds" (include "quorate.seeds" $voters)
   "advertise-host" (printf "$(POD_NAME).%s" (include "quorate.nodesDomain" .))
   "zone" "$(POD_ZONE)"
-  "listen-host" "0.0.0.0"
-  "redis-plain-address" "0.0.0.0:6379"
+  "listen-host" "::"
+  "redis-plain-address" "[::]:6379"
   "http-allowed-hosts" (concat $hosts .Values.httpAllowedHosts | join ",")
   "data-directory" "/data"
   "engine-memory-mib" "auto"
