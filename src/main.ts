@@ -27,6 +27,7 @@ import { loadNodeClass } from './node/load.js';
 import { RestartableNode } from './node/restartable-node.js';
 import { detectResources, listMemoryWarnings } from './config/resources.js';
 import { tuneRuntime } from './config/runtime.js';
+import { installSignalDefaults, onStopSignal, waitForStopSignal } from './runtime/signals.js';
 
 /** The server exits with 1 after a failure at run time, and with 2 for invalid options or an unsupported platform. */
 const exitCode = { failed: 1, usage: 2 } as const;
@@ -131,28 +132,20 @@ async function runInstance(config: Config): Promise<void> {
   });
 }
 
-function waitForStopSignal(): Promise<void> {
-  return new Promise((resolve) => {
-    process.once('SIGTERM', resolve);
-    process.once('SIGINT', resolve);
-  });
-}
-
 async function serve(
   config: Config,
   log: Log,
-  waitForStop: (node: RestartableNode, log: Log) => Promise<void>,
+  waitForStop: (node: RestartableNode, log: Log) => Promise<unknown>,
   onIdentity: (nodeId: number) => void,
 ): Promise<void> {
   tuneRuntime();
   limitGarbage(config.memoryMib * MiB, systemClock);
   // A starting node has no leadership or requests to hand over, and its storage survives an exit at
-  // any point. It needs a handler, because process 1 of a container ignores signals without one.
-  const exitWhileStarting = (): void => {
+  // any point.
+  const stopListening = onStopSignal(() => {
     log('info', {}, 'stopped while starting');
     process.exit();
-  };
-  process.on('SIGTERM', exitWhileStarting).on('SIGINT', exitWhileStarting);
+  });
   let node: RestartableNode;
   try {
     node = await RestartableNode.open(await loadNodeClass(), {
@@ -169,7 +162,7 @@ async function serve(
   if (config.engine === 'rocksdb')
     log('info', { version: readRocksDbVersion(), arch: process.arch }, 'running on RocksDB');
   const stopped = waitForStop(node, log);
-  process.off('SIGTERM', exitWhileStarting).off('SIGINT', exitWhileStarting);
+  stopListening();
   await stopped;
   log('info', {}, 'stopping: handing leadership over');
   await node.close();
@@ -211,6 +204,7 @@ function exitOnUncaughtErrors(log: Log): void {
 
 // Start the server only if this file is the main script, and not when the CLI imports it.
 if (process.argv[1] !== undefined && import.meta.filename === realpathSync(process.argv[1])) {
+  installSignalDefaults();
   const given = readSupervisorOptions();
   await (given === undefined ? runServer(process.argv.slice(2)) : runInstance(given));
 }

@@ -82,4 +82,12 @@ export const endpointMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: 'if (bytes <= this.bytesMax) return;',
     checks: [tests('api/grpc/request-budget')],
   },
+  {
+    name: 'debugger-stays-open',
+    breaks: 'SIGUSR1 during the start leaves the debugger open (D791)',
+    file: 'src/runtime/signals.ts',
+    find: 'inspector.url() !== undefined',
+    replace: 'inspector.url() === undefined',
+    checks: [tests('processes/node/signals', 'D791')],
+  },
 ];

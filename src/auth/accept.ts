@@ -12,6 +12,7 @@ import { limitLogRate, type Log } from '../observe/log.js';
 import type { Credentials } from './credentials.js';
 import type { TlsMode } from './dial.js';
 import { identifyPeer } from './identity.js';
+import { readSocketHost } from '../config/address.js';
 
 /** The TLS settings that differ between the ports of a node. */
 export interface PortOptions {
@@ -128,7 +129,7 @@ class TlsListener extends Server {
       this.tlsServer.setSecureContext({ ...credentials.pem, ...noSessionResumptionOptions });
     });
     this.tlsServer.on('tlsClientError', ({ message }, socket) => {
-      ports.options.log('debug', { address: socket.remoteAddress, message }, 'no TLS handshake');
+      ports.options.log('debug', { address: readSocketHost(socket), message }, 'no TLS handshake');
       socket.destroy();
     });
     this.tlsServer.on('secureConnection', (socket) => {
@@ -194,7 +195,8 @@ class TlsListener extends Server {
     const { nodeName } = this.ports.options;
     const identity = identifyPeer(socket, nodeName);
     if (identity?.kind !== 'node') {
-      const { remoteAddress: address, authorizationError } = socket;
+      const address = readSocketHost(socket);
+      const { authorizationError } = socket;
       const reason = authorizationError ?? `its certificate is not for ${nodeName}`;
       this.ports.logRejection(
         'warn',
@@ -215,7 +217,7 @@ class TlsListener extends Server {
     const { clock, log } = this.ports.options;
     const stop = clock.every(expiryCheckEveryMs, () => {
       if (clock.wallMs() < expiresAtMs) return;
-      const { remoteAddress: address } = socket;
+      const address = readSocketHost(socket);
       log('info', { address }, "the certificate of a peer's connection has expired: closed it");
       socket.destroy();
     });
@@ -225,7 +227,7 @@ class TlsListener extends Server {
   private onPlaintextConnection(socket: Socket): void {
     const { mode } = this.ports.options;
     if (mode === 'require') {
-      const address = socket.remoteAddress;
+      const address = readSocketHost(socket);
       if (this.portOptions.callers === 'nodes')
         this.ports.logRejection('warn', { address }, 'refused a peer without TLS');
       socket.resume().end(this.portOptions.refusal ?? '');

@@ -9,6 +9,7 @@
  * logins.
  */
 import type { Server, Socket } from 'node:net';
+import { readSocketHost } from '../config/address.js';
 
 /**
  * The fraction of the process's file descriptors that accepted connections may use. Storage and
@@ -84,7 +85,7 @@ export class ConnectionBudget {
   }
 
   private trackConnection(socket: Socket): void {
-    const { remoteAddress: address } = socket;
+    const address = readSocketHost(socket);
     if (address === undefined) {
       // The other end has reset the connection already.
       socket.destroy();

@@ -7,6 +7,7 @@ import { createRequire } from 'node:module';
 import { format } from 'node:util';
 import type cliProgress from 'cli-progress';
 import pc from 'picocolors';
+import { endWithSignal, onStopSignal } from '../runtime/signals.js';
 
 /**
  * Matches control characters other than tabs and line endings, and Unicode's bidirectional
@@ -130,20 +131,15 @@ function stopProgressBars(): void {
 }
 
 /**
- * On SIGINT or SIGTERM, stops the progress bars, calls `report`, and terminates the process with
- * the same signal. Returns a function that removes the handlers.
+ * On a stop signal, stops the progress bars, calls `report`, and ends the process with the same
+ * signal. Returns a function that removes the handlers.
  */
 export function onInterrupt(report: () => void = () => undefined): () => void {
-  const signals = ['SIGINT', 'SIGTERM'] as const;
-  const release = (): void => {
-    for (const signal of signals) process.removeListener(signal, handleSignal);
-  };
-  const handleSignal = (signal: NodeJS.Signals): void => {
-    release();
+  const stopListening = onStopSignal((signal) => {
+    stopListening();
     stopProgressBars();
     report();
-    process.kill(process.pid, signal);
-  };
-  for (const signal of signals) process.on(signal, handleSignal);
-  return release;
+    endWithSignal(signal);
+  });
+  return stopListening;
 }

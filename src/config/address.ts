@@ -1,5 +1,5 @@
 /** Parses and formats network addresses of the form host:port. */
-import { isIPv6 } from 'node:net';
+import { isIPv6, type Socket } from 'node:net';
 
 export interface Address {
   readonly host: string;
@@ -67,6 +67,17 @@ export function isWildcardHost(host: string): boolean {
  */
 export function toListenOptions({ host, port }: Address): { host?: string; port: number } {
   return host === '::' ? { port } : { host, port };
+}
+
+/**
+ * Returns the IP address of one end of a connection. A socket that listens on all interfaces reports
+ * an IPv4 address as "::ffff:10.0.0.1", for which this returns "10.0.0.1" (D793).
+ */
+export function readSocketHost(
+  socket: Pick<Socket, 'remoteAddress' | 'localAddress'>,
+  end: 'remote' | 'local' = 'remote',
+): string | undefined {
+  return socket[`${end}Address`]?.replace(/^::ffff:(?=\d+\.)/, '');
 }
 
 /** Returns a client address as host:port, adding the default port, or undefined if it is malformed. */

@@ -75,7 +75,7 @@ const configSchema = z
     listenHost: patternOption(/^\S*$/, 'must be the address of an interface')
       .default('')
       .describe(
-        'interface for the client, peer and Redis Cluster ports, such as 0.0.0.0, and for the HTTP port if it is on --advertise-host (default: the host of each address)',
+        'interface for the client, peer and Redis Cluster ports, such as :: for all interfaces with IPv4 and IPv6, and for the HTTP port if it is on --advertise-host (default: the host of each address)',
       ),
     httpAddress: addressOption(defaultPorts.http)
       .default({ host: '127.0.0.1', port: defaultPorts.http })

@@ -22,6 +22,7 @@ import { encodeJson, encodeText, loadAssets, readJson, type Body } from './http-
 import type { ErrorReply, Waiting } from './protocol.js';
 import { busyError } from './request-limit.js';
 import { createRoutes, type Route, type RouteOptions } from './routes.js';
+import { readSocketHost } from '../config/address.js';
 
 /** The limit for API requests whose reply has not been sent completely. */
 export const openRequestsMax = 256;
@@ -103,7 +104,7 @@ export class Dashboard {
     const authorize = (): Viewer => this.authorize(request, route);
     const viewer = authorize();
     const signal = this.admit(response);
-    const context = { authorize, signal, query, address: request.socket.remoteAddress };
+    const context = { authorize, signal, query, address: readSocketHost(request.socket) };
     if (request.method === 'GET') return route.answer({ ...context, viewer, body: undefined });
     const body = await readJson(request);
     // The token may have been revoked while the body arrived.

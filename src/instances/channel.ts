@@ -9,10 +9,10 @@ import type { Topology } from '../meta/topology/topology.js';
 import type { Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
 import type { RestartableNode } from '../node/restartable-node.js';
+import { stopSignals } from '../runtime/signals.js';
 
 /** The environment variable that passes the validated options to an instance, as JSON. */
 export const optionsVariable = 'QUORATE_OPTIONS_OF_INSTANCE';
-export const stopSignals = ['SIGTERM', 'SIGINT', 'SIGHUP'] as const;
 /** How long an instance may take to stop before it is killed. */
 export const stopTimeoutMs = 30_000;
 

@@ -13,10 +13,10 @@ import type { Log } from '../observe/log.js';
 import {
   optionsVariable,
   stopTimeoutMs,
-  stopSignals,
   type SupervisorRequest,
   type InstanceMessage,
 } from './channel.js';
+import { stopSignals } from '../runtime/signals.js';
 
 /** The initial restart delay. It doubles after each run that is shorter than `stableRunMs`. */
 const restartDelayMsMin = 1000;

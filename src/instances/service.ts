@@ -1,9 +1,9 @@
 /** Implements `quorate server --instances`: supervises the instances until a stop signal arrives. */
 import { countFittingInstances, detectResources } from '../config/resources.js';
-import { stopSignals } from './channel.js';
 import { listInstancePorts } from './layout.js';
 import { checkPortsFree } from './free-ports.js';
 import { Supervisor, type SupervisorOptions } from './supervisor.js';
+import { stopSignals } from '../runtime/signals.js';
 
 /** Runs the instances until they have all stopped. Resolves to true if none of them failed. */
 export async function runInstances(options: SupervisorOptions): Promise<boolean> {

@@ -4,7 +4,13 @@
  * only if the operator configures it.
  */
 import { KiB, MiB } from '../runtime/bytes.js';
-import { formatAddress, parseAddress, redisPortOffset, type Address } from '../config/address.js';
+import {
+  formatAddress,
+  parseAddress,
+  redisPortOffset,
+  type Address,
+  isWildcardHost,
+} from '../config/address.js';
 import { divideMemory } from '../config/memory-budget.js';
 import type { LocalShard } from '../cluster/local-shards.js';
 import type { ShardRecord } from '../meta/topology/topology.js';
@@ -51,7 +57,6 @@ const httpPortOffset = 2;
  * expired or been revoked.
  */
 const permissionCheckIntervalMs = 1000;
-const wildcardHosts = new Set(['0.0.0.0', '::']);
 
 export interface RedisPortsOptions {
   readonly components: NodeComponents;
@@ -238,7 +243,7 @@ export class RedisPorts {
     if (wanted === 'off') return;
     try {
       const address = wanted ?? this.defaultAddress();
-      const isNamed = wanted !== undefined && !wildcardHosts.has(wanted.host);
+      const isNamed = wanted !== undefined && !isWildcardHost(wanted.host);
       const host = isNamed ? wanted.host : parseAddress(announced.clientAddress)?.host;
       const announcedAddress = {
         host: host ?? address.host,

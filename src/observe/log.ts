@@ -1,7 +1,8 @@
 /** Structured logging: one JSON object per line on standard error, with the node id as a field. */
-import { destination, pino } from 'pino';
+import { pino, type Logger } from 'pino';
 import type { Clock } from '../runtime/clock.js';
 import { TokenBucket, type Rate } from '../runtime/token-bucket.js';
+import { createLogOutput, LogWriter } from './log-writer.js';
 
 export type LogLevel = 'debug' | 'info' | 'warn' | 'error' | 'silent';
 
@@ -14,16 +15,19 @@ export type Log = (
 
 /**
  * Opens a logger on standard error. It writes synchronously, so that the last line before an exit
- * is not lost.
+ * is not lost. It drops the lines that it cannot write.
  */
 export function openLog(options: {
   readonly level: LogLevel;
   /** Returns this node's id, or 0 until the cluster has assigned one. Called for every log line. */
   readonly node: () => number;
 }): Log {
-  const logger = pino(
+  const writer = new LogWriter(createLogOutput(2), (loss) => {
+    logger.warn(loss, 'the log could not be written, so lines were dropped');
+  });
+  const logger: Logger = pino(
     { level: options.level, base: {}, mixin: () => ({ node: options.node() }) },
-    destination({ fd: 2, sync: true }),
+    writer,
   );
   return (level, fields, message) => {
     logger[level](fields, message);

@@ -7,6 +7,7 @@ import { ActivityCounter, type ActivityCounters } from './activity.js';
 import type { Clock } from '../runtime/clock.js';
 import { CommandCounts } from './command-counts.js';
 import { FastHistogram } from './buckets.js';
+import { countDroppedLogLines } from './log-writer.js';
 
 const latencyBuckets = [0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 10];
 
@@ -55,6 +56,15 @@ export class Meters {
     name: 'quorate_retried_writes_without_session_total',
     help: 'Writes that a gRPC library retried without a session, and that may have been applied twice',
     registers: [],
+  });
+  readonly droppedLogLines = new Counter({
+    name: 'quorate_log_lines_dropped_total',
+    help: 'Log lines that could not be written, for example to a full disk or a closed pipe',
+    registers: [],
+    collect() {
+      this.reset();
+      this.inc(countDroppedLogLines());
+    },
   });
   readonly commands = new Counter({
     name: 'quorate_redis_commands_total',
@@ -105,6 +115,7 @@ export class Meters {
       this.calls,
       this.callSeconds,
       this.retriedWritesWithoutSession,
+      this.droppedLogLines,
       this.commands,
       this.commandSeconds,
       this.syncSeconds,

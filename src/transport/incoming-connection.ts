@@ -43,6 +43,7 @@ import {
   type SnapshotHeader,
   type TransportReceiver,
 } from './transport.js';
+import { readSocketHost } from '../config/address.js';
 
 /** Backpressure: the socket is paused when this many snapshot chunks (1 MiB each) are queued. */
 const queuedChunksMax = 8;
@@ -182,7 +183,7 @@ export class IncomingConnection {
       this.options.count('malformed');
       this.options.log(
         'warn',
-        { peer: this.peer, address: this.socket.remoteAddress, error: error.message },
+        { peer: this.peer, address: readSocketHost(this.socket), error: error.message },
         'damaged or foreign bytes on the peer port: connection closed',
       );
       this.socket.destroy();
@@ -238,7 +239,7 @@ export class IncomingConnection {
         {
           peer: hello.nodeId,
           cluster: hello.clusterId,
-          address: this.socket.remoteAddress,
+          address: readSocketHost(this.socket),
           code: rejection.code,
           reason: rejection.message,
         },
@@ -290,7 +291,7 @@ export class IncomingConnection {
   private recordConflict(node: number): HandshakeRejection {
     const checksSinceFirst = this.conflict?.checksSinceFirst ?? 0;
     this.conflict = { checksSinceFirst, checksSinceLast: 0 };
-    const address = this.socket.remoteAddress ?? 'an unknown address';
+    const address = readSocketHost(this.socket) ?? 'an unknown address';
     return checksSinceFirst > this.options.silentProbesMax.raft
       ? rejectDuplicateNode(node, address)
       : rejectEarlyConnection(node, address);

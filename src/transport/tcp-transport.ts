@@ -31,7 +31,7 @@ import type {
   TransportReceiver,
 } from './transport.js';
 import { enableSharedReads } from '../wire/shared-reads.js';
-import { toListenOptions } from '../config/address.js';
+import { toListenOptions, formatAddress } from '../config/address.js';
 
 export const defaultConnectionLimits: ConnectionLimits = {
   queueBytesMax: 64 * 1024 * 1024,
@@ -381,11 +381,11 @@ export class TcpTransport implements Transport {
   }
 }
 
-function createListenError({ host, port }: PeerAddress, error: NodeJS.ErrnoException): Error {
+function createListenError(address: PeerAddress, error: NodeJS.ErrnoException): Error {
   const text =
     error.code === 'EADDRINUSE'
-      ? `peer address ${host}:${port} is in use by another process: stop it, or choose another port with ` +
+      ? `peer address ${formatAddress(address)} is in use by another process: stop it, or choose another port with ` +
         '--peer-address (and in --initial-cluster)'
-      : `cannot listen on peer address ${host}:${port} (${error.message}): check --peer-address`;
+      : `cannot listen on peer address ${formatAddress(address)} (${error.message}): check --peer-address`;
   return new Error(text, { cause: error });
 }

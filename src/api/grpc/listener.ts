@@ -6,7 +6,7 @@ import type { RpcEnvironment } from '../../router/calls/unary.js';
 import { ErrorCode, goawayFrame, settingsFrame } from '../http2/frames.js';
 import type { MethodTable } from './method-table.js';
 import type { RequestBudget } from './request-budget.js';
-import { toListenOptions } from '../../config/address.js';
+import { toListenOptions, formatAddress } from '../../config/address.js';
 
 /**
  * The options for client sockets. TCP keepalive detects dead clients, so that their connections are
@@ -98,7 +98,7 @@ export function listen(
 
 function portInUseError(host: string, port: number, cause: Error): Error {
   return new Error(
-    `client address ${host}:${port} is in use by another process: ` +
+    `client address ${formatAddress({ host, port })} is in use by another process: ` +
       'stop it, or choose another port with --client-address',
     { cause },
   );

@@ -21,6 +21,7 @@ import {
   type WriteOptions,
   type WrittenBackup,
 } from '../../backup/writing/write-backup.js';
+import { endWithSignal, onStopSignal } from '../../runtime/signals.js';
 
 export interface CreateFlags extends ClientFlags {
   /** The name of the base backup for an incremental backup, or 'latest'. */
@@ -153,28 +154,24 @@ async function printBackup(
 }
 
 /**
- * Turns SIGINT and SIGTERM into an abort, so that the backup deletes its in-progress marker file
+ * Turns a stop signal into an abort, so that the backup deletes its in-progress marker file
  * and closes its snapshots. If `work` then fails, the process terminates with that signal, as its
- * parent expects. A second signal terminates it immediately.
+ * parent expects. A second SIGINT or SIGTERM terminates it immediately.
  */
 export async function withAbortOnSignal<T>(work: (signal: AbortSignal) => Promise<T>): Promise<T> {
   const controller = new AbortController();
   let received: NodeJS.Signals | undefined;
-  const stopListening = (): void => {
-    process.off('SIGINT', onSignal).off('SIGTERM', onSignal);
-  };
-  const onSignal = (name: NodeJS.Signals): void => {
-    received = name;
-    stopListening();
+  const stopListening = onStopSignal((name) => {
+    received ??= name;
     controller.abort(new Error(`the backup was given up after ${name}`));
-  };
-  process.on('SIGINT', onSignal).on('SIGTERM', onSignal);
+  });
   try {
     return await work(controller.signal);
   } catch (error) {
     if (received !== undefined) {
       reportError(error);
-      process.kill(process.pid, received);
+      stopListening();
+      endWithSignal(received);
     }
     throw error;
   } finally {

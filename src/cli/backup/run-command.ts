@@ -25,6 +25,7 @@ import {
 } from './create-command.js';
 import { parseRetention, printPruneResult, type RetentionFlags } from './prune-command.js';
 import { openRepository } from './repository-commands.js';
+import { treatOutputAsLog } from '../service-output.js';
 
 export const intervalRange = { unit: 's', min: 1, max: 604_800 } as const;
 
@@ -42,6 +43,7 @@ export async function runSchedule(path: string, flags: RunFlags): Promise<void> 
   const options = { output, bytesPerSecond: parseRate(flags.rate), retryForMs: scheduledRetryMs };
   // With JSON output, standard output has one object for each backup, and nothing else.
   const log = output === 'json' ? console.error : console.log;
+  treatOutputAsLog();
   await withAbortOnSignal(async (signal) => {
     const points =
       pointIntervalMs === undefined

@@ -9,7 +9,8 @@ import { withClient, withClientFlags, type ClientFlags } from '../options.js';
 import { ExitCode, printJson, UsageError } from '../output.js';
 import { outagePrinters } from '../kv/watch-command.js';
 import { parseLeaseTtlMs, withLeaseTtlFlag, type LeaseTtlFlags } from './lease-flags.js';
-import { forwardedSignals, runLockedCommand, signalExitCode } from './locked-command.js';
+import { forwardedSignals, runLockedCommand } from './locked-command.js';
+import { signalExitCode } from '../../runtime/signals.js';
 
 interface LockFlags extends ClientFlags, LeaseTtlFlags {
   readonly wait?: string;

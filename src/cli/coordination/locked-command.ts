@@ -4,14 +4,14 @@
  */
 import { spawn, type ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
-import { constants } from 'node:os';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Lock } from '../../client/index.js';
 import { messageOf } from '../../runtime/errors.js';
 import { Watchdog } from '../../testing/watchdog.js';
 import { isGroupRunning, signalGroup } from './process-group.js';
+import { signalExitCode, stopSignals } from '../../runtime/signals.js';
 
-export const forwardedSignals = ['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGQUIT', 'SIGUSR2'] as const;
+export const forwardedSignals = [...stopSignals, 'SIGQUIT', 'SIGUSR2'] as const;
 
 /** A shell exits with this code if a command exists but cannot be started. */
 const notExecutableCode = 126;
@@ -20,11 +20,6 @@ const notFoundCode = 127;
 const groupPollMs = 100;
 /** The user is told about the command's remaining processes once they have outlived it by this many polls. */
 const pollsBeforeNotice = 10;
-
-/** Returns the exit code with which a shell reports death by a signal. */
-export function signalExitCode(signal: NodeJS.Signals): number {
-  return 128 + constants.signals[signal];
-}
 
 /** Returns the command's exit code. The caller must check whether the lock was lost. */
 export async function runLockedCommand(

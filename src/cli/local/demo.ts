@@ -3,7 +3,6 @@
  * records, kills a leader, and verifies that no record was lost.
  */
 import { mkdtempSync } from 'node:fs';
-import { once } from 'node:events';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -23,6 +22,7 @@ import { formatRedisCli, formatRedisUrl, listEndpointSetup } from './hints.js';
 import { LocalCluster } from '../../testing/local-cluster.js';
 import { runReshardDemo } from './reshard-demo.js';
 import { paint } from '../terminal.js';
+import { signalExitCode, waitForStopSignal } from '../../runtime/signals.js';
 
 const shardCount = 4;
 const probeKey = Buffer.from('demo:probe');
@@ -40,7 +40,8 @@ export interface DemoOptions {
 export async function runDemo(options: DemoOptions): Promise<void> {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-'));
   const basePort = await findFreeBasePort(options.nodes);
-  const interrupted = once(process, 'SIGINT');
+  let received: NodeJS.Signals | undefined;
+  const interrupted = waitForStopSignal().then((signal) => (received = signal));
   printStep(`starting ${options.nodes} nodes with ${shardCount} shards, data in ${directory}`);
   const cluster = await LocalCluster.start({
     nodes: options.nodes,
@@ -69,6 +70,8 @@ export async function runDemo(options: DemoOptions): Promise<void> {
     steps.catch(() => undefined);
     client.close();
     await cluster.stop();
+    // Ctrl-C is the regular way to end the demo, so only the other signals show in the exit code.
+    if (received !== undefined && received !== 'SIGINT') process.exit(signalExitCode(received));
   }
 }
 

@@ -1,6 +1,5 @@
 /** Implements `quorate dev`, which runs a local cluster and keeps its data between runs. */
 import { mkdirSync, statfsSync } from 'node:fs';
-import { once } from 'node:events';
 import { dirname, resolve } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Command } from 'commander';
@@ -26,6 +25,7 @@ import { chooseCacheSizes } from '../../config/memory-budget.js';
 import { detectResources, resolveSizingOptions, sizeLocalNodes } from '../../config/resources.js';
 import { databaseCount } from '../../slots/databases.js';
 import { messageOf } from '../../runtime/errors.js';
+import { waitForStopSignal } from '../../runtime/signals.js';
 
 const nodeExitPollIntervalMs = 500;
 
@@ -76,7 +76,7 @@ async function runDev(flags: DevFlags): Promise<void> {
       ? await createCertificates(directory)
       : undefined;
   let isInterrupted = false;
-  const interrupted = Promise.race([once(process, 'SIGINT'), once(process, 'SIGTERM')]).then(() => {
+  const interrupted = waitForStopSignal().then(() => {
     isInterrupted = true;
   });
   const size = {

@@ -14,6 +14,8 @@ import { openRepository } from '../backup/repository-commands.js';
 import { dayMs, parseDurationMs } from '../duration.js';
 import { withClient } from '../options.js';
 import { formatDuration, printJson } from '../output.js';
+import { treatOutputAsLog } from '../service-output.js';
+import { endWithSignal } from '../../runtime/signals.js';
 
 export const delaySecondsMax = 30 * 86_400;
 const startRetryMs = 1000;
@@ -42,6 +44,9 @@ export async function runFollow(path: string, flags: FollowFlags): Promise<void>
         ...(backup !== '' && { backup }),
       });
   };
+  treatOutputAsLog();
+  let hangup: NodeJS.Signals | undefined;
+  process.once('SIGHUP', (signal) => (hangup = signal));
   await withAbortOnSignal(async (signal) => {
     const repository = await openRepository(path, signal);
     const { record, authToken } = await prepareStandby(repository, flags, signal);
@@ -62,6 +67,8 @@ export async function runFollow(path: string, flags: FollowFlags): Promise<void>
     while (flags.idleAfterPromotion === true && !signal.aborted)
       await sleep(processClock, dayMs, signal);
   });
+  // After exit code 0, systemd would take the agent's work for done, and would not restart it.
+  if (hangup !== undefined) endWithSignal(hangup);
 }
 
 /** Creates the standby and its first user unless they exist. It waits for nodes that are starting. */

@@ -5,6 +5,7 @@
 import type { Socket } from 'node:net';
 import type { ConnectedClient } from './client-state.js';
 import { Monitors } from './monitors.js';
+import { readSocketHost, formatAddress } from '../../config/address.js';
 
 /** Scripts can invent error codes, so only this many are counted by name. */
 const errorCodesMax = 128;
@@ -109,6 +110,6 @@ export class ClientRegistry {
 
 /** Formats one end of a connection as Redis does, with brackets around an IPv6 address. */
 export function formatEndpoint(socket: Socket, end: 'remote' | 'local'): string {
-  const host = (socket[`${end}Address`] ?? '?').replace(/^::ffff:(?=\d+\.)/, '');
-  return `${host.includes(':') ? `[${host}]` : host}:${socket[`${end}Port`] ?? 0}`;
+  const host = readSocketHost(socket, end) ?? '?';
+  return formatAddress({ host, port: socket[`${end}Port`] ?? 0 });
 }

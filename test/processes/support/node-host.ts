@@ -13,6 +13,7 @@ import { runServer } from '../../../src/main.js';
 import type { QuorateNode } from '../../../src/node/node.js';
 import { systemClock, type Cancel } from '../../../src/runtime/clock.js';
 import type { HostRequest } from './node-hosts.js';
+import { stopSignals } from '../../../src/runtime/signals.js';
 
 interface NodeModules {
   readonly QuorateNode: typeof QuorateNode;
@@ -26,7 +27,7 @@ const closingChecksMax = 20;
 const closingCheckIntervalMs = 10;
 /** An idle host has only the socket to its parent. */
 const idleResources = 1;
-const serverEvents = ['SIGTERM', 'SIGINT', 'uncaughtException', 'unhandledRejection'];
+const serverEvents = [...stopSignals, 'uncaughtException', 'unhandledRejection'];
 
 let node: QuorateNode | undefined;
 let closedNodes = 0;

@@ -19,6 +19,7 @@ import { createClusterAccess } from '../../backup/cluster-calls.js';
 import { openRepository } from '../../backup/repository-commands.js';
 import { Unhealthy } from '../../output.js';
 import { fillOutput, type ExportCounts, type ExportOutput, type KeyWriter } from './output.js';
+import { endWithSignal, stopSignals } from '../../../runtime/signals.js';
 
 /** A failed cut is repeated for this long, which covers an election. */
 const retryForMs = 60_000;
@@ -100,14 +101,14 @@ async function closeAfter<T>(cut: Cut, work: () => Promise<T>): Promise<T> {
   let received: NodeJS.Signals | undefined;
   const close = (): Promise<void> =>
     (closing ??= cut.close().finally(() => {
-      process.off('SIGINT', onSignal).off('SIGTERM', onSignal);
-      if (received !== undefined) process.kill(process.pid, received);
+      for (const signal of stopSignals) process.off(signal, onSignal);
+      if (received !== undefined) endWithSignal(received);
     }));
   const onSignal = (signal: NodeJS.Signals): void => {
     received = signal;
     void close();
   };
-  process.on('SIGINT', onSignal).on('SIGTERM', onSignal);
+  for (const signal of stopSignals) process.on(signal, onSignal);
   try {
     return await work();
   } finally {
