@@ -1,5 +1,5 @@
 /** The output of the commands that run as services, such as `backup run`, which is only a log. */
-import { createLogOutput, LogWriter } from '../observe/log-writer.js';
+import { createLogOutput, LogWriter } from '../runtime/log-writer.js';
 
 /**
  * Makes standard output and standard error drop the lines that they cannot write, so that a full disk

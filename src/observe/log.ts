@@ -2,7 +2,7 @@
 import { pino, type Logger } from 'pino';
 import type { Clock } from '../runtime/clock.js';
 import { TokenBucket, type Rate } from '../runtime/token-bucket.js';
-import { createLogOutput, LogWriter } from './log-writer.js';
+import { createLogOutput, LogWriter } from '../runtime/log-writer.js';
 
 export type LogLevel = 'debug' | 'info' | 'warn' | 'error' | 'silent';
 

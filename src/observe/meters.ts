@@ -7,7 +7,7 @@ import { ActivityCounter, type ActivityCounters } from './activity.js';
 import type { Clock } from '../runtime/clock.js';
 import { CommandCounts } from './command-counts.js';
 import { FastHistogram } from './buckets.js';
-import { countDroppedLogLines } from './log-writer.js';
+import { countDroppedLogLines } from '../runtime/log-writer.js';
 
 const latencyBuckets = [0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 10];
 

@@ -6,7 +6,7 @@
  * of the loss.
  */
 import { writeSync } from 'node:fs';
-import { messageOf } from '../runtime/errors.js';
+import { messageOf } from './errors.js';
 
 /** A line waits this long for the reader of a full pipe. Further lines do not wait until one fits. */
 const pipeWaitMsMax = 1000;

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { countDroppedLogLines, LogWriter, type LogLoss } from '../../src/observe/log-writer.js';
+import { countDroppedLogLines, LogWriter, type LogLoss } from '../../src/runtime/log-writer.js';
 
 /** Opens a writer on an output that takes `roomBytes` bytes, and then fails with `code`. */
 function openWriter(code: string, roomBytes: number, bytesFreedPerPause = 0) {
