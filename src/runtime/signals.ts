@@ -1,9 +1,9 @@
 /**
  * The signal handling that the server and all commands share.
  *
- * Invariant (D794): a stop signal always ends the process, also as process 1 of a container, to which the
- * kernel delivers only the signals that have a handler. For example, `kv watch` dies from SIGTERM in
- * a shell, and exits with 143 as process 1. A shell reports both as 143.
+ * Invariant (D794): a stop signal always ends the process, also as process 1 of a container, to
+ * which the kernel delivers only the signals that have a handler. For example, `kv watch` dies from
+ * SIGTERM in a shell, and exits with 143 as process 1. A shell reports both as 143.
  *
  * The CLI's bundle has a copy of this module, so the module must keep no state.
  */
