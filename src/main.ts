@@ -13,7 +13,9 @@ import {
   readEnvironmentVariable,
   type Config,
 } from './config/config.js';
-import { CertificateError } from './auth/credentials.js';
+import { CertificateError, listCertificateFiles } from './auth/credentials.js';
+import { becomeDataOwner, explainDataError } from './config/data-owner.js';
+import { UsageError } from './runtime/command-errors.js';
 import { readRocksDbVersion, requireBinding, UnsupportedPlatform } from './config/host-platform.js';
 import { IdentityMismatch } from './config/identity.js';
 import { KvError, messageOf } from './runtime/errors.js';
@@ -90,14 +92,23 @@ export async function runServer(args: readonly string[]): Promise<void> {
     process.stdout.write(`${JSON.stringify(parsed.config, undefined, 2)}\n`);
     return;
   }
-  const { config } = parsed;
-  // Make all files private to the user: they contain keys and values, and RocksDB creates most of
-  // them. Instances inherit the umask.
-  process.umask(0o077);
+  let { config } = parsed;
   // A supervisor is not a node, so it logs with node id 0.
   let nodeId = plan === undefined ? config.nodeId : 0;
   const log = openLog({ level: config.logLevel, node: () => nodeId });
   exitOnUncaughtErrors(log);
+  let dataDirectory;
+  try {
+    dataDirectory = becomeDataOwner({
+      directory: config.dataDirectory,
+      credentialFiles: config.tls === undefined ? [] : listCertificateFiles(config.tls),
+      startsProcesses: plan !== undefined,
+      warn: (line) => log('warn', {}, line),
+    });
+  } catch (error) {
+    return exitOnFatalError(log, error);
+  }
+  config = Object.freeze({ ...config, dataDirectory });
   const variables = findUnknownVariables(process.env);
   if (variables.length > 0)
     log(
@@ -156,7 +167,7 @@ async function serve(
       onFatal: (error) => exitOnFatalError(log, error),
     });
   } catch (error) {
-    exitOnFatalError(log, error);
+    exitOnFatalError(log, explainDataError(error, config.dataDirectory));
     return;
   }
   if (config.engine === 'rocksdb')
@@ -194,7 +205,9 @@ function exitOnFatalError(log: Log, error: unknown): void {
 
 /** Returns true for error types whose message already tells the operator what to fix. */
 function isOperatorError(error: Error): boolean {
-  return [IdentityMismatch, CertificateError, KvError].some((kind) => error instanceof kind);
+  return [IdentityMismatch, CertificateError, KvError, UsageError].some(
+    (kind) => error instanceof kind,
+  );
 }
 
 function exitOnUncaughtErrors(log: Log): void {

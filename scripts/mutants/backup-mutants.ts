@@ -330,4 +330,20 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: 'areTotalsEqual(expected.get(slot)',
     checks: [tests('backup/retention/check-points', 'D715')],
   },
+  {
+    name: 'root-writes-as-root',
+    breaks: 'One backup by root stops the scheduled backups (D788)',
+    file: 'src/config/directory-owner.ts',
+    find: 'posix.setuid(uid);',
+    replace: '',
+    checks: [tests('processes/cli/owners', 'D788')],
+  },
+  {
+    name: 'root-gives-up-its-own-files',
+    breaks: 'A container that has always run as root can no longer read its volume (D789)',
+    file: 'src/config/directory-owner.ts',
+    find: 'if (!isUsable(entry)) return entry.path;',
+    replace: '',
+    checks: [tests('processes/cli/owners', 'D789')],
+  },
 ];

@@ -3,10 +3,10 @@
  * in `ca.crt`. The files are reloaded while the process runs, so rotating them needs no restart.
  */
 import { createPrivateKey, X509Certificate } from 'node:crypto';
-import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { createSecureContext, type SecureContext } from 'node:tls';
 import { messageOf } from '../runtime/errors.js';
+import { readRetainedOrFile } from '../runtime/retained-files.js';
 import type { Cancel, Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
 import { findFirstToExpire, normalizePem, splitPem, type ChainExpiry } from './chain.js';
@@ -123,11 +123,16 @@ export class Credentials {
   }
 }
 
+/** Returns the paths of the three PEM files of a certificate directory. */
+export function listCertificateFiles(directory: string): readonly string[] {
+  return Object.values(pemFileNames).map((name) => join(directory, name));
+}
+
 function readPem(directory: string): PemFiles {
   const read = (name: string): string => {
     const path = join(directory, name);
     try {
-      return readFileSync(path, 'utf8');
+      return readRetainedOrFile(path);
     } catch (cause) {
       throw new CertificateError(
         `cannot read ${path} (${messageOf(cause)}): ${certificateErrorHint}`,

@@ -114,6 +114,10 @@ export function reportError(error: unknown, outputFormat: OutputFormat = 'table'
   return error instanceof Unhealthy ? ExitCode.unhealthy : ExitCode.error;
 }
 
+export function printWarning(line: string): void {
+  console.error(`warning: ${line}`);
+}
+
 function describeError(error: unknown): string {
   if (error instanceof KvError) {
     const { code, message, fields, outcome } = error;

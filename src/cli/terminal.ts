@@ -112,10 +112,7 @@ export function startProgressBar(
   options: cliProgress.Options,
   payload: object = {},
 ): cliProgress.SingleBar {
-  // Loaded on first use, because most commands show no progress bar and the import costs startup time.
-  const { SingleBar, Presets } = createRequire(import.meta.url)(
-    'cli-progress',
-  ) as typeof cliProgress;
+  const { SingleBar, Presets } = loadProgressBars();
   const bar = new SingleBar({ hideCursor: true, ...options }, Presets.shades_classic);
   if (startedProgressBars.size === 0) process.once('exit', stopProgressBars);
   // If the command has its own SIGINT handler, that handler exits cleanly, and the `exit` listener
@@ -142,4 +139,9 @@ export function onInterrupt(report: () => void = () => undefined): () => void {
     endWithSignal(signal);
   });
   return stopListening;
+}
+
+/** The library is loaded on first use, because most commands show no progress bar and the import costs startup time. */
+export function loadProgressBars(): typeof cliProgress {
+  return createRequire(import.meta.url)('cli-progress') as typeof cliProgress;
 }

@@ -1,13 +1,13 @@
 /**
  * The client's TLS configuration: the CA that it trusts, and its own certificate for mutual TLS.
  */
-import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { createSecureContext } from 'node:tls';
 import { dialPlain, type Dial } from '../runtime/network/dial.js';
 import { Credentials } from '../auth/credentials.js';
 import { createTlsDialer } from '../auth/dial.js';
 import { defaultNodeName } from '../auth/identity.js';
+import { isRetainedOrExists, readRetainedOrFile } from '../runtime/retained-files.js';
 
 export interface ClientTlsOptions {
   /**
@@ -49,13 +49,13 @@ export function createDial({ tls, tlsName = defaultNodeName }: ClientTlsOptions)
 /** Reads the PEM files of a certificate directory. Throws if a file is missing or invalid. */
 export function readTlsFiles(directory: string): TlsFiles {
   return hasOnlyCa(directory)
-    ? { ca: readFileSync(join(directory, 'ca.crt'), 'utf8') }
+    ? { ca: readRetainedOrFile(join(directory, 'ca.crt')) }
     : new Credentials(directory, Date.now).pem;
 }
 
 function hasOnlyCa(directory: string): boolean {
   const [ca, ...own] = ['ca.crt', 'tls.crt', 'tls.key'].map((name) =>
-    existsSync(join(directory, name)),
+    isRetainedOrExists(join(directory, name)),
   );
   return ca === true && !own.includes(true);
 }

@@ -77,10 +77,10 @@ export async function createAndReadBack(
   );
 }
 
-/** Backups hold every key and value, so only their owner may read them. */
-const fileMode = 0o600;
-/** Only the owner may list, add or delete the files of a repository. */
-const directoryMode = 0o700;
+/** Backups hold every key and value, so only their owner may read, list, add or delete them. */
+const privateModes = { file: 0o600, directory: 0o700 };
+/** A user who writes into another user's directory leaves the files usable for the group of both. */
+const sharedModes = { file: 0o660, directory: 0o770 };
 /**
  * A listing has this many `stat` calls in flight. `log/` can hold over 100,000 files, and one call for each
  * would take hundreds of MiB, and delay the writes of restore points in the thread pool.
@@ -110,13 +110,18 @@ function createTemporaryPath(path: string): string {
 
 export class DirectoryStore implements BackupStore {
   readonly name: string;
+  /** The path by which this process reaches the directory. It is the name, unless the caller gives another. */
+  readonly root: string;
+  private readonly modes: typeof privateModes;
 
-  constructor(path: string) {
-    this.name = path;
+  constructor(name: string, { path = name, isShared = false } = {}) {
+    this.name = name;
+    this.root = path;
+    this.modes = isShared ? sharedModes : privateModes;
   }
 
   async list(directory: string): Promise<ReadonlyMap<string, number>> {
-    const path = join(this.name, directory);
+    const path = join(this.root, directory);
     const sizes = new Map<string, number>();
     // A location from before restore points may hold an operator's own file with the name `log`.
     if (directory !== '' && (await ignoreNotFound(stat(path)))?.isFile() === true) return sizes;
@@ -134,8 +139,8 @@ export class DirectoryStore implements BackupStore {
   }
 
   async read(path: string, part?: FilePart): Promise<Buffer | undefined> {
-    if (part === undefined) return ignoreNotFound(readFile(join(this.name, path)));
-    const file = await ignoreNotFound(open(join(this.name, path)));
+    if (part === undefined) return ignoreNotFound(readFile(join(this.root, path)));
+    const file = await ignoreNotFound(open(join(this.root, path)));
     if (file === undefined) return undefined;
     try {
       const buffer = Buffer.allocUnsafe(part.length);
@@ -158,14 +163,14 @@ export class DirectoryStore implements BackupStore {
   }
 
   async measureAgeMs(path: string): Promise<number | undefined> {
-    const target = join(this.name, path);
+    const target = join(this.root, path);
     const found = await ignoreNotFound(stat(target));
     if (found === undefined) return undefined;
     // A network file system dates files by its server's clock, which only a new file reveals.
     const probePath = createTemporaryPath(target);
     let probe: FileHandle;
     try {
-      probe = await open(probePath, 'wx', fileMode);
+      probe = await open(probePath, 'wx', this.modes.file);
     } catch (error) {
       // A prune must work on a full disk, so the age is then unknown.
       if (['ENOSPC', 'EDQUOT'].includes((error as NodeJS.ErrnoException).code ?? ''))
@@ -196,11 +201,11 @@ export class DirectoryStore implements BackupStore {
     bytes: Uint8Array,
     publish: (part: string, target: string) => Promise<void>,
   ): Promise<void> {
-    const target = join(this.name, path);
+    const target = join(this.root, path);
     const part = createTemporaryPath(target);
-    await makeDirectoryDurably(dirname(target));
+    await makeDirectoryDurably(dirname(target), this.modes.directory);
     try {
-      const file = await open(part, 'wx', fileMode);
+      const file = await open(part, 'wx', this.modes.file);
       try {
         await file.writeFile(bytes);
         await file.sync();
@@ -216,7 +221,7 @@ export class DirectoryStore implements BackupStore {
   }
 
   async remove(path: string): Promise<void> {
-    const target = join(this.name, path);
+    const target = join(this.root, path);
     await rm(target, { force: true });
     // Without this sync, a power failure could bring back a manifest whose packs were removed after
     // it.
@@ -238,9 +243,9 @@ async function renameIfAbsent(part: string, target: string): Promise<void> {
 }
 
 /** Creates a directory and its missing parents, and syncs their entries so that they survive a crash. */
-async function makeDirectoryDurably(path: string): Promise<void> {
+async function makeDirectoryDurably(path: string, mode: number): Promise<void> {
   const directory = resolve(path);
-  const first = await mkdir(directory, { recursive: true, mode: directoryMode });
+  const first = await mkdir(directory, { recursive: true, mode });
   if (first === undefined) return;
   for (let made = directory; made.length >= first.length; made = dirname(made))
     await syncDirectory(dirname(made));
@@ -255,7 +260,11 @@ async function ignoreNotFound<T>(operation: Promise<T>): Promise<T | undefined> 
   try {
     return await operation;
   } catch (error) {
-    if ((error as NodeJS.ErrnoException).code === 'ENOENT') return undefined;
+    const failure = error as NodeJS.ErrnoException;
+    if (failure.code === 'ENOENT') return undefined;
+    if (failure.code === 'EACCES')
+      failure.message +=
+        '; run the command as the owner of the backups, or give all of them to this user with chown -R';
     throw error;
   }
 }

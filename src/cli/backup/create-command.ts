@@ -2,7 +2,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { QuorateClient } from '../../client/index.js';
 import { parseDurationMs } from '../duration.js';
-import { parseBytes, withClient, type ClientFlags } from '../options.js';
+import { parseBytes, readCredentials, withClient, type ClientFlags } from '../options.js';
 import { formatBytes, formatCount, printJson, reportError, UsageError } from '../output.js';
 import { startProgressBar } from '../terminal.js';
 import { createClusterAccess, fetchLastDamageMs } from './cluster-calls.js';
@@ -14,7 +14,7 @@ import { retryCut, takeClusterSnapshot, TransientCutFailure } from '../../backup
 import { listShardsBeyondRepair } from '../../overview/verification.js';
 import { fetchClusterOverview } from '../cluster/cluster-overview.js';
 import { DamagedSource } from '../../backup/cut/open-snapshots.js';
-import { writeMetricsFile } from '../../backup/writing/metrics-file.js';
+import { prepareWriting, writeMetricsAsOwner } from './location-owner.js';
 import { progressBarOptions, openRepository, summarizeBackup } from './repository-commands.js';
 import {
   writeBackup,
@@ -48,7 +48,10 @@ export async function runCreate(path: string, flags: CreateFlags): Promise<void>
     min: 0,
     max: 86_400,
   });
-  const repository = await openRepository(path);
+  const repository = prepareWriting(await openRepository(path), {
+    tls: readCredentials(flags).tls,
+    hasNextDirectory: flags.metricsFile !== undefined,
+  });
   await withAbortOnSignal((signal) =>
     withClient(flags, (client) =>
       takeBackup(client, repository, { ...flags, bytesPerSecond, retryForMs, signal }),
@@ -137,7 +140,7 @@ async function printBackup(
         'Earlier backups that use it cannot be restored completely: check the disk that holds the backups',
     );
   const summary = summarizeBackup(manifest);
-  if (metricsFile !== undefined) await writeMetricsFile(metricsFile, summary);
+  if (metricsFile !== undefined) await writeMetricsAsOwner(metricsFile, summary);
   const increments = copied.filter((slot) => slot.increments !== undefined).length;
   if (output === 'json') {
     const slots = { slots: manifest.slots.length, slotsCopied: copied.length };

@@ -1,6 +1,7 @@
 /** Implements `quorate backup prune`, whose options and output `quorate backup run` shares. */
 import { pruneBackups, type PruneResult } from '../../backup/retention/prune.js';
 import { parseInteger } from '../options.js';
+import { prepareWriting } from './location-owner.js';
 import { openRepository } from './repository-commands.js';
 
 export interface RetentionFlags {
@@ -20,7 +21,7 @@ export function parseRetention({
 
 export async function runPrune(path: string, flags: RetentionFlags): Promise<void> {
   const { keep, keepDaily } = parseRetention(flags);
-  const repository = await openRepository(path);
+  const repository = prepareWriting(await openRepository(path));
   const result = await pruneBackups(repository, keep, keepDaily);
   // A location with neither backups nor leftovers is probably mistyped, so this read fails for it.
   if (result.packs === 0 && result.running === undefined) await repository.read();

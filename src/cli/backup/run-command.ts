@@ -1,6 +1,6 @@
 /** Implements `quorate backup run`, which takes backups on a schedule, and `quorate backup unschedule`. */
 import { stat } from 'node:fs/promises';
-import type { BackupRepository } from '../../backup/format/repository.js';
+import { BackupRepository } from '../../backup/format/repository.js';
 import { scheduledRetryMs } from '../../backup/cut/cut.js';
 import { runScheduleLoops } from '../../backup/schedule-loops.js';
 import type { ScheduledCluster } from '../../backup/scheduler.js';
@@ -10,7 +10,7 @@ import { decodeClusterLevel, featureTable, hasFeature } from '../../config/level
 import { hideCredentials } from '../../runtime/hide-credentials.js';
 import { fetchTopology } from '../cluster/cluster-overview.js';
 import { parseDurationMs } from '../duration.js';
-import { withClient, type ClientFlags } from '../options.js';
+import { readCredentials, withClient, type ClientFlags } from '../options.js';
 import { formatDuration, printJson, UsageError } from '../output.js';
 import { awaitsPromotion } from '../../overview/overview.js';
 import { processClock } from '../../runtime/clock.js';
@@ -23,6 +23,7 @@ import {
   withAbortOnSignal,
   type TakeOptions,
 } from './create-command.js';
+import { prepareWriting } from './location-owner.js';
 import { parseRetention, printPruneResult, type RetentionFlags } from './prune-command.js';
 import { openRepository } from './repository-commands.js';
 import { treatOutputAsLog } from '../service-output.js';
@@ -59,7 +60,7 @@ export async function runSchedule(path: string, flags: RunFlags): Promise<void> 
         withClient(flags, async (client) =>
           run(await connectCluster(client, flags, { ...options, signal })),
         ),
-      openRepository: () => openExistingRepository(path, signal),
+      openRepository: createRepositoryOpener(path, flags, signal),
       clock: processClock,
       onScrubbed: ({ packsRead }) => {
         if (packsRead > 0) log(`${packsRead} files of earlier backups checked`);
@@ -124,22 +125,29 @@ async function connectCluster(
 }
 
 /**
- * Opens the repository, and rejects if its directory is missing. The directory is not created,
- * because it may belong to a disk that is not mounted.
+ * Returns a function that opens the repository, and rejects if its directory is missing. The directory
+ * is not created, because it may belong to a disk that is not mounted. Root becomes its owner as soon
+ * as it exists.
  */
-async function openExistingRepository(
+function createRepositoryOpener(
   path: string,
+  flags: ClientFlags,
   signal: AbortSignal,
-): Promise<BackupRepository> {
-  const repository = await openRepository(path, signal);
-  if (repository.store instanceof DirectoryStore)
-    await stat(path).catch((error: unknown) => {
+): () => Promise<BackupRepository> {
+  let prepared: BackupRepository | undefined;
+  return async () => {
+    const repository = await openRepository(path, signal);
+    const { store } = prepared ?? repository;
+    if (!(store instanceof DirectoryStore)) return repository;
+    await stat(store.root).catch((error: unknown) => {
       const reason = (error as NodeJS.ErrnoException).code ?? String(error);
       throw new Error(`the directory ${path} is not accessible (${reason}): mount or create it`, {
         cause: error,
       });
     });
-  return repository;
+    prepared ??= prepareWriting(repository, readCredentials(flags));
+    return new BackupRepository(prepared.store);
+  };
 }
 
 export async function runUnschedule(flags: ClientFlags): Promise<void> {

@@ -8,6 +8,7 @@ import type { ClientFlags } from '../options.js';
 import { formatBytes, formatCount, printJson, Unhealthy } from '../output.js';
 import { startProgressBar } from '../terminal.js';
 import { withChosenState, type StateFlags } from './choose-state.js';
+import { prepareWriting } from './location-owner.js';
 import { openRepository, progressBarOptions, summarizeBackup } from './repository-commands.js';
 
 export type VerifyFlags = StateFlags & Pick<ClientFlags, 'output'>;
@@ -19,7 +20,8 @@ export async function runVerify(
   name: string | undefined,
   { at, point, output }: VerifyFlags,
 ): Promise<void> {
-  const repository = await openRepository(path);
+  // A verification writes a marker if it finds damage.
+  const repository = prepareWriting(await openRepository(path));
   if ((at ?? point) !== undefined)
     return withChosenState(repository, { name, at, point }, async (state) => {
       // A point's manifest exists only in memory, so a marker for it would never be read or cleared.

@@ -5,10 +5,18 @@
 import { randomInt } from 'node:crypto';
 import { readFileSync } from 'node:fs';
 import { z } from 'zod';
+import { becomeDataOwner, explainDataError } from '../../config/data-owner.js';
 import { Identity } from '../../config/identity.js';
 import type { PlannedRecovery, ReplicaListing } from '../../group/recovery-plan.js';
 import type { StoppedNode } from '../../group/stopped-node.js';
-import { Unhealthy, UsageError, printJson, printTable, type OutputFormat } from '../output.js';
+import {
+  Unhealthy,
+  UsageError,
+  printJson,
+  printTable,
+  printWarning,
+  type OutputFormat,
+} from '../output.js';
 import { messageOf } from '../../runtime/errors.js';
 
 const formatVersion = 1;
@@ -63,13 +71,18 @@ async function withStoppedNode<T>(
   directory: string,
   run: (node: StoppedNode, identity: ReturnType<typeof Identity.read>) => Promise<T>,
 ): Promise<T> {
-  const identity = Identity.read(directory);
   const { StoppedNode: Stopped } = await import('../../group/stopped-node.js');
-  const node = await Stopped.open(directory, identity.nodeId);
+  // Even a listing writes, because RocksDB replaces some of its files whenever it opens them.
+  const path = becomeDataOwner({ directory, warn: printWarning });
+  let node: StoppedNode | undefined;
   try {
+    const identity = Identity.read(path);
+    node = await Stopped.open(path, identity.nodeId);
     return await run(node, identity);
+  } catch (error) {
+    throw explainDataError(error, path);
   } finally {
-    await node.close();
+    await node?.close();
   }
 }
 
