@@ -9,6 +9,8 @@ import { createTlsDialer } from '../auth/dial.js';
 import { defaultNodeName } from '../auth/identity.js';
 import { isRetainedOrExists, readRetainedOrFile } from '../runtime/retained-files.js';
 
+export { listCertificateFiles } from '../auth/credentials.js';
+
 export interface ClientTlsOptions {
   /**
    * A directory written by `quorate cert user`, or the PEM text of its files. A user with a token

@@ -1,7 +1,7 @@
 /** Applies `directory-owner.ts` to a backup location, for the commands that write into one. */
 import { basename, dirname, join } from 'node:path';
 import { writeMetricsFile, type BackupStats } from '../../backup/writing/metrics-file.js';
-import { listCertificateFiles } from '../../auth/credentials.js';
+import { listCertificateFiles } from '../../client/tls.js';
 import { becomeOwner, shareWithOwner } from '../../config/directory-owner.js';
 import { DirectoryStore } from '../../backup/stores/store.js';
 import { BackupRepository } from '../../backup/format/repository.js';
