@@ -14,7 +14,7 @@ import {
   type Config,
 } from './config/config.js';
 import { CertificateError, listCertificateFiles } from './auth/credentials.js';
-import { becomeDataOwner, explainDataError } from './config/data-owner.js';
+import { becomeDataOwner, explainDataError } from './config/node-directory-owner.js';
 import { UsageError } from './runtime/command-errors.js';
 import { readRocksDbVersion, requireBinding, UnsupportedPlatform } from './config/host-platform.js';
 import { IdentityMismatch } from './config/identity.js';

@@ -5,7 +5,7 @@
 import { randomInt } from 'node:crypto';
 import { readFileSync } from 'node:fs';
 import { z } from 'zod';
-import { becomeDataOwner, explainDataError } from '../../config/data-owner.js';
+import { becomeDataOwner, explainDataError } from '../../config/node-directory-owner.js';
 import { Identity } from '../../config/identity.js';
 import type { PlannedRecovery, ReplicaListing } from '../../group/recovery-plan.js';
 import type { StoppedNode } from '../../group/stopped-node.js';

@@ -14,7 +14,7 @@ const sourceUrl = new URL('../../../src/', import.meta.url).href;
 const preamble = `
   import fs from 'node:fs';
   import { becomeOwner } from '${sourceUrl}config/directory-owner.js';
-  import { explainDataError } from '${sourceUrl}config/data-owner.js';
+  import { explainDataError } from '${sourceUrl}config/node-directory-owner.js';
   import { readTlsFiles } from '${sourceUrl}client/tls.js';
   import { openRepository } from '${sourceUrl}cli/backup/repository-commands.js';
   import { loadProgressBars } from '${sourceUrl}cli/terminal.js';
