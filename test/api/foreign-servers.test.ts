@@ -17,6 +17,7 @@ import { systemClock } from '../../src/runtime/clock.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { createEndedCall } from '../support/ended-call.js';
+import { identifyAs } from '../support/node-identity.js';
 
 const requests = createCodec<BatchRequest>('quorate.v1.BatchRequest');
 const replies = createCodec<BatchReply>('quorate.v1.BatchReply');
@@ -94,13 +95,13 @@ const strange: Readonly<Record<string, Answer>> = {
 
 /** Runs a test against a server that gives this response to every request. */
 async function withStranger(
-  answer: Answer,
+  answer: ReturnType<typeof identifyAs>,
   run: (address: string, forwarder: Forwarder) => Promise<void>,
 ): Promise<void> {
   const server = createServer();
-  server.on('stream', (stream) => {
+  server.on('stream', (stream, headers) => {
     stream.on('error', () => undefined).resume();
-    answer(stream);
+    answer(stream, headers);
   });
   server.on('session', (session) => session.on('error', () => undefined));
   await new Promise<void>((resolve) => server.listen(0, '127.0.0.1', resolve));
@@ -155,27 +156,33 @@ const errorOf = (asked: Promise<unknown>): Promise<KvError> =>
 
 describe("RPCs to a node's address at which some other kind of server is listening", () => {
   for (const [what, answer] of Object.entries(strange))
-    it(`fails only the affected RPC when the server sends ${what}`, () =>
-      withStranger(answer, async (address, forwarder) => {
-        const link = new NodeLink(forwarder, systemClock);
-        expect(
-          (await errorOf(link.getTopology({ node: undefined, address }))).message,
-        ).to.not.equal('none');
-        const { results = [] } = await batchAt(address, forwarder);
-        expect(results.map(({ error }) => error?.code ?? 'none')).to.not.include('none');
-        // The next RPC may use the same connection or a new one.
-        expect(
-          (await errorOf(link.call({ node: 2, address }, rpc.status, {}))).message,
-        ).to.not.equal('none');
-      }));
+    it(`fails only the affected RPC when the server sends ${what}`, async () => {
+      // A proxy may pass on the check of the node's identity, and then fail.
+      for (const server of [answer, identifyAs(2, answer)])
+        await withStranger(server, async (address, forwarder) => {
+          const link = new NodeLink(forwarder, systemClock);
+          expect(
+            (await errorOf(link.getTopology({ node: undefined, address }))).message,
+          ).to.not.equal('none');
+          const { results = [] } = await batchAt(address, forwarder);
+          expect(results.map(({ error }) => error?.code ?? 'none')).to.not.include('none');
+          // The next RPC may use the same connection or a new one.
+          expect(
+            (await errorOf(link.call({ node: 2, address }, rpc.getRights, {}))).message,
+          ).to.not.equal('none');
+        });
+    });
 
   it('D04: treats "unavailable" as an unknown outcome, because a proxy may have forwarded the write', () =>
-    withStranger(refusal({ 'grpc-message': '100%25 busy' }), async (address, forwarder) => {
-      const { results } = await batchAt(address, forwarder);
-      const { code, outcome, message } = results?.[0]?.error ?? {};
-      expect([code, outcome]).to.deep.equal(['KV_UNAVAILABLE', OutcomeCode.UNKNOWN]);
-      expect(message).to.contain('100% busy');
-    }));
+    withStranger(
+      identifyAs(2, refusal({ 'grpc-message': '100%25 busy' })),
+      async (address, forwarder) => {
+        const { results } = await batchAt(address, forwarder);
+        const { code, outcome, message } = results?.[0]?.error ?? {};
+        expect([code, outcome]).to.deep.equal(['KV_UNAVAILABLE', OutcomeCode.UNKNOWN]);
+        expect(message).to.contain('100% busy');
+      },
+    ));
 });
 
 describe('an invalid node address', () => {

@@ -9,6 +9,7 @@ import { KvError, type KvErrorFields } from '../../src/runtime/errors.js';
 import { systemClock } from '../../src/runtime/clock.js';
 import { toSlotOrPin, slotOf, type Slot } from '../../src/slots/slot.js';
 import { createEndedCall } from '../support/ended-call.js';
+import { identifyAs } from '../support/node-identity.js';
 
 const key = Buffer.from('k');
 const home = slotOf(key);
@@ -31,18 +32,21 @@ const elsewhere: KvErrorFields = {
 function refusing(error: KvError): Promise<Http2Server> {
   const server = createServer();
   const { code, message, details } = toStatusTrailers(error);
-  server.on('stream', (stream) => {
-    stream.resume();
-    stream.respond(
-      {
-        'content-type': 'application/grpc+proto',
-        'grpc-status': String(code),
-        'grpc-message': encodeURIComponent(message),
-        'grpc-status-details-bin': Buffer.from(details).toString('base64'),
-      },
-      { endStream: true },
-    );
-  });
+  server.on(
+    'stream',
+    identifyAs(2, (stream) => {
+      stream.resume();
+      stream.respond(
+        {
+          'content-type': 'application/grpc+proto',
+          'grpc-status': String(code),
+          'grpc-message': encodeURIComponent(message),
+          'grpc-status-details-bin': Buffer.from(details).toString('base64'),
+        },
+        { endStream: true },
+      );
+    }),
+  );
   return new Promise((resolve) => {
     server.listen(0, '127.0.0.1', () => {
       resolve(server);

@@ -4,7 +4,7 @@ import { Connections } from '../../src/client/connections.js';
 import { notAppliedError } from '../../src/runtime/errors.js';
 import { Routes } from '../../src/client/routing/routes.js';
 import { slot, slotCount } from '../../src/slots/slot.js';
-import { bytes, errorOf, until, withNodes } from './support/fake-cluster.js';
+import { bytes, errorOf, withNodes } from './support/fake-cluster.js';
 import { FakeNode, refusal } from './support/fake-node.js';
 
 const node = (nodeId: number, clientAddress: string): NodeInfo => ({
@@ -86,14 +86,13 @@ describe('D796: a client, while an address leads to the wrong node', () => {
         Object.assign(given, { version, shards, slots, nodes: [node(2, stranger.endpoint)] });
         given.onWatch = (watcher) =>
           given.tell(watcher, { leaders: [{ shardId: 1, nodeId: 2, term: 1 }] });
-        await client.put({ key: bytes('a'), value: bytes('1') });
-        await until('the topology', () => given.watchers.size > 0);
-        for (let n = 0; n < 1000 && stranger.unary.length === 0; n++)
-          await client.put({ key: bytes('a'), value: bytes('2') });
+        // The client turns to the advertised address once the topology has arrived.
+        for (let n = 0; n < 10_000 && stranger.unary.length === 0; n++)
+          await client.put({ key: bytes('a'), value: bytes('1') });
         expect(new Set(stranger.unary.map(({ method }) => method))).to.deep.equal(
           new Set(['Status']),
         );
-        expect([stranger.streams, store.values.get('a')]).to.deep.equal([0, '2']);
+        expect([stranger.streams, store.values.get('a')]).to.deep.equal([0, '1']);
       } finally {
         stranger.kill();
       }

@@ -8,6 +8,7 @@ import type { KvError } from '../../src/runtime/errors.js';
 import { systemClock } from '../../src/runtime/clock.js';
 import type { NodeConnections } from '../../src/wire/node-connections.js';
 import { Line } from '../support/line.js';
+import { identifyAs } from '../support/node-identity.js';
 
 interface Node {
   readonly address: string;
@@ -24,14 +25,17 @@ async function withNode(run: (node: Node, line: Line) => Promise<void>): Promise
   const sessions: ServerHttp2Session[] = [];
   const server = createServer();
   server.on('session', (session) => sessions.push(session.on('error', () => undefined)));
-  server.on('stream', (stream) => {
-    stream.on('error', () => undefined).resume();
-    stream.respond({ 'content-type': 'application/grpc' }, { waitForTrailers: true });
-    stream.on('wantTrailers', () => {
-      stream.sendTrailers({ 'grpc-status': '0' });
-    });
-    stream.end(frameMessage(new Uint8Array()));
-  });
+  server.on(
+    'stream',
+    identifyAs(2, (stream) => {
+      stream.on('error', () => undefined).resume();
+      stream.respond({ 'content-type': 'application/grpc' }, { waitForTrailers: true });
+      stream.on('wantTrailers', () => {
+        stream.sendTrailers({ 'grpc-status': '0' });
+      });
+      stream.end(frameMessage(new Uint8Array()));
+    }),
+  );
   await new Promise<void>((resolve) => server.listen(0, '127.0.0.1', resolve));
   const target = `127.0.0.1:${(server.address() as AddressInfo).port}`;
   const line = await Line.open({ target });
@@ -40,7 +44,7 @@ async function withNode(run: (node: Node, line: Line) => Promise<void>): Promise
     new Promise((resolve) => {
       const deadlineMs = systemClock.monotonicMs() + 60_000;
       const request = { address: line.endpoint, path: '/x', request: new Uint8Array() };
-      forwarder.forward({ node: undefined, ...request, call: new Call(deadlineMs) }, resolve);
+      forwarder.forward({ node: 2, ...request, call: new Call(deadlineMs) }, resolve);
     });
   try {
     await run({ address: target, sessions, ask, forwarder }, line);
