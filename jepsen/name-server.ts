@@ -20,6 +20,8 @@ export class NameServer {
   readonly records = new Map<string, NameRecord>();
   /** How often each name was asked for. */
   readonly queryCounts = new Map<string, number>();
+  /** The server ignores questions of these types, as some home routers do with `AAAA`. */
+  readonly ignoredTypes = new Set<string>();
   private readonly socket: Socket;
   private readonly lateReplies = new Set<NodeJS.Timeout>();
 
@@ -58,7 +60,7 @@ export class NameServer {
     const name = question.name.toLowerCase();
     this.queryCounts.set(name, (this.queryCounts.get(name) ?? 0) + 1);
     const record = this.records.get(name);
-    if (record?.kind === 'silent') return;
+    if (record?.kind === 'silent' || this.ignoredTypes.has(question.type)) return;
     const answers = (record?.addresses ?? [])
       .map((data) => ({ type: isIPv4(data) ? 'A' : 'AAAA', name: question.name, data }) as const)
       .filter(({ type }) => type === question.type);

@@ -36,4 +36,28 @@ export const wireMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: 'isSameCluster',
     checks: [tests('wire/identity-check')],
   },
+  {
+    name: 'silent-name-takes-a-thread',
+    breaks: 'A name without an answer occupies a thread of the system resolver (D784)',
+    file: 'src/runtime/network/resolver.ts',
+    find: 'if (isPrompt) return',
+    replace: 'if (isPrompt || !isDenied) return',
+    checks: [tests('runtime/lookup')],
+  },
+  {
+    name: 'late-answer-dropped',
+    breaks: 'An answer that is too late for one connection does not serve the next (D785)',
+    file: 'src/runtime/network/lookup.ts',
+    find: 'state.lastAnswer ?? pending.answer',
+    replace: 'pending.answer',
+    checks: [tests('runtime/lookup')],
+  },
+  {
+    name: 'remembered-address-wins',
+    breaks: 'A connection uses the previous address although the name server is prompt (D786)',
+    file: 'src/runtime/network/lookup.ts',
+    find: 'pending.slow.then(',
+    replace: 'Promise.resolve().then(',
+    checks: [tests('runtime/lookup')],
+  },
 ];

@@ -9,7 +9,8 @@ import { forgetAddress } from '../runtime/network/lookup.js';
 import type { NodeId } from '../../raft/index.js';
 import { onceConnected } from '../auth/dial.js';
 import type { Cancel, Clock } from '../runtime/clock.js';
-import type { Log } from '../observe/log.js';
+import { findLookupProblem } from '../runtime/network/lookup.js';
+import { limitLogRate, type Log } from '../observe/log.js';
 import { parseAddress, type Address } from '../config/address.js';
 import { decodeClusterLevel, hasFeature } from '../config/level.js';
 import { ByteReader, ByteWriter, MiB, noBytes } from '../runtime/bytes.js';
@@ -42,6 +43,9 @@ import type { GroupMessage, PeerState } from './transport.js';
  * the delay of a heartbeat (R80).
  */
 const congestedBytes = MiB;
+
+/** A peer whose name does not resolve causes one warning a minute. */
+const lookupWarningRate = { perSecond: 1 / 60, burst: 1 };
 
 export interface PeerAddress {
   readonly host: string;
@@ -146,11 +150,13 @@ export class OutgoingConnection {
   private cancelReconnect: Cancel = () => undefined;
   private closed = false;
   private lastLoggedProblem = '';
+  private readonly logLookupProblem: Log;
   private readonly options: OutgoingOptions;
 
   constructor(options: OutgoingOptions) {
     this.options = options;
     this.backoffMs = options.limits.reconnectMsMin;
+    this.logLookupProblem = limitLogRate(options.log, options.clock, lookupWarningRate);
     this.open();
   }
 
@@ -278,7 +284,8 @@ export class OutgoingConnection {
   private open(): void {
     if (this.closed) return;
     const { clock, limits } = this.options;
-    const socket = this.options.dial(this.options.address());
+    const address = this.options.address();
+    const socket = this.options.dial(address);
     this.socket = socket;
     this.parser = new FrameParser(smallFrameBytesMax);
     const cancel = clock.after(limits.handshakeMsMax, () => {
@@ -293,7 +300,7 @@ export class OutgoingConnection {
     });
     socket.on('drain', this.options.scheduleFlush);
     socket.on('error', (error) => {
-      this.onError(error);
+      this.onError(error, address);
     });
     socket.on('close', () => {
       cancel();
@@ -303,9 +310,12 @@ export class OutgoingConnection {
     });
   }
 
-  private onError(error: Error): void {
+  private onError(error: Error, { host }: PeerAddress): void {
     const { node: peer, log } = this.options;
     log('debug', { peer, error: error.message }, 'peer connection failed');
+    const lookupProblem = this.connected ? undefined : findLookupProblem(host);
+    if (lookupProblem !== undefined)
+      this.logLookupProblem('warn', { peer, host, reason: lookupProblem }, "the peer's name does not resolve");
     const reason = explainTlsFailure(error, undefined);
     if (reason === undefined) return;
     // Log each reason only once, because the connection is retried indefinitely.

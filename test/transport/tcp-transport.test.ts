@@ -1,7 +1,9 @@
 import { createServer } from 'node:net';
 import { expect } from 'chai';
+import { nodeId } from '../../raft/index.js';
 import { KiB, MiB } from '../../src/runtime/bytes.js';
 import { systemClock, type Clock } from '../../src/runtime/clock.js';
+import { dialPlain, type Dial } from '../../src/runtime/network/dial.js';
 import { FrameKind, encodeFrame } from '../../src/transport/frame.js';
 import { ManualClock } from '../support/manual-clock.js';
 import {
@@ -38,6 +40,20 @@ describe('the node-to-node transport over TCP', () => {
     await until('it is connected', () => node.isConnected(2));
     return [node, fake];
   }
+
+  it('warns once a minute of a peer whose name does not resolve', async () => {
+    const clock = new ManualClock();
+    let failures = 0;
+    // A name with an empty label fails without a question to any name server.
+    const dial: Dial = ({ port }) =>
+      dialPlain({ host: 'no..name', port }).once('close', () => failures++);
+    const node = await stage.node(1, { clock, dial, peers: { 2: 1 } });
+    node.addresses.set(nodeId(2), { host: 'no..name', port: 1 });
+    await advanceUntil(clock, 'it has failed repeatedly', () => failures >= 4);
+    const warnings = node.lines.filter(({ text }) => text.includes('does not resolve'));
+    expect(warnings.map(({ level }) => level)).to.deep.equal(['warn']);
+    expect(warnings[0]?.text).to.contain('"peer":2,"host":"no..name"');
+  });
 
   describe('messages', () => {
     it('are sent in order as one frame per event-loop tick, even for 64 groups', async () => {

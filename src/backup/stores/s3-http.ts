@@ -1,5 +1,6 @@
 /** Sends HTTP requests to S3 and STS, directly or through the proxy that HTTPS_PROXY names. */
 import { Client, EnvHttpProxyAgent, fetch } from 'undici';
+import { lookupServer } from '../../runtime/network/lookup.js';
 import { UsageError } from '../../runtime/command-errors.js';
 import { createNetworkFailure, type S3Reply } from './s3-replies.js';
 import { parseHttpUrl, readVariable, type Environment } from './s3-settings.js';
@@ -46,6 +47,8 @@ export class HttpClient {
       httpProxy: '',
       ...(httpsProxy === undefined ? unusableProxy : { httpsProxy }),
       noProxy: readVariable(environment, 'no_proxy', 'NO_PROXY') ?? '',
+      connect: { lookup: lookupServer },
+      proxyTls: { lookup: lookupServer },
       headersTimeout: requestTimeoutMs,
       bodyTimeout: requestTimeoutMs,
     });

@@ -2,6 +2,7 @@
 import type { ConnectionOptions } from 'node:tls';
 import { Cluster, Redis, type RedisOptions } from 'ioredis';
 import { formatAddress, type Address } from '../../config/address.js';
+import { LookupConnector } from './lookup-connector.js';
 import { processClock } from '../../runtime/clock.js';
 import { withTimeout } from '../../runtime/waits.js';
 
@@ -38,6 +39,7 @@ export function buildIoredisOptions(
   return {
     username,
     password,
+    Connector: LookupConnector,
     lazyConnect: true,
     disableClientInfo: true,
     protocol: 2,
@@ -77,6 +79,8 @@ export async function connectToCluster(
   const client = new Cluster(nodes, {
     redisOptions: buildIoredisOptions(server),
     lazyConnect: true,
+    // Each connection looks up its own name, because ioredis would give up on all nodes if one name failed.
+    dnsLookup: (host, callback) => callback(null, host),
     // The ready check is disabled, because with it `connect` never settles while the cluster
     // reports `cluster_state:fail`.
     enableReadyCheck: false,

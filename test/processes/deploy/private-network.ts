@@ -4,7 +4,7 @@
  * address. Nodes load this module with `--import`, so their options need no change.
  */
 import dns, { type LookupOptions } from 'node:dns';
-import { readFileSync } from 'node:fs';
+import fs, { readFileSync } from 'node:fs';
 import { syncBuiltinESMExports } from 'node:module';
 import { isIP, Socket } from 'node:net';
 import { callbackify } from 'node:util';
@@ -12,7 +12,7 @@ import { confineListeners } from './private-listeners.js';
 
 /** Resolves names only through `hostsFile`, a JSON map of names to addresses. Returns the undo. */
 export function resolveThrough(hostsFile: string, ownAddress = '127.0.0.1'): () => void {
-  const original = { lookup: dns.lookup, promised: dns.promises.lookup };
+  const original = { lookup: dns.lookup, promised: dns.promises.lookup, read: readFileSync };
   const resolve = (name: string): string => {
     if (['::', '0.0.0.0', '127.0.0.1', 'localhost'].includes(name)) return ownAddress;
     if (isIP(name) !== 0) return name;
@@ -28,12 +28,19 @@ export function resolveThrough(hostsFile: string, ownAddress = '127.0.0.1'): () 
   };
   const promised = async (name: string, options: LookupOptions = {}): Promise<unknown> =>
     original.promised(resolve(name), options);
-  const install = (functions: { lookup: unknown; promised: unknown }): void => {
+  // Without these two files, Quorate's resolver passes every name to `dns.promises.lookup`.
+  const read = (path: unknown, ...rest: unknown[]): unknown => {
+    if (path !== '/etc/hosts' && path !== '/etc/resolv.conf')
+      return Reflect.apply(original.read, fs, [path, ...rest]);
+    throw Object.assign(new Error(`ENOENT: no such file, open '${path}'`), { code: 'ENOENT' });
+  };
+  const install = (functions: Record<keyof typeof original, unknown>): void => {
+    Object.assign(fs, { readFileSync: functions.read });
     Object.assign(dns, { lookup: functions.lookup });
     Object.assign(dns.promises, { lookup: functions.promised });
     syncBuiltinESMExports();
   };
-  install({ lookup, promised });
+  install({ lookup, promised, read });
   return () => {
     install(original);
   };

@@ -9,6 +9,7 @@
 import { connect, isIP, type Socket } from 'node:net';
 import { setTimeout } from 'node:timers/promises';
 import { connect as connectTls } from 'node:tls';
+import { lookupServer } from '../../../runtime/network/lookup.js';
 import { encodeBulkStrings } from '../../../backup/values/dump-item.js';
 import { noBytes } from '../../../runtime/bytes.js';
 import { formatAddress } from '../../../config/address.js';
@@ -156,9 +157,10 @@ export class ReplicaLink {
     const { host, port, isEncrypted, tls, timeoutMs } = this.server;
     this.socket?.destroy();
     this.isStreaming = false;
+    const target = { host, port, lookup: lookupServer };
     const socket = isEncrypted
-      ? connectTls({ host, port, ...(isIP(host) === 0 && { servername: host }), ...tls })
-      : connect({ host, port });
+      ? connectTls({ ...target, ...(isIP(host) === 0 && { servername: host }), ...tls })
+      : connect(target);
     let [bytesRead, silentMs] = [0, 0];
     const timer = setInterval(() => {
       silentMs = socket.bytesRead === bytesRead ? silentMs + tickMs : 0;
