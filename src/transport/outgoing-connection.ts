@@ -315,7 +315,11 @@ export class OutgoingConnection {
     log('debug', { peer, error: error.message }, 'peer connection failed');
     const lookupProblem = this.connected ? undefined : findLookupProblem(host);
     if (lookupProblem !== undefined)
-      this.logLookupProblem('warn', { peer, host, reason: lookupProblem }, "the peer's name does not resolve");
+      this.logLookupProblem(
+        'warn',
+        { peer, host, reason: lookupProblem },
+        "the peer's name does not resolve",
+      );
     const reason = explainTlsFailure(error, undefined);
     if (reason === undefined) return;
     // Log each reason only once, because the connection is retried indefinitely.

@@ -69,7 +69,9 @@ describe('the lookup of host names', () => {
     clock.jump(1000);
     expect(lookups.findProblem('a')).to.contain('no answer for over 1000 ms');
     clock.jump(9000);
-    expect((await Promise.all(dead))[0]).to.equal('the name server (127.0.0.1) gave no answer for a');
+    expect((await Promise.all(dead))[0]).to.equal(
+      'the name server (127.0.0.1) gave no answer for a',
+    );
     expect(lookups.findProblem('A')).to.equal(await dead[0]);
     expect(askedInThread).to.deep.equal([]);
     expect(clock.timersSet).to.equal(0);

@@ -13,7 +13,8 @@ export interface DialAddress {
  */
 export type Dial = (address: DialAddress) => Socket;
 
-export const dialPlain: Dial = ({ host, port }) => connect({ host, port, noDelay: true, lookup: lookupNode });
+export const dialPlain: Dial = ({ host, port }) =>
+  connect({ host, port, noDelay: true, lookup: lookupNode });
 
 /**
  * Adapts a `Dial` to the `createConnection` option of an HTTP/2 session, which passes the address

@@ -212,7 +212,7 @@ function decodeAddresses(reply: Buffer, { type, message }: Question): string[] |
 
 /** Returns the offset after a name, which ends with an empty label or with a pointer of two bytes. */
 function skipName(message: Buffer, start: number): number {
-  for (let offset = start; ; ) {
+  for (let offset = start; ;) {
     const length = message[offset] ?? 0;
     if (length === 0) return offset + 1;
     if (length >= 0xc0) return offset + 2;

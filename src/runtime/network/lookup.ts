@@ -123,7 +123,10 @@ function createLookupOption(find: (host: string) => Promise<readonly string[]>):
     // The callback runs outside the promise, so that its exceptions do not become rejections.
     find(host).then(
       (found) => {
-        const addresses = selectUsable(found).map((address) => ({ address, family: isIP(address) }));
+        const addresses = selectUsable(found).map((address) => ({
+          address,
+          family: isIP(address),
+        }));
         if (all === true) process.nextTick(callback, null, addresses);
         else process.nextTick(callback, null, addresses[0]?.address, addresses[0]?.family);
       },
