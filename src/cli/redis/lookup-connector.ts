@@ -14,7 +14,7 @@ export class LookupConnector extends AbstractConnector {
     this.options = options as RedisOptions;
   }
 
-  async connect(): Promise<Socket> {
+  connect(): Promise<Socket> {
     const { host, port = 0, tls, connectTimeout = 0 } = this.options;
     const target = { host, port, lookup: lookupServer };
     const socket = typeof tls === 'object' ? connectTls({ ...target, ...tls }) : connect(target);
@@ -22,6 +22,7 @@ export class LookupConnector extends AbstractConnector {
     const cancel = processClock.after(2 * connectTimeout, () => undefined);
     socket.once('connect', cancel).once('close', cancel);
     socket.once('error', (error: Error) => (this.firstError = error));
-    return (this.stream = socket);
+    this.stream = socket;
+    return Promise.resolve(socket);
   }
 }
