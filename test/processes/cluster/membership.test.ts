@@ -1,6 +1,7 @@
 import { readFileSync, rmSync } from 'node:fs';
 import { expect } from 'chai';
 import type { LocalCluster } from '../../../src/testing/local-cluster.js';
+import { RedisClient } from '../../support/redis-client.js';
 import { bytes, startCluster, text, type RunningCluster } from '../support/fixture.js';
 import { QuorateCommand } from '../support/quorate-command.js';
 
@@ -56,7 +57,7 @@ describe('a cluster whose nodes lose their disks, leave and join', function () {
   let quorate: QuorateCommand;
 
   before(async () => {
-    running = await startCluster({ shards: 2 });
+    running = await startCluster({ shards: 2, redis: true });
     const { client, cluster } = running;
     quorate = new QuorateCommand(cluster.endpoints);
     const settings = { suspectAfterMs: 500, downAfterMs: 1000 };
@@ -84,6 +85,20 @@ describe('a cluster whose nodes lose their disks, leave and join', function () {
     expect(nodes.map(({ state }) => state).join()).to.equal('up,up,removed,removed,up');
     expect(nodes.at(-1)?.labels).to.deep.equal(['host=c']);
     await expectAllKeys();
+  });
+
+  it('D795: delivers a message once to the node that has the address of two removed ones', async () => {
+    const open = (server: number): RedisClient =>
+      new RedisClient(Number(running.cluster.node(server).redisPlainAddress?.split(':')[1]));
+    const [publisher, subscriber] = [open(1), open(3)];
+    try {
+      await subscriber.ask('SUBSCRIBE news');
+      for (const word of ['first', 'second']) await publisher.ask(`PUBLISH news ${word}`);
+      const messages = [await subscriber.reply(), await subscriber.reply()];
+      expect(messages.map(String)).to.deep.equal(['message,news,first', 'message,news,second']);
+    } finally {
+      for (const each of [publisher, subscriber]) each.close();
+    }
   });
 
   it('D100: replaces no node while a quorum needs it, and continues when the quorum is back', async () => {
