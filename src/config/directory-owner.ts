@@ -112,20 +112,24 @@ export function becomeOwner(request: OwnerRequest): string {
 }
 
 /**
- * Prepares a process that is not root for a directory that belongs to another such user. Returns true
- * if new files must be readable and writable for their group, through which that user reaches them.
+ * Prepares a process that is not root for a directory that it may share with another such user. Returns
+ * true if new files must be readable and writable for their group, through which that user reaches them.
  */
 export function shareWithOwner({ directory, ownNames, warn }: OwnerRequest): boolean {
   const ownUid = process.geteuid?.() ?? 0;
   const place = ownUid === 0 ? undefined : inspectDirectory(directory, ownNames);
   if (place?.path !== resolve(directory)) return false;
   const other = [place, ...place.entries].find(({ stats }) => ![0, ownUid].includes(stats.uid));
-  if (other === undefined) return false;
+  const isGroupWritable = ({ stats }: Entry): boolean => (stats.mode & groupWriteBit) !== 0;
   const { mode, gid } = place.stats;
-  if ((mode & groupWriteBit) !== 0 && ((mode & setGroupIdBit) !== 0 || gid === posix.getegid())) {
+  const mayShare =
+    isGroupWritable(place) && ((mode & setGroupIdBit) !== 0 || gid === posix.getegid());
+  // A sole user's backups stay private until an operator has opened them to the group.
+  if (mayShare && (other !== undefined || place.entries.some(isGroupWritable))) {
     process.umask(0o007);
     return true;
   }
+  if (other === undefined) return false;
   warn(
     `user ${other.stats.uid} owns ${other.path}, and cannot read the files that this command writes: ` +
       `run it as that user or as root, or share the directory with chmod g+ws ${shellQuote(directory)}`,

@@ -40,6 +40,8 @@ export class NodeConnection {
    * reaches the node.
    */
   progress = 0;
+  /** True once the connection only waits for its calls to finish; see `closeGracefully`. */
+  isDraining = false;
   private readonly session: ClientHttp2Session;
   private socket: Socket | undefined;
   /** The host of the address, as the connection has dialled it. */
@@ -102,7 +104,7 @@ export class NodeConnection {
   }
 
   get acceptsCalls(): boolean {
-    return !this.session.destroyed && !this.session.closed;
+    return !this.isDraining && !this.session.destroyed && !this.session.closed;
   }
 
   /** Opens a stream. Throws if the connection accepts no more calls. */
@@ -150,9 +152,13 @@ export class NodeConnection {
     });
   }
 
-  /** Stops accepting calls, and lets the calls in flight finish. */
+  /**
+   * Stops accepting calls, and lets the calls in flight finish. The session stays open until then,
+   * because a closed one sends no pings, and the liveness check would end every quiet call.
+   */
   closeGracefully(): void {
-    this.session.close();
+    this.isDraining = true;
+    if (this.callsInFlight === 0) this.onIdle();
   }
 
   /**
@@ -211,7 +217,8 @@ export class NodeConnection {
     this.cancelLivenessCheck();
     // A session that is still connecting creates new sockets, each of which would keep the process
     // alive, so destroy it.
-    if (this.connected) this.session.unref();
-    else this.destroy();
+    if (!this.connected) return this.destroy();
+    this.session.unref();
+    if (this.isDraining) this.session.close();
   }
 }

@@ -20,7 +20,13 @@ import { shouldUseBundle } from '../../src/cli/load-bundle.js';
 
 const [bundleName, cacheName] = ['quorate.bundle.js', 'quorate.bundle.cache'];
 /** The copy has no other modules and no libraries, so a command that succeeds has run from the bundle. */
-const copiedNames = ['quorate.js', 'load-bundle.js', bundleName, cacheName];
+const copiedNames = [
+  'quorate.js',
+  'load-bundle.js',
+  '../runtime/signals.js',
+  bundleName,
+  cacheName,
+];
 
 describe('the bundle of the CLI', () => {
   let root = '';

@@ -4,8 +4,8 @@ import { Connections } from '../../src/client/connections.js';
 import { notAppliedError } from '../../src/runtime/errors.js';
 import { Routes } from '../../src/client/routing/routes.js';
 import { slot, slotCount } from '../../src/slots/slot.js';
-import { bytes, errorOf, withNodes } from './support/fake-cluster.js';
-import { FakeNode, refusal } from './support/fake-node.js';
+import { bytes, errorOf, until, withNodes } from './support/fake-cluster.js';
+import { FakeNode, refusal, type BatchCall } from './support/fake-node.js';
 
 const node = (nodeId: number, clientAddress: string): NodeInfo => ({
   nodeId,
@@ -109,6 +109,26 @@ describe('D796: a client, while an address leads to the wrong node', () => {
       routes.onFailure(slot(1), 'a:1', notAppliedError('KV_NOT_LEADER', '', { leaderAddress }));
     expect(misdirected).to.deep.equal(['a:1']);
   });
+
+  it('moves a busy pipeline to the new connection, after the batch in flight has had its reply', () =>
+    withNodes({}, async ({ client, node: given }) => {
+      const put = (key: string): Promise<unknown> =>
+        client.put({ key: bytes(key), value: bytes('1') });
+      await put('a');
+      const held: BatchCall[] = [];
+      given.onBatch = (call) => (held.length > 0 ? call.answer() : void held.push(call));
+      const slow = put('b');
+      await until('the batch arrives', () => held.length > 0);
+      (Reflect.get(client, 'connections') as Connections).reconnect(given.endpoint);
+      const later = put('c');
+      await new Promise(setImmediate);
+      held[0]?.answer();
+      await Promise.all([slow, later]);
+      expect([given.streams, given.store.applied]).to.deep.equal([
+        2,
+        ['put a=1', 'put b=1', 'put c=1'],
+      ]);
+    }));
 
   it('accepts any node at an address that `addressMap` replaces', () => {
     const connections = new Connections(undefined, { addressMap: { 'a:1': 'balancer:1' } });

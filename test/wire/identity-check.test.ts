@@ -4,7 +4,7 @@ import { QuorateClient } from '../../src/client/index.js';
 import { listPeerWarnings } from '../../src/node/peer-warnings.js';
 import { nodeId } from '../../raft/index.js';
 import { Forwarder, uncheckedConnectionMsMax } from '../../src/router/forwarding/forwarder.js';
-import { describeWrongNode, KvError, unavailableError } from '../../src/runtime/errors.js';
+import { describeWrongNode, unavailableError, type KvError } from '../../src/runtime/errors.js';
 import { dialPlain, type Dial } from '../../src/runtime/network/dial.js';
 import { Call } from '../../src/shard/base/call.js';
 import { rpc } from '../../src/wire/rpc.js';
@@ -170,7 +170,9 @@ describe('D795: a call for one node, while a name is stale', () => {
       const clientAddress = `127.0.0.1:${wrong.port.port}`;
       const client = new QuorateClient({ endpoints: [clientAddress] });
       const target = { topology, node: { nodeId: 2, clientAddress } };
-      const error = await errorOf(client.atNode(target, rpc.put, { key: Buffer.from('k'), value: Buffer.of() }));
+      const error = await errorOf(
+        client.atNode(target, rpc.put, { key: Buffer.from('k'), value: Buffer.of() }),
+      );
       client.close();
       expect([describeWrongNode(error), error.outcome]).to.deep.equal([text, 'notApplied']);
       expect(wrong.puts).to.deep.equal([]);

@@ -1,3 +1,4 @@
+import { once } from 'node:events';
 import { createServer, type ServerHttp2Session } from 'node:http2';
 import type { AddressInfo } from 'node:net';
 import { expect } from 'chai';
@@ -7,6 +8,9 @@ import { frameMessage } from '../../src/wire/grpc-frame.js';
 import type { KvError } from '../../src/runtime/errors.js';
 import { systemClock } from '../../src/runtime/clock.js';
 import type { NodeConnections } from '../../src/wire/node-connections.js';
+import { dialPlain } from '../../src/runtime/network/dial.js';
+import { NodeConnection } from '../../src/wire/node-connection.js';
+import { until } from '../client/support/fake-cluster.js';
 import { Line } from '../support/line.js';
 import { identifyAs } from '../support/node-identity.js';
 
@@ -89,6 +93,19 @@ describe('the connection to a node', () => {
         ['KV_UNAVAILABLE', 'notApplied'],
       ]);
       expect(sessions).to.have.length(2);
+    }));
+
+  it('answers the liveness check of a quiet call, also after it has been given up', () =>
+    withNode(async ({ address }) => {
+      const connection = new NodeConnection(address, () => () => undefined, dialPlain);
+      const stream = connection.open({ ':path': '/x' });
+      await once(stream, 'response');
+      connection.abandonAddress();
+      const { progress } = connection;
+      connection.pingToConfirmUpload();
+      await until('the ping is answered', () => connection.progress > progress);
+      expect(connection.acceptsCalls).to.equal(false);
+      stream.end().resume();
     }));
 
   it('opens no connection while the local node is shutting down', () =>

@@ -32,8 +32,8 @@ export function prepareWriting(
   loadProgressBars();
   const request = { directory: repository.store.name, ownNames, warn: printWarning };
   const credentialFiles = typeof tls === 'string' ? listCertificateFiles(tls) : [];
-  const isShared = shareWithOwner(request);
   const path = becomeOwner({ ...request, credentialFiles, hasNextDirectory });
+  const isShared = shareWithOwner({ ...request, directory: path });
   return new BackupRepository(new DirectoryStore(request.directory, { path, isShared }));
 }
 

@@ -34,22 +34,21 @@ export interface CheckFlags extends ClientFlags {
   readonly repair?: boolean;
 }
 
-export async function runClusterCheck(
+function createReplicaCheck(
   client: QuorateClient,
+  overview: ClusterOverview,
   flags: CheckFlags,
   withinMs: number,
-): Promise<void> {
-  const overview = await fetchClusterOverview(client, parseTimeoutMs(flags));
+): ReplicaCheck {
   let latest = overview;
   const fetchOverview = async (): Promise<ClusterOverview> =>
     (latest = await fetchClusterOverview(client, parseTimeoutMs(flags)));
-  if (flags.deep === true) requireDeepCheckSupport(overview.nodes);
   const hasTrees = hasFeature(decodeClusterLevel(overview.topology.level), 'verification');
   const locate = (id: number): NodeTarget => ({
     topology: latest.topology,
     node: requireNode(latest, id),
   });
-  const check = new ReplicaCheck({
+  return new ReplicaCheck({
     client,
     clock: processClock,
     stallMsMax: withinMs,
@@ -60,6 +59,16 @@ export async function runClusterCheck(
       ? async (node, request) => client.atNode(locate(node), rpc.checkReplica, request)
       : undefined,
   });
+}
+
+export async function runClusterCheck(
+  client: QuorateClient,
+  flags: CheckFlags,
+  withinMs: number,
+): Promise<void> {
+  const overview = await fetchClusterOverview(client, parseTimeoutMs(flags));
+  if (flags.deep === true) requireDeepCheckSupport(overview.nodes);
+  const check = createReplicaCheck(client, overview, flags, withinMs);
   const results = await showProgress(check, check.checkAllGroups());
   const deep =
     flags.deep === true ? await runDeepCheck(client, flags, withinMs, results) : undefined;

@@ -62,12 +62,15 @@ export class Pipeline {
   }
 
   get hasCapacity(): boolean {
+    // Under a steady load, a stream to the wrong node would otherwise never become idle and close.
+    if (this.stream?.connection.isDraining === true) return this.inFlight.size === 0;
     return this.inFlight.size < batchesInFlightMax && this.bytes < bytesInFlightMax;
   }
 
   /** Sends a batch. Calls `done` exactly once, and never synchronously. */
   send(request: BatchRequest & { readonly timeoutMs: number }, done: BatchCallback): void {
     const id = this.nextId++;
+    if (this.stream?.connection.isDraining === true) this.closeIfIdle();
     let encoded: Buffer;
     let stream: PipelineStream;
     try {

@@ -106,6 +106,16 @@ describe('commands that root runs in the directory of another user', () => {
     equal(stat('shared/data').mode & 0o777, 0o770);
   });
 
+  it('leave a directory that an operator has shared usable by the group, whoever wrote there', () => {
+    for (const [name, writer] of Object.entries({ first: owner, second: colleague })) {
+      create(name, owner, 0o2770, sharedGroup);
+      create(`${name}/backups`, writer, 0o2770, sharedGroup);
+      equal(run(`await write('${name}');`).stderr, '');
+      const { uid, gid, mode } = stat(`${name}/data/new`);
+      deepEqual([uid, gid, mode & 0o777], [writer, sharedGroup, 0o660]);
+    }
+  });
+
   it('are named as the cause when a node cannot read their file (D790)', () => {
     create('node', owner, 0o700);
     create('node/state', owner, 0o700);
