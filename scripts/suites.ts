@@ -7,6 +7,7 @@ import type { Environment, ProgramUnit, TestUnit, Unit } from './runner/unit.js'
 import {
   filterBySource,
   findTier,
+  listSystemTests,
   listTestFiles,
   needsSystem,
   toCompiledPath,
@@ -151,7 +152,7 @@ const mutantSlices = 20;
 export function defineReleaseSuite(seed: number): readonly Unit[] {
   const environment = { FULL_SIZES: '1', PROPERTY_SEED: String(seed) };
   // The soak test needs a constant load, a check that times out would count as having caught its
-  // mutant, and the emulator is slow.
+  // mutant, the emulator is slow, and a test of the deployment files runs up to nine services.
   const aloneUnits = [
     defineScript('soak-test', 3600, 'scripts/soak --minutes 60'),
     ...defineSlices(
@@ -160,12 +161,15 @@ export function defineReleaseSuite(seed: number): readonly Unit[] {
       (index) => `scripts/mutants --slice ${index + 1}/${mutantSlices}`,
     ),
     defineScript('arm64', 600, 'scripts/arm64/run'),
+    ...listSystemTests().map((name) =>
+      defineScript(`system/${name}`, 400, `scripts/system/run ${name}`),
+    ),
   ];
   return [
     ...defineChecks(),
-    // The unit `arm64` runs the files of that directory, once it has prepared the emulator.
+    // A file that needs an emulator or a sandbox is run by the unit that prepares it.
     ...listTestFiles()
-      .filter((file) => !file.startsWith('arm64/'))
+      .filter((file) => !needsSystem(file))
       .map((file) => defineTests(file, environment)),
     ...['cluster', 'database', 'sharded'].map((mode) => defineRedisSuite(mode)),
     ...[...smokeFaults.keys()].map((workload) => defineJepsen(workload, seed)),

@@ -20,6 +20,7 @@ const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
       'browser/',
       'processes/',
       'release/',
+      'system/',
       'cli/backup/commands',
       'cli/cert-commands',
       'client/quorate-level',
@@ -66,6 +67,11 @@ export function listTestFiles(): readonly string[] {
     .filter((path) => path.endsWith('.test.ts'))
     .map((path) => path.slice(0, -'.test.ts'.length))
     .sort();
+}
+
+/** Lists the files of test/system/ by their names in that directory. They run only in a sandbox. */
+export function listSystemTests(): readonly string[] {
+  return listTestFiles().flatMap((file) => /^system\/(.*)/.exec(file)?.[1] ?? []);
 }
 
 const readSource = (file: string): string =>

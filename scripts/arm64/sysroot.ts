@@ -68,7 +68,7 @@ function downloadPackages(directory: string): readonly string[] {
     .map((name) => join(archives, name));
 }
 
-function findMirror(): string {
+export function findMirror(): string {
   const args = ['indextargets', '--format', '$(REPO_URI)', 'Label: Debian'];
   const [mirror] = execFileSync('apt-get', args, { encoding: 'utf8' }).split('\n');
   if (!mirror) throw new Error('apt knows no Debian mirror: use Debian, and run "apt-get update"');

@@ -13,6 +13,7 @@ import {
 } from '../../scripts/suites.js';
 import {
   filterBySource,
+  listSystemTests,
   listTestFiles,
   needsSystem,
   tierPatterns,
@@ -25,12 +26,13 @@ const listWords = (units: readonly Unit[]): readonly string[] =>
 
 describe('the test suites', () => {
   const files = listTestFiles();
+  const systemFiles = listSystemTests().map((name) => `system/${name}`);
   const ci = [...defineQuickSuite(true), ...defineCiSuite()];
   const release = defineReleaseSuite(1);
 
   it('run every test of every file exactly once in CI, unless the file needs a whole system', () => {
     expect(npmTest.command.join(' ')).to.equal('npm --silent test -- --all-cases');
-    expect(files.filter(needsSystem)).to.deep.equal(['arm64/nodes']);
+    expect(files.filter(needsSystem)).to.deep.equal(['arm64/nodes', ...systemFiles]);
     const testUnits = ci.filter((unit) => unit.kind === 'tests');
     const usesRedis = new Set(filterBySource(files, /redis-server/));
     for (const file of files.filter((name) => !needsSystem(name))) {
@@ -45,15 +47,14 @@ describe('the test suites', () => {
 
   it('run every file at its full size and with the seed in the release suite', () => {
     const units = release.filter((unit) => unit.kind === 'tests');
-    expect(units.map(({ name }) => name)).to.deep.equal(
-      files.filter((file) => file !== 'arm64/nodes'),
-    );
+    expect(units.map(({ name }) => name)).to.deep.equal(files.filter((file) => !needsSystem(file)));
     for (const { environment } of units)
       expect(environment).to.deep.equal({ FULL_SIZES: '1', PROPERTY_SEED: '1' });
     expect(release.map(({ name }) => name)).to.include.members([
       'arm64',
       'node-versions/26',
       'soak-test',
+      ...systemFiles,
     ]);
   });
 
