@@ -31,7 +31,7 @@ const missing = [
   ['netavark', 'aardvark-dns']
     .filter((helper) => !existsSync(`/usr/lib/podman/${helper}`))
     .map((helper) => `no ${helper} (Debian package ${helper})`),
-  ['helm', 'docker-compose']
+  ['helm', 'docker-compose', 'rclone']
     .filter((program) => findExecutable(program) === undefined)
     .map((program) => `no ${program} (conda-forge)`),
   existsSync(join(nodePrefix, 'bin/node')) ? [] : 'no Node.js 24 in CI_PROGRAMS (conda-forge)',

@@ -16,16 +16,17 @@ const workers = 4;
 const largeValue = 'x'.repeat(2 ** 21);
 
 /** Repeats `attempt` until it succeeds. After the deadline, it rejects with the last failure. */
-export async function waitUntil(what: string, attempt: () => Promise<unknown>): Promise<void> {
+export async function waitUntil(what: string, attempt: () => unknown): Promise<void> {
   let failure: unknown;
-  const succeeds = (): Promise<boolean> =>
-    attempt().then(
-      () => true,
-      (error: unknown) => {
-        failure = error;
-        return false;
-      },
-    );
+  const succeeds = async (): Promise<boolean> => {
+    try {
+      await attempt();
+      return true;
+    } catch (error) {
+      failure = error;
+      return false;
+    }
+  };
   if (!(await pollUntil(waitMsMax, succeeds, attemptIntervalMs)))
     throw new Error(`not within ${waitMsMax} ms: ${what}: ${String(failure)}`, { cause: failure });
 }
