@@ -7,6 +7,7 @@ import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import {
   existsSync,
+  lstatSync,
   mkdirSync,
   mkdtempSync,
   readFileSync,
@@ -111,6 +112,8 @@ export async function runInSandbox(
 ): Promise<number> {
   const cache = join(tmpdir(), 'quorate-system-cache');
   mkdirSync(cache, { recursive: true, mode: 0o700 });
+  // Root runs the programs in the cache, and any user could have created a directory of that name.
+  if (lstatSync(cache).uid !== 0) throw new Error(`${cache} does not belong to root: remove it`);
   const work = mkdtempSync(join(tmpdir(), 'quorate-system-'));
   const namespaces = [
     'cgroup',

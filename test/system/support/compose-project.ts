@@ -137,10 +137,12 @@ export class ComposeProject implements Site {
 
   /** Writes `.env`, and a last Compose file with all that differs from a real deployment. */
   private writeFiles(): void {
-    const { subnet, variables, firstPort, companion } = this.options;
-    const services = [...new Set([...nodes, 'backup', companion])];
-    if (variables['STANDBY_FROM'] !== undefined && companion !== 'standby')
-      services.push('standby');
+    const { subnet, variables, firstPort } = this.options;
+    const services = [
+      ...nodes,
+      'backup',
+      ...(variables['STANDBY_FROM'] !== undefined ? ['standby'] : []),
+    ];
     const describeService = (service: string): readonly string[] => [
       `  ${service}:`,
       // podman lacks the log driver `local`.

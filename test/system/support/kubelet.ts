@@ -104,6 +104,7 @@ export class Kubelet {
     await podman('stop', name);
     await expectGracefulExit(name);
     await podman('rm', name);
+    await this.network.unplug(name);
   }
 
   async waitForProbe(pod: Pod, probe: 'readinessProbe' | 'livenessProbe'): Promise<void> {

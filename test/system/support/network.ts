@@ -42,11 +42,16 @@ export class Network {
       await ip(`link set ${link} master bridge0 up`);
       for (const device of ['lo', 'eth0']) await ip(`-n ${host} link set ${device} up`);
     }
-    await ip(`-n ${host} address flush dev eth0`);
+    await this.unplug(host);
     await ip(`-n ${host} address add ${address}/24 dev eth0`);
     // A real platform announces a moved address, which corrects the ARP caches of the other hosts.
     await ip(`neighbour flush to ${address}`);
     for (const other of this.hosts) await ip(`-n ${other} neighbour flush to ${address}`);
     return `/run/netns/${host}`;
+  }
+
+  /** Takes the host's address away, so that nothing answers there and another host can get it. */
+  async unplug(host: string): Promise<void> {
+    await ip(`-n ${host} address flush dev eth0`);
   }
 }
