@@ -95,10 +95,17 @@ async function buildImage(tarball: string, directory: string): Promise<void> {
   copyFileSync(tarball, join(context, basename(tarball)));
   await run(
     'podman',
-    ...['build', '--format=docker', '--network=host', '--pull-never', '--layers=false'],
-    ...[`--ulimit=nofile=${openFilesMax}`, `--ulimit=nproc=${processesMax}`],
+    'build',
+    '--format=docker',
+    '--network=host',
+    '--pull-never',
+    '--layers=false',
+    `--ulimit=nofile=${openFilesMax}`,
+    `--ulimit=nproc=${processesMax}`,
     ...(await mountNpmSettings()),
-    ...[`--build-arg=BASE=${baseImage}`, `--tag=${imageName}`, context],
+    `--build-arg=BASE=${baseImage}`,
+    `--tag=${imageName}`,
+    context,
   );
   const store = `containers-storage:[overlay@${join(directory, 'store')}+/run/image-store]`;
   await run('podman', 'push', imageName, `${store}${imageName}`);

@@ -128,13 +128,17 @@ export async function runInSandbox(
   const cgroups = (await listOwnCgroups()).map((parent) => join(parent, basename(work)));
   const joinCgroups =
     'until [ "$1" = -- ]; do echo $$ > "$1/cgroup.procs" || exit; shift; done; shift; exec "$@"';
+  const inCgroups = ['sh', '-c', joinCgroups, 'sh', ...cgroups, '--'];
+  const flags = namespaces.map((name) => (name === 'mnt' ? '--mount' : `--${name}`));
+  const inNamespaces = ['unshare', '--fork', '--kill-child', '--mount-proc', ...flags];
+  const setUp = [process.execPath, join(import.meta.dirname, 'set-up-sandbox.js'), network];
+  // The shell stays as process 1, because Node.js would not reap orphans.
+  const afterSetUp = ['sh', '-c', '"$1" "$2" "$3" && shift 3 && "$@"; exit $?', 'sh', ...setUp];
   const [program = '', ...args] = tieToParentProcess([
-    ...['sh', '-c', joinCgroups, 'sh', ...cgroups, '--'],
-    ...['unshare', '--fork', '--kill-child', '--mount-proc'],
-    ...namespaces.map((name) => (name === 'mnt' ? '--mount' : `--${name}`)),
-    // The shell stays as process 1, because Node.js would not reap orphans.
-    ...['sh', '-c', '"$1" "$2" "$3" && shift 3 && "$@"; exit $?', 'sh'],
-    ...[process.execPath, join(import.meta.dirname, 'set-up-sandbox.js'), network, ...command],
+    ...inCgroups,
+    ...inNamespaces,
+    ...afterSetUp,
+    ...command,
   ]);
   try {
     for (const path of cgroups) createCgroup(path);

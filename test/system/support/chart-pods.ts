@@ -93,7 +93,11 @@ function listPods({ kind, metadata, spec }: Controller): readonly Pod[] {
 /** Returns the pods of a release, including that of the Job which precedes an upgrade. */
 export async function renderPods(release: string, values: string): Promise<readonly Pod[]> {
   const { stdout } = await execute('helm', [
-    ...['template', release, chartDirectory, '--namespace=default', '--is-upgrade'],
+    'template',
+    release,
+    chartDirectory,
+    '--namespace=default',
+    '--is-upgrade',
     `--set=image.repository=${imageRepository},${values}`,
   ]);
   return (loadAll(stdout) as (Controller | null)[]).flatMap((each) =>
@@ -125,15 +129,20 @@ export function toPodmanArguments(
   const { containers, securityContext: ids, terminationGracePeriodSeconds = 30 } = pod.spec;
   const [{ image, args, resources, securityContext, volumeMounts }] = containers;
   return [
-    ...[`--name=${pod.name}`, `--hostname=${pod.name}`],
+    `--name=${pod.name}`,
+    `--hostname=${pod.name}`,
     ...listVariables(pod).map((variable) => `--env=${variable}`),
     ...volumeMounts.map(
       ({ name, mountPath, readOnly = false }) =>
         `--volume=${sources.get(name)}:${mountPath}:${readOnly ? 'ro' : 'rw'}`,
     ),
-    ...[`--user=${ids.runAsUser}:${ids.runAsGroup}`, `--group-add=${ids.fsGroup}`],
+    `--user=${ids.runAsUser}:${ids.runAsGroup}`,
+    `--group-add=${ids.fsGroup}`,
     // Kubernetes adds no user to /etc/passwd and no tmpfs, and ignores the image's volumes and health check.
-    ...['--passwd=false', '--read-only-tmpfs=false', '--image-volume=ignore', '--no-healthcheck'],
+    '--passwd=false',
+    '--read-only-tmpfs=false',
+    '--image-volume=ignore',
+    '--no-healthcheck',
     `--read-only=${securityContext.readOnlyRootFilesystem}`,
     ...securityContext.capabilities.drop.map((capability) => `--cap-drop=${capability}`),
     ...(securityContext.allowPrivilegeEscalation ? [] : ['--security-opt=no-new-privileges']),

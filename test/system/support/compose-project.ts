@@ -111,9 +111,15 @@ export class ComposeProject implements Site {
 
   private compose(...args: readonly string[]): Promise<string> {
     return runOrExplain('env', [
-      ...[`--chdir=${this.directory}`, '--ignore-environment', `PATH=${process.env['PATH']}`],
-      ...[`HOME=${this.directory}`, `DOCKER_HOST=${engineUrl}`],
-      ...['docker-compose', '--progress=quiet', `--project-name=${this.options.name}`, ...args],
+      `--chdir=${this.directory}`,
+      '--ignore-environment',
+      `PATH=${process.env['PATH']}`,
+      `HOME=${this.directory}`,
+      `DOCKER_HOST=${engineUrl}`,
+      'docker-compose',
+      '--progress=quiet',
+      `--project-name=${this.options.name}`,
+      ...args,
     ]);
   }
 
