@@ -76,7 +76,10 @@ export async function runClusterCheck(
   const replicaProblems = [
     ...results.flatMap(listProblems),
     ...listRunningReplacements(overview),
-    ...(await findUnservedSlots(fetchOverview, overview)),
+    ...(await findUnservedSlots(
+      () => fetchClusterOverview(client, parseTimeoutMs(flags)),
+      overview,
+    )),
   ];
   const problems = [
     ...replicaProblems,
