@@ -55,7 +55,7 @@ describe('D16, D40, R24: the handshake between nodes', () => {
       of: 'a peer that expects another node',
       hello: { toNodeId: 3 },
       code: 'OTHER_NODE',
-      says: 'this is node 1, not 3: check --initial-cluster',
+      says: 'this is node 1, not 3: if this lasts, check the name server',
     },
     {
       rule: 'D40',
