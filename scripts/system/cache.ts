@@ -16,8 +16,8 @@ const digest = (...inputs: readonly (string | Buffer)[]): string =>
 
 /** The Dockerfile's base image has this release of Debian. */
 export const debianRelease = 'trixie';
-/** The root also boots as a machine, so it has systemd. */
-export const debianPackages = 'systemd,dbus,libstdc++6,procps';
+/** The root also boots as a machine, so it has systemd, and `useradd` from passwd. */
+export const debianPackages = 'systemd,dbus,libstdc++6,procps,passwd';
 /** `.ci/install release` puts the Dockerfile's version of Node.js here. */
 export const nodePrefix = join(process.env['CI_PROGRAMS'] ?? '', 'servers/node-24');
 
