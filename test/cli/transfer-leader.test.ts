@@ -3,6 +3,7 @@ import type { StatusReply } from '../../proto/messages.js';
 import { transferLeadership } from '../../src/cli/resharding/transfer-leader.js';
 import type { QuorateClient } from '../../src/client/index.js';
 import { messageOf } from '../../src/runtime/errors.js';
+import { rpc } from '../../src/wire/rpc.js';
 import { createStatus, createTopologyReply } from '../overview/fake-cluster.js';
 
 const topology = createTopologyReply(3, 1);
@@ -11,13 +12,12 @@ const { nodes = [], replicas = [] } = topology.shards[0] ?? {};
 /** Transfers without a target, and returns the requests that were sent, or the error. */
 async function transfer(change: (status: StatusReply) => void): Promise<object[] | string> {
   const sent: object[] = [];
-  const client: Pick<QuorateClient, 'topology' | 'status' | 'changeCluster' | 'transferLeader'> = {
+  const client: Pick<QuorateClient, 'topology' | 'atNode' | 'changeCluster' | 'transferLeader'> = {
     topology: () => Promise.resolve(topology),
-    status: (address) => {
-      const node = topology.nodes.find(({ clientAddress }) => clientAddress === address);
-      const status = createStatus(topology, node?.nodeId ?? 0);
+    atNode: ({ node }, method) => {
+      const status = createStatus(topology, node.nodeId);
       change(status);
-      return Promise.resolve(status);
+      return Promise.resolve(method.reply.decode(rpc.status.reply.encode(status)));
     },
     changeCluster: (command) => {
       sent.push(command);

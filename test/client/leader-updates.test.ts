@@ -124,10 +124,7 @@ describe('D796: a client, while an address leads to the wrong node', () => {
       await new Promise(setImmediate);
       held[0]?.answer();
       await Promise.all([slow, later]);
-      expect([given.streams, given.store.applied]).to.deep.equal([
-        2,
-        ['put a=1', 'put b=1', 'put c=1'],
-      ]);
+      expect([given.streams, given.store.applied]).to.deep.equal([2, ['put a', 'put b', 'put c']]);
     }));
 
   it('accepts any node at an address that `addressMap` replaces', () => {

@@ -152,6 +152,8 @@ describe('a node that watches the topology on other nodes', function () {
   async function start(tell: (stage: Stage, watcher: Watcher, node: FakeNode) => void) {
     const [one, two] = [await new FakeNode().start(), await new FakeNode().start()];
     nodes.push(one, two);
+    Object.assign(one, { clusterId: 'prod', nodeId: 1 });
+    Object.assign(two, { clusterId: 'prod', nodeId: 2 });
     const made = new Stage([one.endpoint, two.endpoint]);
     stage = made;
     for (const node of nodes)

@@ -195,6 +195,7 @@ export class FakeNode {
   /** Handles a watch of keys. By default the node never answers. */
   onKeyWatch: (watcher: KeyWatcher) => void = () => undefined;
   endpoint = '';
+  clusterId = 'fake';
   /** The id that the node reports in its status. By default, it has the id that a topology has given it. */
   nodeId: number | undefined;
   private server: Server;
@@ -224,7 +225,7 @@ export class FakeNode {
     for (const { clientAddress, nodeId, state } of nodes)
       if (state !== 'removed') advertisedIds.set(clientAddress, nodeId);
     const rest = { document: '', metadataNodes: [], operations: [], settings: [], migrations: [] };
-    return { clusterId: 'fake', version, nodes, shards, slots, pins, ...rest };
+    return { clusterId: this.clusterId, version, nodes, shards, slots, pins, ...rest };
   }
 
   /** Sends an event to one watcher or to all, with the topology unless the event has its own. */
@@ -281,7 +282,10 @@ export class FakeNode {
         this.unary.push(asked);
         // The node sends the whole topology, whatever version was requested.
         if (this.onUnary(asked) !== 'silence')
-          done(null, { ...this.topology, nodeId: this.nodeId ?? advertisedIds.get(this.endpoint) ?? 0 });
+          done(null, {
+            ...this.topology,
+            nodeId: this.nodeId ?? advertisedIds.get(this.endpoint) ?? 0,
+          });
       };
     }
     server.addService(serviceDefinition('Admin'), admin);
