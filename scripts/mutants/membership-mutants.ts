@@ -62,4 +62,12 @@ export const membershipMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: "state !== 'draining'",
     checks: [tests('cli/node-decommission')],
   },
+  {
+    name: 'dropped-voter-deletes-itself',
+    breaks: 'A voter that the topology has dropped deletes itself while its group needs it (D798)',
+    file: 'src/cluster/orphaned-replicas.ts',
+    find: 'others.some(provesRemoval)',
+    replace: 'others.some(provesRemoval) || others.length === 0',
+    checks: [tests('cluster/replacement')],
+  },
 ];

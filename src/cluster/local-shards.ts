@@ -21,7 +21,6 @@ import type { Host } from '../group/host.js';
 import { baseClusterLevel, ClusterFeatures } from '../config/level.js';
 import {
   metadataGroup,
-  findRunningReplacement,
   findShard,
   type ReplicaRecord,
   type ShardRecord,
@@ -36,6 +35,7 @@ import type { Slot } from '../slots/slot.js';
 import type { CommandResult } from '../shard/apply/command.js';
 import type { CountedMachine } from '../shard/reads/database-keys.js';
 import { ShardMachine } from '../shard/apply/shard-machine.js';
+import { isDesiredMember, OrphanedReplicas, type FetchReplicas } from './orphaned-replicas.js';
 import { ReaderLag } from './reader-lag.js';
 import { listReplicasAndReaders } from '../meta/topology/readers.js';
 import { Indexer } from '../shard/indexing/indexer.js';
@@ -66,6 +66,7 @@ export interface LocalShardsOptions {
   readonly isConnected: (node: NodeId) => boolean;
   /** Returns true if the disk of `node`, which may be this node, is nearly full. */
   readonly isDiskFull: (node: NodeId) => boolean;
+  readonly fetchReplicas: FetchReplicas;
   readonly metadata: MetadataReplica;
   /** Holds the recent events of all local shards. */
   readonly historyRing: HistoryRing;
@@ -149,14 +150,6 @@ const fastReconcileIntervalMs = 50;
  */
 const concurrentCreationsMax = 64;
 
-/**
- * The number of consecutive leaderless reconciliation rounds after which a replica is deleted, if
- * the topology has dropped it but its own log still lists it as a voter. The timeout is needed
- * because a replica that was offline during its removal is never notified. A replica that still has
- * a leader is kept, because its successor may never become a voter.
- */
-const removalGraceRounds = 10;
-
 export class LocalShards {
   /** Tracks the lag of the local shards if this node is a read replica. */
   readonly readerLag: ReaderLag;
@@ -174,11 +167,7 @@ export class LocalShards {
   private topology: Topology | undefined;
   /** Serializes the creation and removal of replicas. */
   private readonly reconcileMutex = new Semaphore(1);
-  /**
-   * Counts, for each replica that the topology no longer lists, the consecutive rounds in which it
-   * had no leader.
-   */
-  private readonly orphanedRounds = new Map<ReplicaId, number>();
+  private readonly orphans: OrphanedReplicas;
   private readonly timerCancels: readonly (() => void)[];
   private stopFastReconcile: (() => void) | undefined;
   private readonly openListeners: ((local: LocalShard) => void)[] = [];
@@ -189,6 +178,7 @@ export class LocalShards {
   constructor(options: LocalShardsOptions) {
     this.options = options;
     this.historyRing = options.historyRing;
+    this.orphans = new OrphanedReplicas(options.fetchReplicas);
     const { clock, host } = options;
     this.readerLag = new ReaderLag(clock, {
       // A leader sends no entries to a learner whose disk is nearly full (D232).
@@ -377,26 +367,15 @@ export class LocalShards {
    */
   private listReplicasToRemove(topology: Topology): readonly GroupId[] {
     if (this.closed) return [];
+    // If a whole shard was removed, even its leader is deleted.
+    const isRemoved = (id: GroupId): boolean => topology.removedShards.includes(id);
     return [...this.replicas]
-      .filter(([id, group]) => {
-        // The shard was explicitly removed, so even its leader is deleted.
-        if (topology.removedShards.includes(id)) return true;
-        if (!isOrphaned(topology, id, group.replica) || group.isLeader) return false;
-        const { membership, outdatedBy } = group.status();
-        const rounds = this.orphanedRounds.get(group.replica) ?? 0;
-        // A non-voter can be deleted at once. So can a replica from before a forced recovery of its
-        // group (an outdated generation), even if its own log lists it as a voter.
-        if (outdatedBy > 0 || !isVoter(membership.membership, group.replica)) return true;
-        return rounds >= removalGraceRounds;
-      })
+      .filter(([id, group]) => isRemoved(id) || this.orphans.mayDelete(topology, group))
       .map(([id]) => id);
   }
 
   private async removeReplica(id: GroupId): Promise<void> {
-    const group = this.replicas.get(id);
-    if (group === undefined) return;
-    this.replicas.delete(id);
-    this.orphanedRounds.delete(group.replica);
+    if (!this.replicas.delete(id)) return;
     if (id === metadataGroup) this.options.metadata.detach();
     this.shards.get(id)?.shard.close();
     this.shards.delete(id);
@@ -484,16 +463,7 @@ export class LocalShards {
     const { topology } = this;
     if (topology === undefined) return;
     this.leaderTransfers.observe(topology);
-    for (const group of this.replicas.values()) {
-      const { id, replica, leaderNode } = group;
-      const isUnwanted = isOrphaned(topology, id, replica);
-      // Wake the replica: if it was removed while offline and is quiescent, it would never notice
-      // that it has no leader.
-      if (isUnwanted) group.wakeUp();
-      const isAlone = isUnwanted && leaderNode === undefined;
-      if (isAlone) this.orphanedRounds.set(replica, (this.orphanedRounds.get(replica) ?? 0) + 1);
-      else this.orphanedRounds.delete(replica);
-    }
+    this.orphans.observe(topology, this.replicas.values());
     for (const record of listGroupRecords(topology)) {
       const group = this.replicas.get(record.id);
       const { generation = 0 } = record;
@@ -592,25 +562,4 @@ export function ownerFromSlotState(shard: GroupId, state: SlotState): SlotOwner 
  */
 function listGroupRecords({ metadata, generation = 0, shards }: Topology): readonly GroupRecord[] {
   return [{ id: metadataGroup, replicas: metadata, founders: [], generation }, ...shards];
-}
-
-/**
- * Returns true if the topology lists the replica neither as a member nor as the old replica of a
- * running replacement. A replica id that the topology has not allocated yet is not orphaned: the
- * topology is merely stale.
- */
-function isOrphaned(topology: Topology, id: GroupId, replica: ReplicaId): boolean {
-  return (
-    !isDesiredMember(topology, id, replica) &&
-    findRunningReplacement(topology, id)?.from.replica !== replica
-  );
-}
-
-/** Returns true if the topology lists the replica as a member, or is too old to know its id. */
-function isDesiredMember(topology: Topology, id: GroupId, replica: ReplicaId): boolean {
-  if (replica >= topology.next.replica) return true;
-  const matches = (each: ReplicaRecord): boolean => each.replica === replica;
-  if (id === metadataGroup) return topology.metadata.some(matches);
-  const shard = findShard(topology, id);
-  return shard?.replicas.some(matches) === true || shard?.readers?.some(matches) === true;
 }

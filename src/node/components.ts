@@ -211,7 +211,7 @@ function createRetention(
 
 function createLocalShards(
   { platform, config, clock, log, onFatal }: InfrastructureOptions,
-  { node: own, host, engine, transport }: NodeInfrastructure,
+  { node: own, host, engine, transport, link }: NodeInfrastructure,
   {
     disk,
     metadata,
@@ -233,6 +233,10 @@ function createLocalShards(
     onFatal,
     isConnected: (node) => transport.peers().some((peer) => peer.node === node && peer.connected),
     isDiskFull: (node) => (node === own ? disk.full : transport.isDiskFullAt(node)),
+    fetchReplicas: async (node) => {
+      const to = { node, address: view.findClientAddress(node) ?? '' };
+      return (await link.call(to, rpc.status, {})).groups;
+    },
     metadata,
     link: transactionLink,
     roundLimits: platform?.roundLimits,

@@ -71,6 +71,7 @@ class LoneNode {
       onFatal,
       isConnected: () => true,
       isDiskFull: () => false,
+      fetchReplicas: () => Promise.resolve([]),
       metadata: { open, detach: () => undefined },
       onOwner: () => undefined,
     });

@@ -274,6 +274,28 @@ describe('replica replacement', () => {
       }));
   }
 
+  it('D798: keeps a voter that the topology has dropped while its group has no leader', () =>
+    withShardCluster({}, async (cluster) => {
+      await cluster.write(5);
+      const [leaving, { spare }] = [await followerOf(cluster), cluster];
+      const others = cluster.nodes.filter((node) => node !== leaving && node !== spare);
+      // The new replica cannot catch up, so the old one is still a voter when the others fail.
+      spare.kill();
+      cluster.change({ kind: 'addReplica', shard: 1, node: spare.id });
+      cluster.change({ kind: 'removeReplica', shard: 1, node: leaving.id });
+      const replica = leaving.shard?.group.replica ?? 0;
+      for (const node of others) node.kill();
+      await cluster.tick(farewellTicks);
+      // One of the two is enough for a quorum only with the vote of the old replica.
+      await others[0]?.start();
+      await cluster.write(5);
+      for (const node of [others[1], spare]) await node?.start();
+      await cluster.until('the members are as wanted', () => cluster.isAsWanted);
+      await cluster.tick(farewellTicks);
+      await expectGone(cluster, leaving, replica);
+      await expectWhole(cluster);
+    }));
+
   it('D23: fails a running scan on the old replica instead of truncating it', () =>
     withShardCluster({}, async (cluster) => {
       await cluster.write(5);

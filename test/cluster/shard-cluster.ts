@@ -18,6 +18,7 @@ import {
   type MetadataReplica,
 } from '../../src/cluster/local-shards.js';
 import type { SlotOwner } from '../../src/cluster/cluster-view.js';
+import type { ReportedReplica } from '../../src/cluster/orphaned-replicas.js';
 import { Host } from '../../src/group/host.js';
 import type { MetaCommand } from '../../src/meta/meta-machine.js';
 import { findShard, type ReplicaRecord, type Topology } from '../../src/meta/topology/topology.js';
@@ -105,12 +106,23 @@ export class ShardNode {
     const told = { onFatal, onOwner, log: silentLog };
     const isDiskFull = (other: NodeId): boolean => this.cluster.fullDisks.has(other);
     host.refusesBulkData = isDiskFull;
+    const fetchReplicas = async (other: NodeId): Promise<readonly ReportedReplica[]> =>
+      isConnected(other) ? this.cluster.node(other).reportReplicas() : [];
     const options = { node, host, engine, clock, isConnected, isDiskFull, metadata, ...told };
-    const shards = new LocalShards({ ...options, historyRing: new HistoryRing(0) });
+    const shards = new LocalShards({ ...options, fetchReplicas, historyRing: new HistoryRing(0) });
     await shards.recover(log.recovered);
     shards.applyTopology(shardsOf(topology));
     await host.start();
     this.running = { host, log, transport, shards };
+  }
+
+  /** Returns what the node's status would say of its replica. */
+  reportReplicas(): readonly ReportedReplica[] {
+    if (this.shard === undefined) return [];
+    const { commitIndex, membership } = this.shard.group.status();
+    const voterReplicas = [...membership.membership.incoming, ...membership.membership.outgoing];
+    const membershipCommitted = membership.index <= commitIndex;
+    return [{ groupId: shardId, commitIndex, membershipCommitted, voterReplicas }];
   }
 
   private openLog(disk: SimulatedDisk, onFailure: (error: Error) => void): Promise<RaftLog> {
