@@ -41,6 +41,19 @@ export function findVotersByGroup(
   return new Map(replicas.map(({ groupId, voters }) => [groupId, voters]));
 }
 
+/**
+ * Lists the groups that are in the middle of a membership change. Such a group also needs a majority
+ * of its former voters, which the status does not name.
+ */
+export function listChangingGroups(
+  statuses: readonly Pick<StatusReply, 'groups'>[],
+): readonly number[] {
+  return statuses
+    .flatMap(({ groups }) => groups)
+    .filter((each) => !each.membershipCommitted || each.voterReplicas.length > each.voters.length)
+    .map(({ groupId }) => groupId);
+}
+
 /** Checks that every living node accepts a SET of this size for every shard that has a majority. */
 export async function checkWrites(
   context: NemesisContext,
@@ -56,9 +69,11 @@ export async function checkWrites(
   const runRound = async (): Promise<boolean> => {
     const dead = names.silentNodes;
     const living = context.nodes.filter((node) => !dead.includes(node));
-    const votersByGroup = findVotersByGroup(await cluster.statuses());
+    const statuses = await cluster.statuses();
+    const [votersByGroup, changing] = [findVotersByGroup(statuses), listChangingGroups(statuses)];
     const isExcused = (group: number): boolean => {
       const voters = votersByGroup.get(group) ?? [];
+      if (dead.length > 0 && changing.includes(group)) return true;
       return voters.length > 0 && !hasLivingMajority(voters, dead);
     };
     if (isExcused(metadataGroup)) return true;
