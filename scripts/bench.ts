@@ -10,6 +10,7 @@ import { buildCommit, type CommitBuild } from '../jepsen/build-commit.js';
 import { projectRoot } from './project-root.js';
 import { measureBackups } from './bench/scenarios/backups.js';
 import { measureCatchUp } from './bench/scenarios/catch-up.js';
+import { measurePublish } from './bench/scenarios/publish.js';
 import { measureRenewal } from './bench/scenarios/renewal.js';
 import { measureCliStart } from './bench/scenarios/cli-start.js';
 import { measureLifeCycle } from './bench/autopilot/life-cycle.js';
@@ -107,6 +108,7 @@ const scenarios: Readonly<Record<string, (options: BenchOptions) => Promise<void
   renewal: measureRenewal,
   'cli-start': measureCliStart,
   distance: measureDistance,
+  publish: measurePublish,
   viewers: measureViewers,
   layouts: compareLayouts,
   queue: measureJobQueue,
