@@ -34,4 +34,13 @@ export const redisFlowMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: 'Math.max(ms, measureElapsedMs?.() ?? 0)',
     checks: [tests('resp/execution/blocking-timeouts', 'D253')],
   },
+  {
+    name: 'publish-replies-before-the-relay',
+    breaks:
+      'PUBLISH replies before the other nodes have its message, so a later one overtakes it (D800)',
+    file: 'src/resp/connection/connection.ts',
+    find: 'pending.isHeld = true;',
+    replace: 'pending.isHeld = !publishes;',
+    checks: [tests('resp/pubsub/relay')],
+  },
 ];

@@ -298,6 +298,9 @@ export class ClientServices {
           .map(({ id }) => id),
       locateNode,
       isReader: (node) => isRedisReplica(view.topology, node),
+      // A node takes a subscriber without waiting for a read replica, which so cannot rely on its promise.
+      isIdle: (node) =>
+        this.messages.remote.isIdle(node) && !isRedisReplica(view.topology, infrastructure.node),
       queuedBytesMax: divideMemory(config).redisOutputBytes / 2,
       messageBytesMax: resolveValueLimits(config).redisRequestBytesMax,
       features,
@@ -402,7 +405,7 @@ function createBroker({ config, log }: NodeComponents, relay: PubSubRelay): PubS
   const message = 'PUBLISH and PUBSUB omit some channels of another node: raise --memory-mib';
   const onFull = (peer: number): void => log('warn', { peer, bytesMax }, message);
   const remote = new RemoteSubscriptions({ bytesMax, onFull });
-  return new PubSubBroker(relay.send.bind(relay), relay.waitForRoom.bind(relay), remote);
+  return new PubSubBroker(relay.send.bind(relay), relay, remote);
 }
 
 function createCallMemory({ config, clock, log }: NodeComponents): CallMemory {

@@ -63,6 +63,8 @@ export interface TransactionState {
 
 /** The state of a client's connection that commands may read and change. */
 export interface ClientState {
+  /** This promise is defined until the other nodes have the messages that the connection has published. */
+  readonly messageDelivery?: Promise<unknown> | undefined;
   readonly isDisconnected: boolean;
   readonly id: number;
   /** The RESP version (2 or 3) that the client selected with HELLO. */

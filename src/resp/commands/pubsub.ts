@@ -8,7 +8,7 @@ import type {
   SlotHandler,
 } from '../definition/command.js';
 import { toUpperCase, arityError } from '../protocol/arguments.js';
-import { CommandError } from '../protocol/errors.js';
+import { CommandError, connectionClosedReply } from '../protocol/errors.js';
 import { findLiteralPrefix } from '../protocol/glob.js';
 import { array, bulk, integer, type Reply } from '../protocol/reply.js';
 import { isNotificationPrefix } from '../pubsub/notification-channels.js';
@@ -22,12 +22,15 @@ import { listSubcommands } from './support/subcommands.js';
 const define = createCommandBuilder('pubsub');
 
 function createSubscribeHandler(kind: SubscriptionKind): NodeHandler {
-  return (names, { client }) => {
+  return (names, { client, broker }) => {
     if (kind === 'pattern') names.forEach(checkPatternLength);
-    return {
+    const subscribe = (): Reply => ({
       kind: 'several',
       replies: names.map((name) => client.subscriptions.subscribe(kind, name)),
-    };
+    });
+    // Nothing would end the subscriptions of a connection that has closed during the wait.
+    const afterWait = (): Reply => (client.socket.destroyed ? connectionClosedReply : subscribe());
+    return broker.prepareSubscription()?.then(afterWait) ?? subscribe();
   };
 }
 
@@ -102,7 +105,8 @@ function createPublishHandler(isSharded: boolean): NodeHandler {
     const copies = peers?.subscriptions.waitForCopies();
     if (copies !== undefined) await copies;
     // The publishers that were woken before this one may have filled the relay again.
-    for (let room = broker.waitForRelay(); room; room = broker.waitForRelay()) await room;
+    const { relay } = broker;
+    for (let room = relay.waitForRoom(); room; room = relay.waitForRoom()) await room;
     const message = { channel, payload, isSharded };
     const remote = peers === undefined ? 0 : broker.countRemoteReceivers(message);
     const receivers = broker.publish(message) + remote;

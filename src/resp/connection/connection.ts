@@ -9,7 +9,6 @@
  * `GET a`, both SETs run concurrently and the GET waits for the first.
  */
 import type { Socket } from 'node:net';
-import { noBytes } from '../../runtime/bytes.js';
 import { estimateCost } from '../../router/admission/admission-queue.js';
 import {
   createClientDetails,
@@ -96,6 +95,7 @@ export class RespConnection implements ConnectedClient {
   isClosing = false;
   isDisconnected = false;
   unblockReply = noReply;
+  messageDelivery: ClientState['messageDelivery'];
   /** The blocking command in flight. No later command starts until this one has finished. */
   private blockedCommand: BlockingCommand | undefined;
   readonly transaction: Transaction;
@@ -507,7 +507,7 @@ export class RespConnection implements ConnectedClient {
       // As in Redis, CLIENT REPLY does not silence the confirmations of subscriptions.
       const isDropped = (isMuted && answer.kind !== 'several') || this.socket.destroyed;
       const sent = encodeReply(isDropped ? noReply : answer, changesLogin ? this.version : version);
-      if (answer.kind === 'several') this.holdUntilReplicated(pending);
+      if (publishes || answer.kind === 'several') this.holdForOtherNodes(pending, publishes);
       this.flow.replies.finish(pending, sent);
       this.flow.endCommand(argumentBytes, values, expectedBytes, sent.length);
       this.flow.queue?.end(cohort, cost);
@@ -536,16 +536,20 @@ export class RespConnection implements ConnectedClient {
   }
 
   /**
-   * Holds back the confirmation of a subscription until the other nodes count it (rule D600). Only the
-   * reply waits, so a pipeline of subscriptions needs no round trip for each.
+   * Holds a reply back until the other nodes have its messages (rule D800), or count its subscriptions
+   * (rule D600). Only the reply waits, so a pipeline needs no round trip for each command.
    */
-  private holdUntilReplicated(confirmation: PendingReply): void {
-    const replicated = this.context.peers?.subscriptions.waitUntilReplicated();
-    if (replicated === undefined) return;
-    const barrier: PendingReply = { reply: undefined };
-    this.flow.replies.add(barrier, confirmation);
-    void replicated.then(() => {
-      this.flow.replies.finish(barrier, noBytes);
+  private holdForOtherNodes(pending: PendingReply, publishes: boolean): void {
+    const { broker, peers } = this.context;
+    const wait = publishes
+      ? broker.relay.waitUntilDelivered()
+      : peers?.subscriptions.waitUntilReplicated();
+    if (wait === undefined) return;
+    pending.isHeld = true;
+    if (publishes) this.messageDelivery = wait;
+    void wait.then(() => {
+      pending.isHeld = false;
+      if (this.messageDelivery === wait) this.messageDelivery = undefined;
       this.scheduleFlush();
     });
   }

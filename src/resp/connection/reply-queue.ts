@@ -12,6 +12,8 @@ const writeOverheadBytes = 256;
 /** `reply` is undefined while the command is in flight. */
 export interface PendingReply {
   reply: Buffer | undefined;
+  /** True while a finished reply must not be written yet. */
+  isHeld?: boolean;
   /** Called once this entry and all earlier ones have been written. */
   readonly onWritten?: (() => void) | undefined;
 }
@@ -73,8 +75,8 @@ export class ReplyQueue {
   flush(): void {
     let count = 0;
     let small: Buffer[] = [];
-    for (const { reply } of this.entries) {
-      if (reply === undefined) break;
+    for (const { reply, isHeld } of this.entries) {
+      if (reply === undefined || isHeld === true) break;
       count++;
       this.bytes -= reply.length;
       if (this.socket.destroyed) continue;

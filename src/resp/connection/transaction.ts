@@ -46,6 +46,7 @@ import { jobBudget, oneEntryLimits, upgradeRemedy } from '../../config/job-budge
 import { findJobHandler } from '../execution/job-commands.js';
 import { cheapStepUnits, type WorkMeter } from '../../shard/values/work-meter.js';
 import { connectionClosedReply } from '../protocol/errors.js';
+import { outboxMessagesMax } from '../pubsub/outbox.js';
 import { createWorkMeter } from '../store/store.js';
 
 const define = createCommandBuilder('transactions');
@@ -394,20 +395,19 @@ async function watchSlot(argv: Argv, context: CommandContext): Promise<WatchedSl
 }
 
 /**
- * Returns the commands that execute in the transaction's job. The others execute here, after it.
- * PUBLISH stays here, in order with the connection's other messages (rule D69), unless it must keep
- * its place among the messages of a script.
+ * Returns the commands that execute in the transaction's job. The others execute here, after it. In a
+ * transaction with keys, PUBLISH is part of the job, so that messages have the order of commits (rule
+ * D802). The exception is a transaction without a script that has more messages than a job can hold.
  */
 function selectJobCommands(
-  queued: readonly QueuedCommand[],
+  { queued, watches }: Pick<PreparedTransaction, 'queued' | 'watches'>,
   { features }: CommandContext,
 ): readonly QueuedCommand[] {
   const all = queued.filter(({ command }) => findJobHandler(command) !== undefined);
   const onKeys = all.filter(({ command }) => !command.publishes);
-  const hasScript = onKeys.some(
-    ({ command }) => command.kind === 'slot' && command.loadsKeys && command.group === 'scripting',
-  );
-  return hasScript && features.has('orderedPublish') ? all : onKeys;
+  if (onKeys.length + watches.length === 0 || !features.has('orderedPublish')) return onKeys;
+  const fitsOutbox = all.length - onKeys.length <= outboxMessagesMax;
+  return fitsOutbox || onKeys.some(({ command }) => command.group === 'scripting') ? all : onKeys;
 }
 
 async function executeTransaction(
@@ -421,7 +421,7 @@ async function executeTransaction(
   const watched = watches.flatMap(({ slots }) => slots ?? []);
   const expected = watched.map(({ reply }) => reply);
   const watchedAt = watched.map(({ position }) => position);
-  const slotCommands = selectJobCommands(queued, context);
+  const slotCommands = selectJobCommands({ queued, watches }, context);
   const commands = [...watched, ...slotCommands].map(({ argv }) => argv);
   const job = { commands, expected, watchedAt, database, version: client.version };
   const replies = commands.length === 0 ? [] : await executeSlotJob(job, context);

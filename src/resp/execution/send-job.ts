@@ -5,6 +5,7 @@
 import { allPermissions, type UserPermissions } from '../../auth/access.js';
 import { recordValueBytesMax } from '../../config/limits.js';
 import type { CommandContext, PlainPort } from '../definition/command.js';
+import { findCommand } from '../commands/command-table.js';
 import type { Reply } from '../protocol/reply.js';
 import { decodeChangeReport } from '../tracking/change-report.js';
 import { SentCommands } from './forwarded-scripts.js';
@@ -27,11 +28,24 @@ export function executeSlotJob(
   slotJob: SlotJob,
   context: CommandContext,
 ): Promise<readonly Reply[]> {
+  // A job's messages leave from its leader, and must not overtake those of its connection (rule D802).
+  const { messageDelivery } = context.client;
+  if (messageDelivery !== undefined && mayPublish(slotJob))
+    return messageDelivery.then(() => executeSlotJob(slotJob, context));
   if (slotJob.encoded === undefined && isLargeRequest(slotJob))
     return prepareLargeJob(slotJob, context).then((job) => executeSlotJob(job, context));
   return context.client.tracking.settings === undefined
     ? sendJob(slotJob, context)
     : sendTrackedJob(slotJob, context);
+}
+
+/** A very long job is not searched, because that would hold the event loop. */
+function mayPublish({ commands }: SlotJob): boolean {
+  if (commands.length > lightArgumentsMax) return true;
+  return commands.some(([name]) => {
+    const command = findCommand(name);
+    return command?.publishes === true || command?.group === 'scripting';
+  });
 }
 
 function isLargeRequest({ commands }: SlotJob): boolean {

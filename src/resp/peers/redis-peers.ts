@@ -58,7 +58,7 @@ export class RedisPeers implements Peers {
       serve(rpc.shareScripts, (request) => this.scripts.receive(request)),
       serve(rpc.findScripts, (request) => this.scripts.answerSearch(request)),
       serve(rpc.describeSentinel, () => this.sentinel?.describeSelf() ?? noSentinel),
-      serve(rpc.sendSubscriberCounts, (batch) => broker.remote.receive(batch)),
+      serve(rpc.sendSubscriberCounts, (batch) => this.subscriptions.receiveCounts(batch)),
       serve(rpc.checkSubscriberCounts, async (check) => {
         await this.subscriptions.answerCheck(check);
         return {};

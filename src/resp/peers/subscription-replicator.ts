@@ -6,10 +6,18 @@
  * D600). The confirmation waits until the nodes have the change, and a node that has just started
  * waits for their copies before it counts. Neither waits for a read replica (rule D678).
  *
+ * A node without subscribers declares itself idle, and the others then reply to PUBLISH without waiting
+ * for it. So it takes a subscriber only once they know that it is no longer idle, and it has received
+ * their earlier messages (rule D801). No message therefore reaches a subscriber that came after it.
+ *
  * Once a second, a node checks on each node whose subscribers it counts, whose copy it lacks, or that
  * is unresponsive. A failed check drops that node's counts. Without subscribers, nothing is sent.
  */
-import type { CheckSubscriberCountsRequest } from '../../../proto/messages.js';
+import type {
+  CheckSubscriberCountsRequest,
+  SendSubscriberCountsReply,
+  SendSubscriberCountsRequest,
+} from '../../../proto/messages.js';
 import { PeriodicTask } from '../../runtime/tasks.js';
 import { withTimeout } from '../../runtime/waits.js';
 import { rpc } from '../../wire/rpc.js';
@@ -20,6 +28,9 @@ import { SubscriptionSender } from './subscription-sender.js';
 export const checkIntervalMs = 1000;
 /** A check is answered after this time even if a large copy is unfinished, so that it does not fail. */
 const copyWaitMsMax = peerTimeoutMs / 2;
+
+/** A node becomes idle after this many checks without a subscriber, so that brief subscriptions stay fast. */
+export const idleAfterChecks = 10;
 
 interface Peer {
   readonly sender: SubscriptionSender;
@@ -33,12 +44,18 @@ export class SubscriptionReplicator {
   /** The first check of each voting node, while it is in flight. */
   private readonly firstChecks = new Set<Promise<void>>();
   private readonly checks: PeriodicTask;
+  /** The checks since this node last had a subscriber. It starts as idle. */
+  private checksWithoutSubscriber = idleAfterChecks;
+  /** This promise is defined while the other nodes are told that this one is no longer idle. */
+  private announcement: Promise<unknown> | undefined;
 
   constructor(calls: PeerCalls, broker: PubSubBroker) {
     this.calls = calls;
     this.broker = broker;
+    broker.prepareSubscription = () => this.endIdleness();
     this.checks = new PeriodicTask(calls.options.clock, checkIntervalMs, () => {
       this.updatePeers();
+      this.countIdleCheck();
       for (const [node, peer] of this.peers)
         if (this.needsCheck(node, peer)) void this.check(node, peer);
     });
@@ -87,6 +104,15 @@ export class SubscriptionReplicator {
     return this.firstChecks.size === 0 ? undefined : Promise.all(this.firstChecks);
   }
 
+  /** Serves a batch of another node's counts. */
+  async receiveCounts(batch: SendSubscriberCountsRequest): Promise<SendSubscriberCountsReply> {
+    const { remote, relay } = this.broker;
+    const wasIdle = remote.isIdle(batch.nodeId);
+    const reply = remote.receive(batch);
+    if (wasIdle && !remote.isIdle(batch.nodeId)) await relay.waitUntilDelivered();
+    return reply;
+  }
+
   /** Serves another node's check, by sending it a copy if it lacks the current one. */
   async answerCheck({ nodeId, heldStream }: CheckSubscriberCountsRequest): Promise<void> {
     const sender = this.peers.get(nodeId)?.sender;
@@ -98,8 +124,29 @@ export class SubscriptionReplicator {
     await withTimeout(this.calls.options.clock, copyWaitMsMax, sent, () => undefined);
   }
 
+  private get isIdle(): boolean {
+    return this.checksWithoutSubscriber >= idleAfterChecks;
+  }
+
+  /** Returns a promise for when this node may take a subscriber, or undefined if it may do so now. */
+  private endIdleness(): Promise<unknown> | undefined {
+    const wasIdle = this.isIdle;
+    this.checksWithoutSubscriber = 0;
+    if (!wasIdle) return this.announcement;
+    for (const { sender } of this.peers.values()) sender.sendIdleFlag();
+    this.announcement = this.waitUntilReplicated()?.then(() => (this.announcement = undefined));
+    return this.announcement;
+  }
+
+  private countIdleCheck(): void {
+    if (this.broker.hasSubscribers || this.announcement !== undefined)
+      this.checksWithoutSubscriber = 0;
+    else if (++this.checksWithoutSubscriber === idleAfterChecks)
+      for (const { sender } of this.peers.values()) sender.sendIdleFlag();
+  }
+
   private addPeer(node: number): void {
-    const sender = new SubscriptionSender(node, this.calls, this.broker);
+    const sender = new SubscriptionSender(node, this.calls, this.broker, () => this.isIdle);
     const peer = { sender, isChecking: false };
     this.peers.set(node, peer);
     sender.sendCopy();

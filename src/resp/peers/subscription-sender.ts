@@ -6,7 +6,7 @@
  * failure nothing is queued, and the next stream starts with a new copy.
  */
 import type { SubscriberCount } from '../../../proto/messages.js';
-import { KiB } from '../../runtime/bytes.js';
+import { KiB, noBytes } from '../../runtime/bytes.js';
 import { nextTick } from '../../runtime/waits.js';
 import { rpc } from '../../wire/rpc.js';
 import type { PubSubBroker } from '../pubsub/broker.js';
@@ -47,6 +47,7 @@ export class SubscriptionSender {
   private readonly peer: number;
   private readonly calls: PeerCalls;
   private readonly broker: PubSubBroker;
+  private readonly isIdle: () => boolean;
   /** Undefined before the first copy, and after a failure. */
   private stream: Stream | undefined;
   private lastStreamId = 0;
@@ -55,7 +56,8 @@ export class SubscriptionSender {
   private isSending = false;
   private readonly waiters: Waiter[] = [];
 
-  constructor(peer: number, calls: PeerCalls, broker: PubSubBroker) {
+  constructor(peer: number, calls: PeerCalls, broker: PubSubBroker, isIdle: () => boolean) {
+    this.isIdle = isIdle;
     this.peer = peer;
     this.calls = calls;
     this.broker = broker;
@@ -87,6 +89,11 @@ export class SubscriptionSender {
     this.changeCount++;
     if (changes.size > changesMax) this.sendCopy();
     else void this.sendBatches();
+  }
+
+  /** Sends a batch, because every batch says whether this node is idle. Any channel's count will do. */
+  sendIdleFlag(): void {
+    this.sendChange('channel', noBytes);
   }
 
   stop(): void {
@@ -141,6 +148,7 @@ export class SubscriptionSender {
       sequence: stream.sequence++,
       counts,
       isCopied,
+      isIdle: this.isIdle(),
     });
     if (stream !== this.stream) return;
     if (reply === undefined) this.stop();

@@ -31,6 +31,14 @@ export interface Subscriber {
   onPatternTooCostly?(): void;
 }
 
+/** The waits of a publisher. Each method returns undefined if there is nothing to wait for. */
+export interface RelayWaits {
+  /** Resolves when the relay has room for another message. */
+  waitForRoom(): Promise<void> | undefined;
+  /** Resolves when the subscribers on the other nodes have every message that was published here so far. */
+  waitUntilDelivered(): Promise<void> | undefined;
+}
+
 /** A channel or pattern that has subscribers on this node. */
 interface Topic {
   readonly name: Buffer;
@@ -57,23 +65,24 @@ export class PubSubBroker {
     shard: new Map(),
   };
   private readonly relayToOtherNodes: (message: Message) => void;
-  /** Returns undefined if the relay has room for a message, or else a promise for when it has. */
-  readonly waitForRelay: () => Promise<void> | undefined;
+  readonly relay: RelayWaits;
   /** The subscriber counts of the other nodes, which the plain port adds to those of this one. */
   readonly remote: RemoteSubscriptions;
   /** Called after a topic has gained or lost a subscriber on this node. */
   onCountChanged: ((kind: SubscriptionKind, name: Buffer) => void) | undefined;
+  /** SUBSCRIBE calls this first, and takes effect only once the returned promise has resolved. */
+  prepareSubscription: () => Promise<unknown> | undefined = () => undefined;
 
   /** The steps of pattern matching since `shouldYield` last returned true. */
   private stepsSinceYield = 0;
 
   constructor(
     relayToOtherNodes: (message: Message) => void,
-    waitForRelay: PubSubBroker['waitForRelay'] = () => undefined,
+    relay: RelayWaits = { waitForRoom: () => undefined, waitUntilDelivered: () => undefined },
     remote = new RemoteSubscriptions({ bytesMax: 0, onFull: () => undefined }),
   ) {
     this.remote = remote;
-    this.waitForRelay = waitForRelay;
+    this.relay = relay;
     this.relayToOtherNodes = relayToOtherNodes;
   }
 
@@ -192,6 +201,10 @@ export class PubSubBroker {
     const count = this.remote.countReceivers(channel, isSharded, budget);
     this.stepsSinceYield += matchStepsMax - budget.steps;
     return count;
+  }
+
+  get hasSubscribers(): boolean {
+    return subscriptionKinds.some((kind) => this.topics[kind].size > 0);
   }
 
   /** Yields the topics of this node. They may change meanwhile, and a new one may then be left out. */

@@ -65,7 +65,7 @@ export class Outbox {
 
   /** A commit cannot wait for the relay, so the reply of a job that has published waits instead. */
   waitForRelay(): Promise<void> | undefined {
-    return this.bytes > 0 ? this.broker.waitForRelay() : undefined;
+    return this.messageCount > 0 ? this.broker.relay.waitUntilDelivered() : undefined;
   }
 
   send(position?: CommitPosition): void {

@@ -5,6 +5,9 @@
  * numbered, so a failed batch can be sent again, and the receiver notices those that were dropped
  * (relay-receiver.ts). After a failure, empty batches probe the node until it answers.
  *
+ * The reply to a publisher waits until the nodes have acknowledged its message, so that no later message
+ * can overtake it (rule D800). It does not wait for a node that is late, or that has no subscriber.
+ *
  * Publishers never wait for a read replica, whose queue is dropped when it overflows (rule D678).
  */
 import { randomUUID } from 'node:crypto';
@@ -33,6 +36,10 @@ const rpcBytesMax = MiB;
 export const relayTimeoutMs = 3000;
 /** A batch gets `relayTimeoutMs` for every this many bytes, so that a large message does not time out. */
 const bytesPerTimeout = 8 * MiB;
+/** A node that takes this long for a batch is late, and replies no longer wait for it. */
+export const lateAfterMs = 2000;
+/** A late node must acknowledge a batch within this time before replies wait for it again. */
+const promptMsMax = 500;
 export const probeIntervalMs = 100;
 const attemptsMax = 3;
 const closeTimeoutMs = 1000;
@@ -46,6 +53,8 @@ export interface PubSubRelayOptions {
   readonly locateNode: (node: number) => Destination;
   /** Returns true if the node is a read replica. */
   readonly isReader: (node: number) => boolean;
+  /** Returns true if the node has promised to take no subscriber before this node has heard of it. */
+  readonly isIdle: (node: number) => boolean;
   readonly features: ClusterFeatures;
   /**
    * A longer queue is dropped. Publishers already wait at a quarter of it, which leaves room for the
@@ -67,6 +76,7 @@ class PeerQueue {
   sequence = 0;
   bytes = 0;
   isReachable = true;
+  isLate = false;
   queuedAtMs = 0;
   /** No dropped message was published after this time. */
   lostAtMs: number | undefined;
@@ -96,10 +106,20 @@ class PeerQueue {
   }
 }
 
+/** The replies that wait until the first `count` messages of this node have been acknowledged. */
+interface DeliveryWait {
+  readonly count: number;
+  readonly done: Promise<void>;
+  readonly resolve: () => void;
+}
+
 export class PubSubRelay {
   private readonly options: PubSubRelayOptions;
   private readonly queuesByNode = new Map<number, PeerQueue>();
   private readonly waitingPublishers: (() => void)[] = [];
+  private readonly deliveryWaits: DeliveryWait[] = [];
+  /** The number of messages that this node has published. */
+  private sentCount = 0;
   private readonly encodingMutex = new Semaphore(1);
   private isClosed = false;
 
@@ -109,6 +129,7 @@ export class PubSubRelay {
 
   send(message: Message): void {
     const { listPeers, clock, queuedBytesMax, messageBytesMax = 0 } = this.options;
+    this.sentCount++;
     for (const node of listPeers()) {
       const queue = this.queuesByNode.get(node) ?? new PeerQueue();
       this.queuesByNode.set(node, queue);
@@ -126,6 +147,18 @@ export class PubSubRelay {
     return new Promise((resolve) => this.waitingPublishers.push(resolve));
   }
 
+  /** Resolves when every node that replies wait for has the messages so far. Returns undefined if they all do. */
+  waitUntilDelivered(): Promise<void> | undefined {
+    const { sentCount: count, deliveryWaits } = this;
+    if (this.countUndelivered() === 0) return undefined;
+    const last = deliveryWaits.at(-1);
+    if (last?.count === count) return last.done;
+    let resolve = (): void => undefined;
+    const done = new Promise<void>((resolveDone) => (resolve = resolveDone));
+    deliveryWaits.push({ count, done, resolve });
+    return done;
+  }
+
   /** Gives the queued messages a short time to be sent, and stops probing. Called at shutdown. */
   async close(): Promise<void> {
     this.isClosed = true;
@@ -136,14 +169,38 @@ export class PubSubRelay {
   }
 
   private get isCongested(): boolean {
-    const { queuedBytesMax, isReader } = this.options;
-    for (const [node, { isReachable, bytes }] of this.queuesByNode)
-      if (isReachable && bytes > queuedBytesMax / 4 && !isReader(node)) return true;
+    for (const [node, queue] of this.queuesByNode)
+      if (this.mayDelayPublishers(node, queue) && this.isLong(queue)) return true;
     return false;
+  }
+
+  private mayDelayPublishers(node: number, { isReachable }: PeerQueue): boolean {
+    return isReachable && !this.options.isReader(node);
+  }
+
+  private isLong({ bytes }: PeerQueue): boolean {
+    return bytes > this.options.queuedBytesMax / 4;
+  }
+
+  /**
+   * Returns how many of the latest messages a node still lacks, among the nodes that replies wait for.
+   * A long queue always counts, because only its reply can slow down a job that publishes.
+   */
+  private countUndelivered(): number {
+    let count = 0;
+    for (const [node, queue] of this.queuesByNode) {
+      if (queue.messages.length <= count) continue;
+      const isAwaited = this.isLong(queue) || !(queue.isLate || this.options.isIdle(node));
+      if (isAwaited && this.mayDelayPublishers(node, queue)) count = queue.messages.length;
+    }
+    return count;
   }
 
   private wakePublishers(): void {
     if (!this.isCongested) for (const resume of this.waitingPublishers.splice(0)) resume();
+    const deliveredCount = this.sentCount - this.countUndelivered();
+    const end = this.deliveryWaits.findIndex(({ count }) => count > deliveredCount);
+    for (const { resolve } of this.deliveryWaits.splice(0, end < 0 ? Infinity : end)) resolve();
   }
 
   private async sendQueue(node: number, queue: PeerQueue): Promise<void> {
@@ -219,13 +276,19 @@ export class PubSubRelay {
     const request = isLarge
       ? await this.encodeInSteps(rpc.command.request.encode({ ...message, commands: [] }), commands)
       : rpc.command.request.encode(message);
-    const timeoutMs = relayTimeoutMs * Math.max(1, Math.ceil(request.length / bytesPerTimeout));
-    const deadlineMs = clock.monotonicMs() + timeoutMs;
-    const call = new Call(deadlineMs);
+    const scale = Math.max(1, Math.ceil(request.length / bytesPerTimeout));
+    const startMs = clock.monotonicMs();
+    const call = new Call(startMs + relayTimeoutMs * scale);
     return new Promise((resolve) => {
-      const cancel = clock.after(timeoutMs, () => resolve(false));
+      let cancel = clock.after(lateAfterMs * scale, () => {
+        queue.isLate = true;
+        this.wakePublishers();
+        cancel = clock.after(call.deadlineMs - clock.monotonicMs(), () => resolve(false));
+      });
       calls.forward({ ...locateNode(node), path: rpc.command.path, request, call }, (error) => {
         cancel();
+        if (error === undefined && clock.monotonicMs() - startMs <= promptMsMax)
+          queue.isLate = false;
         // A probe without a number is an invalid request, whose rejection is answer enough.
         resolve(error === undefined || (batch.length === 0 && error.code === 'KV_INVALID'));
       });

@@ -36,6 +36,8 @@ class CountTable {
   bytes = 0;
   /** True if a topic was left out for lack of memory. */
   isTruncated = false;
+  /** See `SendSubscriberCountsRequest.is_idle`. */
+  isIdle = false;
 
   constructor(stream: number) {
     this.stream = stream;
@@ -90,6 +92,7 @@ export class RemoteSubscriptions {
     if (table?.stream !== stream || table.nextSequence !== sequence)
       return { isAccepted: false, latestStream };
     table.nextSequence++;
+    table.isIdle = batch.isIdle === true;
     const wasTruncated = table.isTruncated;
     const tableBytesMax = this.options.bytesMax - this.sumBytesOfOthers(node);
     for (const count of counts) setCount(table, count, tableBytesMax);
@@ -114,6 +117,11 @@ export class RemoteSubscriptions {
   isKnownEmpty(nodeId: number): boolean {
     const table = this.nodes.get(nodeId)?.current;
     return table?.bytes === 0 && !table.isTruncated;
+  }
+
+  /** Returns whether the node has promised to tell this one before it takes a subscriber. */
+  isIdle(nodeId: number): boolean {
+    return this.nodes.get(nodeId)?.current?.isIdle === true;
   }
 
   /** Stops counting the subscribers of a node, until it sends a new copy. */

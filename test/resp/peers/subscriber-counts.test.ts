@@ -1,7 +1,10 @@
 import { expect } from 'chai';
 import { KiB } from '../../../src/runtime/bytes.js';
 import { peerTimeoutMs } from '../../../src/resp/peers/peer-calls.js';
-import { checkIntervalMs } from '../../../src/resp/peers/subscription-replicator.js';
+import {
+  checkIntervalMs,
+  idleAfterChecks,
+} from '../../../src/resp/peers/subscription-replicator.js';
 import type { Subscriber } from '../../../src/resp/pubsub/broker.js';
 import { RemoteSubscriptions } from '../../../src/resp/pubsub/remote-subscriptions.js';
 import type { RedisValue } from '../../support/redis-client.js';
@@ -64,6 +67,7 @@ describe('the subscriber counts of the plain port', () => {
 
   it('D600: include a subscription or its end by the time that it is confirmed', async () => {
     const client = network.client(1);
+    await ask(1, 'SUBSCRIBE other');
     network.delaysMs.set(2, 300);
     for (const [command, count] of [
       ['SUBSCRIBE news', 1],
@@ -88,6 +92,28 @@ describe('the subscriber counts of the plain port', () => {
       const [, receivers] = [await client.ask('PING'), client.ask('PUBLISH news x')];
       await network.advance(600);
       expect(await receivers).to.equal(2);
+    }
+  });
+
+  it('D801: let an idle node take a subscriber only after the messages for which no reply has waited', async () => {
+    const isIdle = (): boolean => network.node(2).broker.remote.isIdle(1);
+    const client = network.client(1);
+    for (let round = 0; round < 2; round++) {
+      expect(isIdle()).to.equal(true);
+      let deliver = (): void => undefined;
+      network.deliveries.set(2, new Promise((resolve) => (deliver = resolve)));
+      const calls = network.callCount;
+      const confirmed = client.ask('SUBSCRIBE news');
+      await network.waitForCalls(calls + 2);
+      await network.advance(100);
+      expect([isIdle(), network.node(1).broker.hasSubscribers]).to.deep.equal([false, false]);
+      deliver();
+      expect(await confirmed).to.deep.equal(['subscribe', 'news', 1]);
+      await network.advance(idleAfterChecks * checkIntervalMs);
+      await client.ask('UNSUBSCRIBE news');
+      await network.advance((idleAfterChecks - 1) * checkIntervalMs);
+      expect(isIdle()).to.equal(false);
+      await network.advance(checkIntervalMs);
     }
   });
 

@@ -6,7 +6,12 @@ import { systemClock } from '../../../src/runtime/clock.js';
 import { redisFlowCounts } from '../../../src/observe/keyspace-counts.js';
 import { createCommandMethod } from '../../../src/resp/execution/command-service.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
-import { probeIntervalMs, PubSubRelay, relayTimeoutMs } from '../../../src/resp/pubsub/relay.js';
+import {
+  lateAfterMs,
+  probeIntervalMs,
+  PubSubRelay,
+  relayTimeoutMs,
+} from '../../../src/resp/pubsub/relay.js';
 import {
   connectionLostError,
   type ForwardRequest,
@@ -29,10 +34,11 @@ describe('pub/sub messages to another node', () => {
   let held: (ForwardRequest & { readonly done: UnaryDone })[];
   let level: number;
   let isReader: boolean;
+  let isIdle: boolean;
   let subscriber: RedisClient;
 
   beforeEach(async () => {
-    [held, level, isReader] = [[], 6, false];
+    [held, level, isReader, isIdle] = [[], 6, false, false];
     const broker = new PubSubBroker(() => expect.fail('a message is relayed again'));
     there = await ShardRedis.open({ broker });
     const { router, jobs } = there;
@@ -45,14 +51,12 @@ describe('pub/sub messages to another node', () => {
       listPeers: () => [2],
       locateNode: (node) => ({ node, address: 'there' }),
       isReader: () => isReader,
+      isIdle: () => isIdle,
       features,
       queuedBytesMax,
     });
     here = await ShardRedis.open({
-      broker: new PubSubBroker(
-        (message) => relay.send(message),
-        () => relay.waitForRoom(),
-      ),
+      broker: new PubSubBroker((message) => relay.send(message), relay),
     });
     subscriber = await subscribe('c');
     await pass(10);
@@ -100,6 +104,8 @@ describe('pub/sub messages to another node', () => {
     ['a script', "EVAL return(redis.call('publish','c',ARGV[1])) 1 k"],
   ])
     it(`D252: all arrive in order, because ${what} waits for a slow node`, async () => {
+      // Replies do not wait for an idle node, so only the length of the queue slows the publisher down.
+      isIdle = true;
       const numbers = Array.from({ length: 40 }, (_, n) => n);
       const publisher = here.client();
       const progress = { answered: 0 };
@@ -120,6 +126,81 @@ describe('pub/sub messages to another node', () => {
       }
       expect(heard).to.deep.equal(numbers);
     });
+
+  /** Sends a pipeline, and returns the list that gets the replies as they arrive. */
+  function start(...commands: readonly string[]): readonly unknown[] {
+    const [client, replies] = [here.client(), [] as unknown[]];
+    for (const command of commands) void client.ask(command).then((reply) => replies.push(reply));
+    return replies;
+  }
+
+  /** Waits until a batch is in flight, and another client has written the publisher's key since. */
+  async function waitForBatch(): Promise<void> {
+    await waitUntil('an RPC', () => held.length > 0);
+    expect(await here.client().ask('INCR k')).to.be.a('number');
+  }
+
+  for (const commands of [
+    ['PUBLISH c 1'],
+    ["EVAL return(redis.call('publish','c',1)) 1 k"],
+    ['MULTI', 'INCR k', 'PUBLISH c 1', 'EXEC'],
+    ['MULTI', 'PUBLISH c 1', 'EXEC'],
+  ])
+    it(`D800: are acknowledged before the reply to ${commands.join(', ')}, which blocks no key`, async () => {
+      const replies = start(...commands);
+      await waitForBatch();
+      expect(replies.length).to.be.below(commands.length);
+      await carry('deliver');
+      await waitUntil('the reply', () => replies.length === commands.length);
+      expect(await hear()).to.deep.equal([1]);
+    });
+
+  it('D800: of a pipeline wait neither for each other, nor delay its later commands', async () => {
+    const replies = start('PUBLISH c 1', 'PUBLISH c 2', 'PUBLISH c 3', 'SET after 1');
+    const bystander = here.client();
+    while ((await bystander.ask('GET after')) === null);
+    expect(replies).to.deep.equal([]);
+    while (relay.waitUntilDelivered() !== undefined) await carry('deliver');
+    await waitUntil('the replies', () => replies.length === 4);
+    expect(await hear()).to.deep.equal([1, 2, 3]);
+  });
+
+  it('D802: of a connection are acknowledged before its script starts, whose leader may be another node', async () => {
+    const replies = start('SELECT 1', 'PUBLISH c 1', "EVAL redis.call('set',KEYS[1],1) 1 after");
+    await waitForBatch();
+    expect(await here.client().askAll(['SELECT 1', 'INCR k', 'GET after'])).to.deep.equal([
+      'OK',
+      1,
+      null,
+    ]);
+    await carry('deliver');
+    await waitUntil('the replies', () => replies.length === 3);
+  });
+
+  it('D801: are sent to an idle node, for which no reply waits', async () => {
+    isIdle = true;
+    expect(await here.client().ask('PUBLISH c 1')).to.equal(0);
+    await carry('deliver');
+    expect(await hear()).to.deep.equal([1]);
+  });
+
+  it('D800: delay the replies once if a node hangs, and again only after it has been prompt', async () => {
+    send('1');
+    const delivered = relay.waitUntilDelivered();
+    await waitUntil('an RPC', () => held.length > 0);
+    await pass(lateAfterMs);
+    await delivered;
+    send('2');
+    expect(relay.waitUntilDelivered()).to.equal(undefined);
+    for (const { request, call, done } of held.splice(0)) serve(request, call, done);
+    await pass(0);
+    expect(relay.waitUntilDelivered(), 'after a late answer').to.equal(undefined);
+    await carry('deliver');
+    send('3');
+    expect(relay.waitUntilDelivered(), 'after a prompt answer').to.not.equal(undefined);
+    await carry('deliver');
+    expect(await hear()).to.deep.equal([1, 2, 3]);
+  });
 
   for (const [clusterLevel, fate] of [
     [6, 'loseRequest'],
@@ -157,6 +238,7 @@ describe('pub/sub messages to another node', () => {
       listPeers: () => [2, 3],
       locateNode: (node) => ({ node, address: `node-${node}` }),
       isReader: () => false,
+      isIdle: () => false,
       features: ClusterFeatures.at(6),
       queuedBytesMax,
     }).send({ channel: Buffer.from('c'), payload, isSharded: false });
@@ -196,7 +278,7 @@ describe('pub/sub messages to another node', () => {
   it('stop delaying publishers when the node hangs', async () => {
     send('x'.repeat(MiB));
     const published = here.client().ask('PUBLISH c 1');
-    for (const ms of [0, relayTimeoutMs, probeIntervalMs, relayTimeoutMs]) await pass(ms);
+    for (const ms of [0, relayTimeoutMs, 0, probeIntervalMs, relayTimeoutMs, 0]) await pass(ms);
     expect(await published).to.equal(0);
     send('x'.repeat(MiB));
     expect(relay.waitForRoom()).to.equal(undefined);

@@ -35,6 +35,8 @@ export class PeerNetwork {
   readonly truncated: number[] = [];
   /** The time that the calls to a node take, by its id. */
   readonly delaysMs = new Map<number, number>();
+  /** This map has, by node, a promise for when the others have the messages that it has published. */
+  readonly deliveries = new Map<number, Promise<void>>();
   private readonly nodes = new Map<number, PeerNode>();
   /** The calls from and to each paused node. */
   private readonly heldCalls = new Map<number, (() => void)[]>();
@@ -105,7 +107,11 @@ export class PeerNetwork {
       bytesMax: this.remoteBytesMax,
       onFull: (node) => this.truncated.push(node),
     });
-    const broker = new PubSubBroker(() => undefined, undefined, remote);
+    const relay = {
+      waitForRoom: () => undefined,
+      waitUntilDelivered: () => this.deliveries.get(id),
+    };
+    const broker = new PubSubBroker(() => undefined, relay, remote);
     const clients = new ClientRegistry(createClientIdSource(id, () => clock.wallMs()));
     const peers = new RedisPeers({
       node: id,
