@@ -82,6 +82,22 @@ export const rangeMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [viewTests],
   },
   {
+    name: 'continuation-skips-missed-key',
+    breaks: 'A reader continues after a key that the views have missed (D816)',
+    file: 'src/router/views/page-guard.ts',
+    find: 'this.order?.isCompleteUpTo(passedKey) ?? true',
+    replace: 'passedKey.length > 0',
+    checks: [pagingTests],
+  },
+  {
+    name: 'expired-keys-split-tagged-deletion',
+    breaks: 'A run of expired keys divides a deletion within one hash tag (D555)',
+    file: 'src/api/services/range-deletion.ts',
+    find: ' || (this.mayBeAtomic && this.stepLength > 0)',
+    replace: '',
+    checks: [tests('api/range-calls')],
+  },
+  {
     name: 'tagged-deletion-in-steps',
     breaks: 'A reader sees half of a deletion within one hash tag (D555)',
     file: 'src/api/services/range-deletion.ts',

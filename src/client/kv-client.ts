@@ -267,12 +267,12 @@ export abstract class KvClient extends AdminClient {
   }
 
   /**
-   * Returns the first keys of a range, up to 1 MiB. The reply's `more` is true if further keys follow.
-   * Needs cluster level 7.
+   * Returns the first keys of a range, up to 1 MiB. The reply's `more` is true if further keys may follow.
+   * Passing many Redis collections takes several requests, and the timeout applies to each. Needs cluster level 7.
    */
   async rangePage(request: Range, options: OperationOptions = {}): Promise<RangePageReply> {
     this.topologyCache.open();
-    return readRangePage(this.calls, request, this.createContext(options));
+    return readRangePage(this.calls, request, () => this.createContext(options));
   }
 
   /**

@@ -5,7 +5,7 @@
 import type { RangePageReply } from '../../proto/messages.js';
 import type { RpcMethod } from '../../proto/rpc-method.js';
 import { invalid, KvError } from '../runtime/errors.js';
-import { findIntervalSlot, toKeyInterval } from '../slots/key-interval.js';
+import { findIntervalSlot, resumeInterval, toKeyInterval } from '../slots/key-interval.js';
 import { rpc } from '../wire/rpc.js';
 import type { RequestContext } from './log-time.js';
 import { encodeBounds, type EncodedBounds, type Range, type RangeBounds } from './range.js';
@@ -39,10 +39,14 @@ const deletionRules: OptionRules<RangeDeletion> = {
   onProgress: functionRule,
 };
 
+/**
+ * Reads a page with as many requests as it takes to find a key or the end of the range. `createContext`
+ * supplies a new deadline for each request.
+ */
 export async function readRangePage(
   calls: RetryingRpcCaller,
   request: Range,
-  context: RequestContext,
+  createContext: () => RequestContext,
 ): Promise<RangePageReply> {
   checkRequest('rangePage', request);
   const {
@@ -53,12 +57,13 @@ export async function readRangePage(
     shardSnapshots = false,
   } = request;
   checkInteger('limit', limit);
-  const bounds = encodeBounds(request);
-  const message = { ...bounds, limit, reverse, keysOnly, collections, shardSnapshots };
-  return callRangeRpc(calls, rpc.rangePage, message, {
-    ...routeRange(bounds, context),
-    isRead: true,
-  });
+  const flags = { reverse, keysOnly, collections, shardSnapshots, acceptsContinuation: true };
+  for (let bounds = encodeBounds(request); ;) {
+    const options = { ...routeRange(bounds, createContext()), isRead: true };
+    const reply = await callRangeRpc(calls, rpc.rangePage, { ...bounds, ...flags, limit }, options);
+    if (!reply.passedKey?.length) return reply;
+    bounds = { ...bounds, ...resumeInterval(bounds, reply.passedKey, reverse) };
+  }
 }
 
 /** Counts a range with as many requests as it takes. `createContext` supplies a new deadline for each request. */

@@ -1,4 +1,7 @@
-/** Reads a range of keys in key order. A broken stream continues on another node after its last key. */
+/**
+ * Reads a range of keys in key order. A broken stream continues on another node, after the last key
+ * that it has returned or reported as passed (D815).
+ */
 import type { RangeReply, RangeRequest } from '../../proto/messages.js';
 import {
   findIntervalSlot,
@@ -20,7 +23,9 @@ import { asKvError } from './unary-call.js';
 type Bound = 'prefix' | 'start' | 'end';
 
 /** A range request whose prefix and bounds may also be strings, which are encoded as UTF-8. */
-export type Range = Omit<RangeRequest, 'header' | Bound> & { [B in Bound]?: Uint8Array | string };
+export type Range = Omit<RangeRequest, 'header' | 'acceptsContinuation' | Bound> & {
+  [B in Bound]?: Uint8Array | string;
+};
 
 /** Selects the keys that have the `prefix`, from `start` (inclusive) to `end` (exclusive). */
 export interface RangeBounds {
@@ -53,7 +58,7 @@ export async function* rangePages(
     collections = false,
     shardSnapshots = false,
   } = request;
-  const flags = { reverse, keysOnly, collections, shardSnapshots };
+  const flags = { reverse, keysOnly, collections, shardSnapshots, acceptsContinuation: true };
   const { clock } = connections;
   let range = toKeyInterval(encodeBounds(request));
   let left = request.limit || Infinity;
@@ -72,11 +77,12 @@ export async function* rangePages(
     try {
       for await (const page of callStream(connections, rpc.range, message, options)) {
         routes.onSuccess(endpoint, page.header?.mapVersion);
-        const last = page.kvs?.at(-1);
-        if (last === undefined) continue;
-        range = resumeInterval(range, last.key, reverse);
-        left -= page.kvs?.length ?? 0;
-        yield page;
+        const { kvs = [], passedKey } = page;
+        const lastKey = kvs.at(-1)?.key ?? passedKey;
+        if (!lastKey?.length) continue;
+        range = resumeInterval(range, lastKey, reverse);
+        left -= kvs.length;
+        if (kvs.length > 0) yield page;
         [context, attempts] = [createContext(), new Attempts(true, clock)];
       }
       return;

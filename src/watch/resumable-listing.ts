@@ -113,9 +113,10 @@ export class ResumableListing {
   private async sendView(view: Listing): Promise<boolean> {
     let isDone = false;
     while ((await this.waitForSink()) && !isDone) {
-      const { events, done } = await view.read();
+      const { events, done, passedKey } = await view.read();
       isDone = done;
       await this.sendPage(events);
+      if (passedKey !== undefined) await this.sendProgress(passedKey);
       if (!isDone) this.keepPositionRecent();
     }
     return isDone;
@@ -131,6 +132,13 @@ export class ResumableListing {
       this.send(events.slice(first, at + 1), this.follower?.position ?? this.position);
       [first, bytes] = [at + 1, 0];
     }
+  }
+
+  /** Moves the cursor past leases and expired keys, so that a resumed listing does not read them again (D815). */
+  private async sendProgress(passedKey: Uint8Array): Promise<void> {
+    if (!(await this.waitForSink())) return;
+    this.lastKey = Buffer.from(passedKey);
+    this.send([], this.follower?.position ?? this.position);
   }
 
   private send(events: readonly KeyEvent[], position: WatchPosition | undefined): void {

@@ -23,11 +23,18 @@ import { noSlotsInTransit } from './slots-in-transit.js';
 import type { WatchedKeys } from './watch-types.js';
 import type { KeyValue } from '../shard/apply/command.js';
 
+interface ListingPage {
+  readonly events: readonly KeyEvent[];
+  readonly done: boolean;
+  /** A page without events may name the last lease or expired key that it has left out. */
+  readonly passedKey?: Uint8Array | undefined;
+}
+
 /** The keys that exist at a position. The caller must close it. */
 export interface Listing {
   readonly position: WatchPosition;
   /** Returns the next keys as PUT events. Rejects with KvError if the view was lost. */
-  read(): Promise<{ readonly events: readonly KeyEvent[]; readonly done: boolean }>;
+  read(): Promise<ListingPage>;
   close(): void;
 }
 
@@ -64,14 +71,16 @@ export class WatchStarts {
       everyShard: true,
       // The keys that are created after the position reach the watch as events.
       shardSnapshots: true,
+      acceptsContinuation: true,
     };
     const view = await this.views.open(query, call);
     return {
       position: toWatchPosition(keys, view.positions),
       read: async () => {
-        const { kvs, done } = await view.read();
+        const { kvs, done, passedKey = kvs.at(-1)?.key } = await view.read();
         const visible = kvs.filter(({ type }) => type !== 'lease');
-        return { events: visible.map((kv) => ({ kind: KeyEventKind.PUT, kv })), done };
+        const events = visible.map((kv) => ({ kind: KeyEventKind.PUT, kv }));
+        return { events, done, ...(!done && events.length === 0 && { passedKey }) };
       },
       close: () => {
         view.close();

@@ -1,6 +1,7 @@
 /** Tests RangePage, CountRange and DeleteRange on a real shard, whose replies a test can intercept. */
 import { expect } from 'chai';
 import type { RpcMethod } from '../../proto/definitions.js';
+import type { CountRangeReply, DeleteRangeReply } from '../../proto/messages.js';
 import { KvService } from '../../src/api/services/kv-service.js';
 import { createRangeMethods } from '../../src/api/services/range-calls.js';
 import { Caller, type UserPermissions } from '../../src/auth/access.js';
@@ -16,7 +17,7 @@ import { slotOf } from '../../src/slots/slot.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { rightsOf, TestControl, tokenOf } from '../auth/sample-permissions.js';
 import { errorOf } from '../client/support/fake-cluster.js';
-import { TwoNodes } from '../router/views/two-nodes.js';
+import { storeExpiredRun, TwoNodes } from '../router/views/two-nodes.js';
 import { bytes, text } from '../shard/support/command-texts.js';
 
 const prefix = bytes('{a}');
@@ -105,6 +106,8 @@ class RangeNode extends TwoNodes {
   }
 }
 
+type Part = CountRangeReply & DeleteRangeReply;
+
 let node: RangeNode;
 
 describe('the unary calls on ranges', () => {
@@ -144,6 +147,7 @@ describe('the unary calls on ranges', () => {
   describe('RangePage and CountRange', testReads);
   describe('DeleteRange', testDeletion);
   describe('a DeleteRange that is interrupted', testInterruptions);
+  describe('a long run of expired keys', testExpiredRun);
 });
 
 function testReads(): void {
@@ -189,6 +193,48 @@ function testReads(): void {
     const first = await node.call(rpc.countRange, { prefix }, slow);
     const rest = await node.call(rpc.countRange, { prefix, start: first.nextStart });
     expect([first.more, rest.more, first.count + rest.count]).to.eql([true, false, 100]);
+  });
+}
+
+function testExpiredRun(): void {
+  // The listing checks the permissions for each page, so each page takes a call's whole time budget.
+  const slow = { reauthorize: () => void node.clock.jump(1000) };
+  beforeEach(async () => {
+    await node.put(['{a}z']);
+    await storeExpiredRun(node.local, '{a}m');
+  });
+
+  it('D815: ends an empty page only if the request accepts a continuation', async () => {
+    const first = await node.call(rpc.rangePage, { prefix, acceptsContinuation: true }, slow);
+    expect([first.kvs, first.more, text(first.passedKey ?? prefix)]).to.eql([
+      [],
+      true,
+      '{a}m14095',
+    ]);
+    const { kvs, more } = await node.call(rpc.rangePage, { prefix }, slow);
+    expect([kvs.map(({ key }) => text(key)), more]).to.eql([['{a}z'], false]);
+  });
+
+  it('D815: ends a page that has a key, whatever the request accepts', async () => {
+    await node.put(['{a}a']);
+    const { kvs, more } = await node.call(rpc.rangePage, { prefix }, slow);
+    expect([kvs.map(({ key }) => text(key)), more]).to.eql([['{a}a'], true]);
+  });
+
+  for (const method of [rpc.countRange, rpc.deleteRange])
+    it(`D815: ends a call of ${method.name}, which says where to continue`, async () => {
+      const call = (start: Uint8Array, context = {}): Promise<Partial<Part>> =>
+        node.call<object, Partial<Part>>(method, { prefix, start }, context);
+      const { more, nextStart = prefix } = await call(prefix, slow);
+      expect([more, text(nextStart).slice(0, 4)]).to.eql([true, '{a}m']);
+      const rest = await call(nextStart);
+      expect([rest.more, rest.count ?? rest.deleted]).to.eql([false, 1]);
+    });
+
+  it('D555: does not divide the deletion of a tagged range', async () => {
+    await node.put(['{a}a']);
+    expect(await node.call(rpc.deleteRange, { prefix })).to.include({ deleted: 2 });
+    expect(node.steps).to.eql([2]);
   });
 }
 

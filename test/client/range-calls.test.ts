@@ -1,8 +1,9 @@
 /** Tests how the library and the CLI handle the replies to a deletion, and to a transaction with reads. */
+import { status } from '@grpc/grpc-js';
 import { expect } from 'chai';
 import { OutcomeCode } from '../../proto/messages.js';
 import { deletePrefix } from '../../src/cli/kv/delete-prefix.js';
-import { countRange, deleteRange } from '../../src/client/range-calls.js';
+import { countRange, deleteRange, readRangePage } from '../../src/client/range-calls.js';
 import type { RequestContext } from '../../src/client/log-time.js';
 import type { RetryingRpcCaller } from '../../src/client/retried-calls.js';
 import { textCodec } from '../../src/client/store/codecs.js';
@@ -74,6 +75,35 @@ describe('a count or deletion of a range in the client', () => {
       for (const key of ['a1', 'a2']) store.values.set(key, 'v');
       await deletePrefix(client, bytes('a'), { onProgress: () => undefined });
       expect([...store.values.keys()]).to.eql([]);
+    }));
+});
+
+describe('a range with continuations in the client', () => {
+  const kv = { key: bytes('a9'), value: bytes(''), revision: 1, expiresAtMs: 0 };
+
+  it('D815: follows them until a page has a key', async () => {
+    const page = { kvs: [kv], more: false };
+    const empty = { kvs: [], more: true, passedKey: bytes('a5') };
+    const calls = answerByStart({ '': empty, 'a5\0': page });
+    expect(await readRangePage(calls, { prefix: 'a' }, createContext)).to.equal(page);
+  });
+
+  it('D815: resumes a broken stream after the passed key, and yields no empty page', () =>
+    withNodes({}, async ({ client, node }) => {
+      const starts: string[] = [];
+      node.onRange = (stream) => {
+        const { start = bytes(''), acceptsContinuation } = stream.request;
+        if (starts.push(Buffer.from(start).toString()) > 1) {
+          stream.write({ kvs: [kv] });
+          stream.end();
+          return;
+        }
+        if (acceptsContinuation === true) stream.write({ passedKey: bytes('a5') });
+        stream.emit('error', { code: status.UNAVAILABLE });
+      };
+      const lengths: unknown[] = [];
+      for await (const { kvs } of client.range({ prefix: 'a' })) lengths.push(kvs?.length);
+      expect([starts, lengths]).to.eql([['a', 'a5\0'], [1]]);
     }));
 });
 

@@ -82,6 +82,19 @@ for (const node of [1, 3])
       expect(await finish(sink)).to.equal('b=0 c=0 d=0 e=0 f=0 synced');
     });
 
+    it('D815: continues after the key that an empty page has passed', async () => {
+      const { list } = cluster;
+      const starts: string[] = [];
+      cluster.list = (opened, lastKey = Buffer.alloc(0)) => {
+        const view = list(opened, lastKey);
+        if (starts.push(Buffer.from(lastKey).toString()) > 1) return view;
+        const pages = [{ events: [], done: false, passedKey: Buffer.from('a') }];
+        return { ...view, read: async () => pages.pop() ?? view.read() };
+      };
+      expect(await finish(await stall())).to.equal('b=0 c=0 d=0 synced');
+      expect(starts).to.eql(['', 'a']);
+    });
+
     it('D210: replays the changes of the listed part up to the new view, and later ones after synced', async () => {
       const sink = await stall();
       write(one, 'b=1', 'c=1');

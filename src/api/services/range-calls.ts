@@ -2,6 +2,10 @@
  * Implements the unary RPCs RangePage, CountRange and DeleteRange. Each consumes the pages of a Range
  * on the node that received it. A call stops at a size or time limit, and tells its client where
  * to continue, so no request has to cover a large range within one deadline.
+ *
+ * Invariant (D815): the time limit also holds among keys that a call leaves out. For example, a page of
+ * strings that meets a million hashes returns no key, but names the hash that it has reached. A caller
+ * of RangePage must accept such a continuation, and otherwise waits for its first key.
  */
 import type { RpcMethod } from '../../../proto/definitions.js';
 import type {
@@ -23,13 +27,14 @@ import { buildReplyToken, decodeToken } from '../../router/messages/session-toke
 import type { UnaryMethod, UnaryMethods } from '../../router/calls/unary.js';
 import type { Call } from '../../shard/base/call.js';
 import { isLeaseOrTicket } from '../../slots/lock-tickets.js';
+import { keySuccessor } from '../../slots/pins.js';
 import { noKey } from '../../slots/slot.js';
 import { rpc } from '../../wire/rpc.js';
 import { toKvError } from '../../wire/status.js';
 import { deadlineError } from '../grpc/unary-call.js';
 import { decodeRequest } from '../../wire/decode-request.js';
 import { catchErrors } from './kv-service.js';
-import { RangeDeletion } from './range-deletion.js';
+import { RangeDeletion, type RangeVisitor } from './range-deletion.js';
 import { streamRange, type RangeServiceOptions } from './range-service.js';
 
 export const rangePageBytesMax = MiB;
@@ -76,6 +81,8 @@ async function readRangePage(
   call: Call,
 ): Promise<RangePageReply> {
   const { limit = 0 } = request;
+  const hasTime = createTimeBudget(options.clock, call);
+  let continuation: Uint8Array | undefined;
   const kvs: KeyValueMessage[] = [];
   let bytes = 0;
   let isClosed = false;
@@ -85,7 +92,7 @@ async function readRangePage(
   };
   // One key beyond the limit shows whether there are more.
   const query = Object.assign(request, { limit: limit && Math.min(limit, rangePageBytesMax) + 1 });
-  const visit = (kv: KeyValueMessage): boolean => {
+  const onKey = (kv: KeyValueMessage): boolean => {
     const size = kv.key.length + kv.value.length + (kv.lease?.key.length ?? 0) + keyOverheadBytes;
     bytes += size;
     if (isClosed || (kvs.length > 0 && (kvs.length === limit || bytes > rangePageBytesMax)))
@@ -95,8 +102,14 @@ async function readRangePage(
     kvs.push(kv);
     return true;
   };
-  const next = await visitKeys(options, query, call, visit, onNewViews);
-  return { header: { mapVersion: options.mapVersion() }, kvs, more: next !== undefined };
+  const onPageEnd = (passedKey: Uint8Array | undefined): boolean => {
+    if (hasTime()) return true;
+    if (kvs.length === 0) continuation = passedKey;
+    return kvs.length === 0 && continuation === undefined;
+  };
+  const more = await visitKeys(options, query, call, { onKey, onPageEnd, onNewViews });
+  const header = { mapVersion: options.mapVersion() };
+  return { header, kvs, more, ...(continuation && { passedKey: continuation }) };
 }
 
 async function countRange(
@@ -106,13 +119,22 @@ async function countRange(
 ): Promise<CountRangeReply> {
   const hasTime = createTimeBudget(options.clock, call);
   let count = 0;
-  const next = await visitKeys(options, toKeyListing(request), call, (kv) => {
-    if (!hasTime()) return false;
-    if (!isLeaseOrTicket(kv)) count++;
-    return true;
+  let nextStart: Uint8Array = noKey;
+  const more = await visitKeys(options, toKeyListing(request), call, {
+    onKey: (kv) => {
+      nextStart = kv.key;
+      if (!hasTime()) return false;
+      if (!isLeaseOrTicket(kv)) count++;
+      return true;
+    },
+    onPageEnd: (passedKey) => {
+      if (passedKey === undefined) return true;
+      nextStart = keySuccessor(passedKey);
+      return hasTime();
+    },
   });
   const header = { mapVersion: options.mapVersion() };
-  return { header, count, more: next !== undefined, nextStart: next ?? noKey };
+  return { header, count, more, nextStart: more ? nextStart : noKey };
 }
 
 async function deleteRange(
@@ -126,8 +148,8 @@ async function deleteRange(
   decodeToken(request.header, clusterId);
   const hasTime = createTimeBudget(options.clock, call);
   const deletion = new RangeDeletion({ ...options, request, call, hasTime });
-  const { positions, ...result } = await deletion.run((visit) =>
-    visitKeys(options, toKeyListing(request), call, visit),
+  const { positions, ...result } = await deletion.run((visitor) =>
+    visitKeys(options, toKeyListing(request), call, visitor),
   );
   const token = buildReplyToken(request.header, clusterId, () => positions);
   return { header: { mapVersion: options.mapVersion(), ...token }, ...result };
@@ -150,7 +172,8 @@ function toKeyListing({
   start = noKey,
   end = noKey,
 }: CountRangeRequest): RangeRequest {
-  return { prefix, start, end, keysOnly: true, collections: true, shardSnapshots: true };
+  const flags = { keysOnly: true, collections: true, shardSnapshots: true };
+  return { prefix, start, end, ...flags, acceptsContinuation: true };
 }
 
 /**
@@ -167,35 +190,33 @@ function createTimeBudget(clock: Clock, { deadlineMs }: Call): () => boolean {
   };
 }
 
-/**
- * Calls `visit` for each key of a range until it returns false. Returns the key at which it stopped,
- * or undefined at the end of the range.
- */
+/** Passes a range to a visitor, and returns true if the visitor has stopped before the end. */
 async function visitKeys(
   options: RangeCallOptions,
   request: RangeRequest,
   call: Call,
-  visit: (kv: KeyValueMessage) => boolean | Promise<boolean>,
-  onNewViews = (): void => undefined,
-): Promise<Uint8Array | undefined> {
+  { onKey, onPageEnd, onNewViews = () => undefined }: RangeVisitor,
+): Promise<boolean> {
   const pause = timeSlice(options.clock);
-  let stopKey: Uint8Array | undefined;
+  let isStopped = false;
   await streamRange(options, request, {
     onNewViews,
     access: call.reauthorize ?? (() => call.access),
     onEnded: (listener) => call.onEnded(listener),
     get ended() {
-      return call.ended || stopKey !== undefined;
+      return call.ended || isStopped;
     },
     async send({ kvs = [] }) {
       for (const kv of kvs) {
-        if (await visit(kv)) continue;
-        stopKey = kv.key;
-        return;
+        isStopped = !(await onKey(kv));
+        if (isStopped) return;
       }
       await pause();
     },
+    async onPageEnd(passedKey) {
+      isStopped = !(await onPageEnd(passedKey));
+    },
   });
   if (call.ended) throw deadlineError(call.mayHaveApplied);
-  return stopKey;
+  return isStopped;
 }

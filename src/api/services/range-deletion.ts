@@ -14,6 +14,7 @@ import type {
   DeleteRangeRequest,
   KeyValueMessage,
 } from '../../../proto/messages.js';
+import type { Awaitable } from '../../runtime/awaitable.js';
 import { KiB } from '../../runtime/bytes.js';
 import { requestOverheadBytes, type ApiLimits } from '../../config/limits.js';
 import { KvError, unknownOutcomeError } from '../../runtime/errors.js';
@@ -62,8 +63,17 @@ export interface DeletionResult extends Omit<DeleteRangeReply, 'header'> {
   readonly positions: Iterable<SlotPosition>;
 }
 
-/** Passes the keys of the range to `visit` in ascending order, until that returns false. */
-type ListKeys = (visit: (kv: KeyValueMessage) => Promise<boolean>) => Promise<unknown>;
+/** A listing calls a visitor in the order of the range, and stops when a callback returns false. */
+export interface RangeVisitor {
+  readonly onKey: (kv: KeyValueMessage) => Awaitable<boolean>;
+  /** The listing calls this between two pages, with the key that an empty page has reached, if that is known. */
+  readonly onPageEnd: (passedKey: Uint8Array | undefined) => Awaitable<boolean>;
+  /** The listing calls this before the first page of each set of views. */
+  readonly onNewViews?: () => void;
+}
+
+/** Passes the keys of the range to the visitor in ascending order. */
+type ListKeys = (visitor: RangeVisitor) => Promise<unknown>;
 
 /** The keys that have been listed, and that the next transaction will delete. */
 interface Step {
@@ -98,7 +108,7 @@ export class RangeDeletion {
     const { result } = this;
     try {
       this.authorize();
-      await listKeys((kv) => this.addKey(kv));
+      await listKeys({ onKey: (kv) => this.addKey(kv), onPageEnd: (key) => this.passKey(key) });
       if (!result.more) await this.finishStep();
     } catch (thrown) {
       const error = toKvError(thrown);
@@ -138,15 +148,33 @@ export class RangeDeletion {
     return true;
   }
 
+  /**
+   * Ends the step within a run of expired keys, so that the call can stop there. A step that may be
+   * atomic stays open, because the rest of its keys may follow the run (D555).
+   */
+  private async passKey(passedKey: Uint8Array | undefined): Promise<boolean> {
+    if (passedKey === undefined || (this.mayBeAtomic && this.stepLength > 0)) return true;
+    this.step.lastKey = passedKey;
+    await this.finishStep();
+    return !this.result.more;
+  }
+
+  private get mayBeAtomic(): boolean {
+    return this.isInOneSlot && this.finishedSteps === 0;
+  }
+
+  /** Skipped keys count too, because the time limit is checked only between steps. */
+  private get stepLength(): number {
+    return this.step.keys.length + this.step.skipped;
+  }
+
   private isStepFull(addedBytes: number): boolean {
     const { batchLengthMax, requestBytesMax } = this.options.limits;
-    // Skipped keys count too, because the time limit is checked only between steps.
-    const length = this.step.keys.length + this.step.skipped;
+    const length = this.stepLength;
     const bytes = this.step.bytes + addedBytes;
     if (length === 0) return false;
     if (length >= batchLengthMax || bytes > requestBytesMax - requestOverheadBytes) return true;
-    const mayBeAtomic = this.isInOneSlot && this.finishedSteps === 0;
-    return !mayBeAtomic && (length >= deletionStepKeysMax || bytes > stepBytesMax);
+    return !this.mayBeAtomic && (length >= deletionStepKeysMax || bytes > stepBytesMax);
   }
 
   /** Deletes the keys of the current step, or sets `more` if the call has reached its time limit. */
@@ -158,8 +186,8 @@ export class RangeDeletion {
     result.skipped += step.skipped;
     result.nextStart = keySuccessor(step.lastKey);
     this.options.call.reservation?.grow(-step.bytes - step.keys.length * operationOverheadBytes);
+    if (this.stepLength > 0) this.finishedSteps++;
     this.step = createStep();
-    this.finishedSteps++;
   }
 
   /** Deletes the keys in one transaction, and returns how many of them still existed. */

@@ -32,6 +32,8 @@ interface RangeSink extends ReplySink<RangeReply>, EndSignal {
    * reply must end the reply here, because the new views may show keys that the earlier pages lack (D550).
    */
   readonly onNewViews?: () => void;
+  /** `streamRange` calls this after it has sent a page that is not the last, with the page's `passedKey`. */
+  readonly onPageEnd?: (passedKey: Uint8Array | undefined) => Promise<void>;
 }
 
 /** Streams pages until the keys or the limit are exhausted, or the call ends. Rejects with KvError. */
@@ -46,14 +48,15 @@ export async function streamRange(
     keysOnly = false,
     collections = false,
     shardSnapshots = false,
+    acceptsContinuation = false,
   } = request;
+  const flags = { reverse, keysOnly, collections, shardSnapshots, acceptsContinuation };
   let range = toKeyInterval(request);
   let limit = request.limit || Infinity;
   const prefix = findCommonPrefix(range);
   for (let lostViews = 0; !sink.ended && !isEmptyInterval(range);) {
     sink.access()?.requireKey('read', prefix);
-    const query = { range, reverse, keysOnly, collections, shardSnapshots, limit };
-    const view = await options.views.open(query, sink);
+    const view = await options.views.open({ range, limit, ...flags }, sink);
     try {
       sink.onNewViews?.();
       while (!sink.ended) {
@@ -66,10 +69,13 @@ export async function streamRange(
         const last = page.kvs.at(-1);
         if (last !== undefined) [range, lostViews] = [resumeInterval(range, last.key, reverse), 0];
         limit -= page.kvs.length;
-        // The permission may have been revoked while the call waited.
+        // The permission may have been revoked while the call waited. It also covers the passed key, which lies in the range.
         sink.access()?.requireKey('read', prefix);
-        await sink.send({ header: { mapVersion: options.mapVersion() }, kvs: [...page.kvs] });
+        const { kvs, passedKey } = page;
+        const header = { mapVersion: options.mapVersion() };
+        await sink.send({ header, kvs: [...kvs], ...(passedKey && { passedKey }) });
         if (page.done) return;
+        if (!sink.ended) await sink.onPageEnd?.(passedKey);
       }
     } finally {
       view.close();

@@ -96,6 +96,13 @@ export class InsertOrder {
     return 'omit';
   }
 
+  /** Returns whether the current views have neither missed nor omitted a key up to `key`. */
+  isCompleteUpTo(key: Uint8Array): boolean {
+    const { firstMissed } = this;
+    if (firstMissed !== undefined && !this.precedes(toKeyName(key), firstMissed)) return false;
+    return this.skippedEpoch === Infinity;
+  }
+
   /**
    * Starts the epoch of a collect, and returns the keys created since the previous one. If those are
    * unknown, it restarts at epoch 0 (D552).

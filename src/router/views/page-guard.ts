@@ -28,7 +28,10 @@ export interface ViewOpener {
    * its position in `since`.
    */
   open(query: ViewQuery, since: readonly ViewPosition[]): Promise<readonly ShardView[]>;
-  /** Opens new views without validating them, and returns their first key. */
+  /**
+   * Opens new views without validating them, and returns their first key. If the query accepts a
+   * continuation, that may be a key which the views leave out, because the first other one may be far away.
+   */
   findFirstKey(query: ViewQuery): Promise<Uint8Array | undefined>;
 }
 
@@ -63,6 +66,14 @@ export class PageGuard {
     const action = this.order?.chooseAction(key) ?? 'return';
     if (action === 'return') this.lastKey = key;
     return action;
+  }
+
+  /**
+   * Returns whether a reader may continue after a key that the current views have left out. It may not
+   * if it would skip a key that the views have missed (D816).
+   */
+  mayContinueAfter(passedKey: Uint8Array): boolean {
+    return this.order?.isCompleteUpTo(passedKey) ?? true;
   }
 
   /** Opens views of the keys after the last one that was returned. Rejects with KvError. */

@@ -24,6 +24,8 @@ interface ShardSource {
   readonly view: ShardView;
   /** The buffered keys in reverse order, so that the next key is the last element. */
   buffer: KeyValue[];
+  /** The key that the shard's latest, empty page has reached. It takes part in the merge like a buffered key. */
+  passedKey?: Uint8Array | undefined;
   isDone: boolean;
   /** Limits the size of the next read, and doubles after each read. It starts low if the view may soon be replaced. */
   readAheadBytes: number;
@@ -37,6 +39,7 @@ export class RangeView {
   private sources: readonly ShardSource[];
   private heap: MergeHeap<ShardSource>;
   private readonly reverse: boolean;
+  private readonly acceptsContinuation: boolean;
   private readonly guard: PageGuard | undefined;
   private readonly clock: Clock;
   private keysLeft: number;
@@ -50,6 +53,7 @@ export class RangeView {
     this.sources = toSources(views, guard?.mayReopen === true ? shardPageBytesMin : pageBytesMax);
     this.reverse = query.reverse ?? false;
     this.heap = new MergeHeap(this.reverse);
+    this.acceptsContinuation = query.acceptsContinuation ?? false;
     this.guard = guard;
     this.keysLeft = query.limit ?? Infinity;
     this.clock = clock;
@@ -75,9 +79,12 @@ export class RangeView {
     const share = Math.floor(bufferBytes / this.sources.length);
     const bytesMax = Math.min(pageBytesMax, Math.max(shardPageBytesMin, share));
     const fillSource = async (source: ShardSource): Promise<void> => {
-      const { kvs, done } = await source.view.read(Math.min(bytesMax, source.readAheadBytes));
+      const { kvs, done, passedKey } = await source.view.read(
+        Math.min(bytesMax, source.readAheadBytes),
+      );
       source.readAheadBytes *= 2;
       source.buffer = kvs.toReversed();
+      if (this.acceptsContinuation) source.passedKey = passedKey;
       source.isDone = done;
       this.enqueue(source);
     };
@@ -93,14 +100,13 @@ export class RangeView {
 
   /** Returns the first key with its value, or undefined if the view is empty. */
   async readFirstAndClose(): Promise<KeyValue | undefined> {
-    try {
-      for (;;) {
-        const { kvs, done } = await this.read();
-        if (done || kvs.length > 0) return kvs[0];
-      }
-    } finally {
-      this.close();
-    }
+    return (await this.readFirstPageAndClose()).kvs[0];
+  }
+
+  /** Returns the first key that the view returns or reports as passed, or undefined if there is none. */
+  async findFirstKeyAndClose(): Promise<Uint8Array | undefined> {
+    const { kvs, passedKey } = await this.readFirstPageAndClose();
+    return kvs[0]?.key ?? passedKey;
   }
 
   /** Returns the next page. Rejects with KV_UNAVAILABLE if the view was lost or revoked. */
@@ -109,13 +115,13 @@ export class RangeView {
     const { permit } = this;
     if (permit !== undefined) permit.idleSinceMs = undefined;
     const hasAllKeys = await this.fill();
-    const kvs = this.sources.some(needsPage) ? [] : this.mergeBuffers();
+    const page = this.sources.some(needsPage) ? { kvs: [] } : this.mergeBuffers();
     if (permit !== undefined) {
       permit.idleSinceMs = this.clock.monotonicMs();
-      permit.pageFactor = Math.max(1, Math.round(countBytes(kvs) / pageBytesMax));
+      permit.pageFactor = Math.max(1, Math.round(countBytes(page.kvs) / pageBytesMax));
     }
     const done = this.keysLeft === 0 || (hasAllKeys && this.heap.isEmpty && !this.needsNewViews);
-    return { kvs, done };
+    return { ...page, done };
   }
 
   countBufferedBytes(): number {
@@ -127,6 +133,17 @@ export class RangeView {
     this.isClosed = true;
     this.closeSources();
     this.releasePermit();
+  }
+
+  private async readFirstPageAndClose(): Promise<ViewPage> {
+    try {
+      for (;;) {
+        const page = await this.read();
+        if (page.done || page.kvs.length > 0 || page.passedKey !== undefined) return page;
+      }
+    } finally {
+      this.close();
+    }
   }
 
   private closeSources(): void {
@@ -146,10 +163,16 @@ export class RangeView {
     throw viewLostError('it was closed');
   }
 
-  private mergeBuffers(): readonly KeyValue[] {
+  private mergeBuffers(): Omit<ViewPage, 'done'> {
     const kvs: KeyValue[] = [];
     for (let bytes = 0; bytes < pageBytesMax && this.keysLeft > 0;) {
       const source = this.heap.pop();
+      if (source?.passedKey !== undefined) {
+        const { passedKey } = source;
+        source.passedKey = undefined;
+        this.needsNewViews = this.guard?.mayContinueAfter(passedKey) === false;
+        return kvs.length > 0 || this.needsNewViews ? { kvs } : { kvs, passedKey };
+      }
       const kv = source?.buffer.pop();
       if (source === undefined || kv === undefined || isAnnouncement(kv)) break;
       const action = this.guard?.chooseAction(kv.key) ?? 'return';
@@ -163,12 +186,12 @@ export class RangeView {
       bytes = needsPage(source) ? Infinity : bytes + countPageBytes(kv);
       this.enqueue(source);
     }
-    return kvs;
+    return { kvs };
   }
 
   private enqueue(source: ShardSource): void {
-    const next = source.buffer.at(-1);
-    if (next !== undefined) this.heap.push(source, next.key);
+    const next = source.buffer.at(-1)?.key ?? source.passedKey;
+    if (next !== undefined) this.heap.push(source, next);
   }
 }
 
@@ -180,8 +203,8 @@ function countBytes(kvs: readonly KeyValue[]): number {
   return kvs.reduce((sum, kv) => sum + countPageBytes(kv), 0);
 }
 
-function needsPage({ buffer, isDone }: ShardSource): boolean {
-  return buffer.length === 0 && !isDone;
+function needsPage({ buffer, passedKey, isDone }: ShardSource): boolean {
+  return buffer.length === 0 && passedKey === undefined && !isDone;
 }
 
 export function viewLostError(reason: string): KvError {

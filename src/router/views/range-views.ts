@@ -148,7 +148,7 @@ export class RangeViews {
       open: (next, since) => this.openConsistent(next, call, since),
       findFirstKey: async (next) => {
         const view = await this.openMerged({ ...next, shardSnapshots: true }, call);
-        return (await view.readFirstAndClose())?.key;
+        return view.findFirstKeyAndClose();
       },
     };
     const guard = new PageGuard(opener, query);

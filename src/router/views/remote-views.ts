@@ -36,7 +36,7 @@ export interface RemoteViewTarget {
 /** Opens a view on another node. With `readsAhead`, its first page takes no further round trip. */
 export async function openRemoteView(
   { link, clock, node, address, shard }: RemoteViewTarget,
-  { range, limit, ...flags }: ViewQuery,
+  { range, limit, acceptsContinuation: _, ...flags }: ViewQuery,
   readsAhead: boolean,
 ): Promise<ShardView> {
   const viewId = randomUUID();
@@ -67,14 +67,14 @@ export async function openRemoteView(
     position: { shard, generation, index, hasLocks, slots, pins, isComplete, successors },
     inserts: first.inserts ?? undefined,
     read: async (pageBytes) => {
-      const { kvs, done } =
+      const { kvs, done, passedKey } =
         unread ??
         (await send({ pageBytes }).catch((error: unknown) => {
           throw viewLostError(`reading it failed (${messageOf(error)})`);
         }));
       unread = undefined;
       if (done) keepAlive.stop();
-      return { kvs, done };
+      return { kvs, done, ...(passedKey !== undefined && passedKey.length > 0 && { passedKey }) };
     },
     close: () => {
       if (keepAlive.isStarted) notify(true);
@@ -128,7 +128,8 @@ export class ViewServer {
       return { kvs: [], done: true };
     }
     const opened = open ? await this.open(viewId, open) : undefined;
-    const page = open?.limit === 0 ? { kvs: [], done: true } : await this.read(viewId, pageBytes);
+    const page: ViewPage =
+      open?.limit === 0 ? { kvs: [], done: true } : await this.read(viewId, pageBytes);
     const position = opened && {
       ...opened.position,
       slots: [...opened.position.slots],
@@ -136,7 +137,8 @@ export class ViewServer {
       successors: [...opened.position.successors],
     };
     const inserts = opened?.inserts && { ...opened.inserts, keys: [...opened.inserts.keys] };
-    return { position, inserts, kvs: [...page.kvs], done: page.done };
+    const { kvs, done, passedKey } = page;
+    return { position, inserts, kvs: [...kvs], done, ...(passedKey && { passedKey }) };
   }
 
   private async open(

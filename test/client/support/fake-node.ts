@@ -27,6 +27,8 @@ import {
   type RenewRequest,
   type RenewResult,
   type ReplyHeader,
+  type RangeReply,
+  type RangeRequest,
   type ScanReply,
   type ScanRequest,
   type ShardInfo,
@@ -194,6 +196,8 @@ export class FakeNode {
   };
   /** Handles a watch of keys. By default the node never answers. */
   onKeyWatch: (watcher: KeyWatcher) => void = () => undefined;
+  /** The node calls this for each Range stream. */
+  onRange: (stream: ServerWritableStream<RangeRequest, RangeReply>) => void = () => undefined;
   endpoint = '';
   clusterId = 'fake';
   /** The id that the node reports in its status. By default, it has the id that a topology has given it. */
@@ -250,6 +254,9 @@ export class FakeNode {
     const kv: UntypedServiceImplementation = {
       Pipeline: (stream: Stream) => {
         this.serve(stream);
+      },
+      Range: (stream: ServerWritableStream<RangeRequest, RangeReply>) => {
+        this.onRange(stream);
       },
       Watch: (watcher: KeyWatcher) => {
         this.onKeyWatch(watcher);

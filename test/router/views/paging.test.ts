@@ -1,17 +1,19 @@
 import { expect } from 'chai';
 import type { RangeRequest } from '../../../proto/messages.js';
+import { Caller } from '../../../src/auth/access.js';
 import { KiB, MiB } from '../../../src/runtime/bytes.js';
 import type { Inserts } from '../../../src/shard/reads/views/recent-inserts.js';
-import { prefixInterval } from '../../../src/slots/key-interval.js';
+import { prefixInterval, resumeInterval } from '../../../src/slots/key-interval.js';
 import { slotOf, type Slot } from '../../../src/slots/slot.js';
 import { WatchStarts } from '../../../src/watch/watch-starts.js';
+import { rightsOf, TestControl, tokenOf } from '../../auth/sample-permissions.js';
 import { errorOf } from '../../client/support/fake-cluster.js';
 import { bytes, put, remove, text, transaction, write } from '../../shard/support/command-texts.js';
 import { pinAt } from '../../shard/support/pinning.js';
 import { lock, store } from '../../shard/support/planted-locks.js';
 import type { ServedShard } from '../../shard/support/served-shard.js';
 import { itWithAllCases } from '../../support/cases.js';
-import { Reader, TwoNodes } from './two-nodes.js';
+import { Reader, storeExpiredRun, TwoNodes } from './two-nodes.js';
 
 const jobs = { prefix: bytes('j') };
 let nodes: TwoNodes;
@@ -126,6 +128,86 @@ describe('a range whose views open at different moments', () => {
     group.releaseReads();
     const { events } = await (await opening).read();
     expect(events.map(({ kv }) => kv && text(kv.key))).to.eql(['j2{r}']);
+  });
+});
+
+describe('a range over a long run of keys that it leaves out', () => {
+  const request = { ...jobs, acceptsContinuation: true };
+  const remotePasses = ['j2{r}12047', 'j2{r}14095', 'j2{r}16143'];
+  beforeEach(async () => {
+    await start();
+    await storeExpiredRun(nodes.remote, 'j2{r}');
+  });
+
+  it('D815: reports its progress in a local and a remote view, in both directions, but only on request', async () => {
+    await storeExpiredRun(nodes.local, 'j4{l}');
+    const keys = ['j1', 'j2{r}13000x', 'j3', 'j5{r}'];
+    await create(...keys);
+    for (const reverse of [false, true]) {
+      const reader = new Reader();
+      const expected = reverse ? keys.toReversed() : keys;
+      const rests: (() => Promise<void>)[] = [];
+      reader.onReply = async () => {
+        const [passed, count] = [reader.passedKeys[rests.length], reader.keys.length];
+        if (passed === undefined) return;
+        const rest = resumeInterval(prefixInterval(jobs.prefix), bytes(passed), reverse);
+        rests.push(async () => {
+          expect(await nodes.finish(nodes.range({ ...rest, reverse }))).to.eql(
+            expected.slice(count),
+          );
+        });
+      };
+      expect(await nodes.finish(nodes.range({ ...request, reverse }, reader))).to.eql(expected);
+      expect(new Set(reader.passedKeys.map((key) => key.slice(0, 2)))).to.have.keys('j2', 'j4');
+      for (const checkRest of rests) await checkRest();
+    }
+    const plain = new Reader();
+    await nodes.finish(nodes.range(jobs, plain));
+    expect([plain.keys, plain.passedKeys]).to.eql([keys, []]);
+  });
+
+  it('D815: does not pass the keys of a shard whose node reports no progress, like release 0.5.0', async () => {
+    const { views } = nodes.remote.shard;
+    const open = views.open.bind(views);
+    views.open = async (query) => {
+      const view = await open(query);
+      const read = view.read.bind(view);
+      view.read = async (bytesMax) => ({ ...(await read(bytesMax)), passedKey: undefined });
+      return view;
+    };
+    await storeExpiredRun(nodes.local, 'j4{l}');
+    await create('j3{r}');
+    const reader = new Reader();
+    reader.onReply = async () => {
+      if (reader.keys.length === 0) expect(reader.passedKeys).to.eql([]);
+    };
+    expect(await nodes.finish(nodes.range(request, reader))).to.eql(['j3{r}']);
+  });
+
+  it('D816: names no key behind one that its views have missed', async () => {
+    const reader = new Reader();
+    const read = (): Promise<readonly string[]> => nodes.range(request, reader);
+    expect(await race(nodes.remote, read, () => create('j1'))).to.eql(['j1']);
+    // The first position shares its page with `j1`, and a page with keys names none.
+    expect(reader.passedKeys).to.eql(remotePasses.slice(1));
+  });
+
+  it('D815: names no key after the read permission was revoked', async () => {
+    const reader = new Reader();
+    const rights = rightsOf({ user: { read: ['other'], write: [] } });
+    const caller = new Caller(new TestControl({ rights }), () => undefined);
+    reader.onReply = async () => {
+      if (reader.passedKeys.length > 0) reader.permissions = caller.access(tokenOf('user'));
+    };
+    const { code } = await nodes.finish(errorOf(nodes.range(request, reader)));
+    expect([code, reader.passedKeys]).to.eql(['KV_FORBIDDEN', remotePasses.slice(0, 1)]);
+  });
+
+  it('D815: reports its progress to the listing of a watch', async () => {
+    const watched = { key: jobs.prefix, prefix: true, keysOnly: true };
+    const listing = await nodes.finish(new WatchStarts(nodes.entry).list(watched, new Reader()));
+    const { passedKey } = await nodes.finish(listing.read());
+    expect(passedKey && text(passedKey)).to.equal(remotePasses[0]);
   });
 });
 

@@ -12,16 +12,29 @@ import { NodeLink } from '../../../src/router/forwarding/node-link.js';
 import { RangeViews } from '../../../src/router/views/range-views.js';
 import { Lifetime } from '../../../src/runtime/lifetime.js';
 import { HistoryRing } from '../../../src/shard/history/history-ring.js';
+import { passedKeysMax } from '../../../src/shard/reads/views/shard-view.js';
 import type { Slot } from '../../../src/slots/slot.js';
-import { text } from '../../shard/support/command-texts.js';
+import { put, remove, text, write } from '../../shard/support/command-texts.js';
 import { ServedShard } from '../../shard/support/served-shard.js';
 import { TwoShards } from '../../shard/support/two-shards.js';
 import { ManualClock } from '../../support/manual-clock.js';
+
+/** Stores enough expired keys with this prefix to fill three pages of a view, and a part of a fourth. */
+export async function storeExpiredRun({ replica }: ServedShard, prefix: string): Promise<void> {
+  const writes = Array.from({ length: 3 * passedKeysMax + 10 }, (_, n) =>
+    write(put(`${prefix}${10_000 + n}`, '', { ttlMs: 1 })),
+  );
+  const { logTimeMs } = replica.machine;
+  await replica.write(writes, logTimeMs + 1);
+  await replica.one(write(remove(`${prefix}absent`)), logTimeMs + 10);
+}
 
 /** The client of one Range call. */
 export class Reader extends Lifetime {
   readonly keys: string[] = [];
   readonly values: string[] = [];
+  /** The `passedKey` of each reply that had one. */
+  readonly passedKeys: string[] = [];
   /** The number of keys that had arrived when each set of views began. */
   readonly viewStarts: number[] = [];
   permissions: UserPermissions | undefined;
@@ -51,7 +64,8 @@ export class TwoNodes {
   async range(request: RangeRequest, reader = new Reader()): Promise<readonly string[]> {
     const node = { features: new ClusterFeatures(() => this.level), mapVersion: () => 1 };
     await streamRange({ ...node, views: this.entry, limits: defaultLimits }, request, {
-      send: async ({ kvs = [] }) => {
+      send: async ({ kvs = [], passedKey }) => {
+        if (passedKey) reader.passedKeys.push(text(passedKey));
         reader.keys.push(...kvs.map(({ key }) => text(key)));
         reader.values.push(...kvs.map(({ value }) => text(value)));
         await reader.onReply();

@@ -35,6 +35,8 @@ import { openStringCursor } from './string-cursor.js';
 
 /** The bytes that a key counts toward a page besides itself and its value. */
 const keyOverheadBytes = 32;
+/** A page ends after leaving out this many keys, so that a call with a short deadline learns of its progress. */
+export const passedKeysMax = 2048;
 
 export interface ViewQuery {
   readonly range: KeyInterval;
@@ -51,12 +53,19 @@ export interface ViewQuery {
   readonly limit?: number;
   /** Asks for the keys of the range that were created after this log index, up to the view's position. */
   readonly insertsAfter?: number;
+  /** Asks a range to report `passedKey`. The view of a single shard always reports it. */
+  readonly acceptsContinuation?: boolean;
 }
 
 export interface ViewPage {
   /** May be empty before the end, because a page also ends after a time. */
   readonly kvs: readonly KeyValue[];
   readonly done: boolean;
+  /**
+   * An empty page before the end may name the last key that it has left out, such as a collection or
+   * an expired key. The view has no further key up to that one, so a reader can continue after it (D815).
+   */
+  readonly passedKey?: Uint8Array | undefined;
 }
 
 /** A view of one shard, on this node or another. */
@@ -211,9 +220,10 @@ class LocalView implements ShardView {
       throw readError('restoring');
     }
     try {
-      const kvs = await this.readKeys(bytesMax);
-      if (this.isDone) this.close();
-      return { kvs, done: this.isDone };
+      const { kvs, passedKey } = await this.readKeys(bytesMax);
+      const done = this.isDone;
+      if (done) this.close();
+      return { kvs, done, ...(!done && kvs.length === 0 && passedKey && { passedKey }) };
     } catch (error) {
       this.close();
       if (isStateDamaged(error)) throw error;
@@ -233,12 +243,13 @@ class LocalView implements ShardView {
     );
   }
 
-  private async readKeys(bytesMax: number): Promise<readonly KeyValue[]> {
+  private async readKeys(bytesMax: number): Promise<Omit<ViewPage, 'done'>> {
     const { machine, records, movingChunks, query, clock, pause } = this.options;
     const join = query.stringId === undefined ? joinKeyValue : joinWithMetadata;
     const untilMs = clock.monotonicMs() + pageMsMax;
     const kvs: KeyValue[] = [];
-    for (let bytes = 0; bytes < bytesMax && !this.isDone;) {
+    let passedKey: Uint8Array | undefined;
+    for (let bytes = 0, passed = 0; bytes < bytesMax && passed < passedKeysMax && !this.isDone;) {
       const { announced } = this;
       this.announced = undefined;
       const record = announced ?? (await records.advance());
@@ -249,15 +260,18 @@ class LocalView implements ShardView {
           returned = await join(machine, kv, movingChunks.extendOrigin(kv.key, announced), pause);
         else if (kv.unjoined !== undefined && query.keysOnly !== true) {
           this.announced = record;
-          return [...kvs, { ...kv, type: 'string' }];
+          return { kvs: [...kvs, { ...kv, type: 'string' }] };
         }
         kvs.push(returned);
         bytes += countPageBytes(returned);
         this.keysLeft--;
+      } else if (record !== undefined) {
+        passedKey = record.key;
+        passed++;
       }
       await pause();
       if (clock.monotonicMs() >= untilMs) break;
     }
-    return kvs;
+    return { kvs, passedKey };
   }
 }
