@@ -3,6 +3,7 @@ import { tests, type Mutant } from './mutant.js';
 
 const watchTests = tests('resp/connection/watch');
 const keyScanTests = tests('resp/store/key-scan');
+const cursorTests = tests('resp/peers/scan-cursors');
 const commandOrderTests = tests('resp/connection/connection', 'D69');
 
 const undeclaredKeyTests = tests('shard/executor/undeclared-keys');
@@ -96,6 +97,30 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     find: '{ slots, database, prefix, cursor, lengthMax }',
     replace: '{ slots: listSlotsToScan(context), database, prefix, cursor, lengthMax }',
     checks: [keyScanTests],
+  },
+  {
+    name: 'cursor-number-is-shared',
+    breaks: 'Two positions with the same hash get the same cursor (D805)',
+    file: 'src/resp/store/scan-cursors.ts',
+    find: 'describeState(known) !== describeState(state)',
+    replace: 'attempt < 0',
+    checks: [cursorTests],
+  },
+  {
+    name: 'former-cursor-skips-slots',
+    breaks: 'A cursor of release 0.5.0 is read as one of a later slot (D806)',
+    file: 'src/resp/store/scan-cursors.ts',
+    find: 'namesNode && !this.peers',
+    replace: 'namesNode || !this.peers',
+    checks: [cursorTests],
+  },
+  {
+    name: 'cursor-reveals-key',
+    breaks: 'A cursor counts although the user may not read its position (D807)',
+    file: 'src/resp/store/scan-cursors.ts',
+    find: 'startsWith(found.prefix, prefix)',
+    replace: 'startsWith(found.prefix, noBytes)',
+    checks: [cursorTests],
   },
   {
     name: 'flush-shares-its-batch',

@@ -70,7 +70,7 @@ import { leaseKeyBytesMax, leaseKeysMax } from '../../src/shard/apply/leases/lea
 import { largeResultsBytesMax, resultBytesMax } from '../../src/shard/apply/sessions/sessions.js';
 import { sessionDeadlineMsMax } from '../../src/shard/base/shard-errors.js';
 import { receiptBytesMax } from '../../src/shard/executor/job-receipts.js';
-import { loadedBytesMax } from '../../src/shard/executor/snapshot-loader.js';
+import { loadedBytesMax, scannedKeysMax } from '../../src/shard/executor/snapshot-loader.js';
 import { waitingJobsMax } from '../../src/shard/transactions/coordinator/coordinator.js';
 import { readBytesMax } from '../../src/shard/transactions/coordinator/coordinator-reader.js';
 import { preparedBytesMax } from '../../src/shard/transactions/participant/participant.js';
@@ -322,6 +322,11 @@ const scripts: readonly Row[] = [
   [
     'undeclared keys of a script',
     `${count(jobBudget.keys)} that exist, ${count(jobBudget.lookups)} in all, ${size(loadedBytesMax)}`,
+    '`ERR`',
+  ],
+  [
+    'keys that a script or transaction reads with SCAN, KEYS, DBSIZE and RANDOMKEY',
+    count(scannedKeysMax),
     '`ERR`',
   ],
   [

@@ -196,6 +196,7 @@ export const featureTable = {
   auditedCopies: { level: 8, summary: 'Snapshots and backups refuse to copy a damaged replica' },
   renewal: { level: 8, summary: 'A node with a damaged file renews its state' },
   recount: { level: 8, summary: '`quorate shard repair --from` accepts a damaged replica' },
+  scanCursors: { level: 8, summary: 'A SCAN whose cursor is forgotten repeats only one slot' },
   standbyDetails: {
     level: 8,
     summary: 'A standby can go back before its promotion, and can be promoted without its location',

@@ -23,7 +23,6 @@ import { createClientIdSource } from '../resp/clients/client-ids.js';
 import { ClientRegistry } from '../resp/clients/client-registry.js';
 import { ConfigParameters } from '../resp/config/config-parameters.js';
 import { RespListener, type RespListenerOptions } from '../resp/connection/resp-listener.js';
-import { ScanCursors } from '../resp/store/scan-cursors.js';
 import { allowsAnyKeys } from '../resp/definition/plain-port.js';
 import { Store } from '../resp/store/store.js';
 import { RedisPeers } from '../resp/peers/redis-peers.js';
@@ -111,7 +110,7 @@ export class RedisPorts {
       notifier: services.notifications.notifier,
       tracker: this.tracker,
       replyMemory,
-      scanCursors: new ScanCursors(),
+      scanCursors: this.peers.cursors,
       parameters,
       clients: this.clients,
       slowLog: new SlowLog(parameters),

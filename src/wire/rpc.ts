@@ -62,6 +62,7 @@ export const rpc = {
   readHistory: defineRpc('KV/ReadHistory', { permission: 'node' }),
   shareScripts: defineRpc('KV/ShareScripts', { permission: 'node' }),
   findScripts: defineRpc('KV/FindScripts', { permission: 'node' }),
+  findScanCursor: defineRpc('KV/FindScanCursor', { permission: 'node' }),
   describeSentinel: defineRpc('KV/DescribeSentinel', { permission: 'node' }),
   sendSubscriberCounts: defineRpc('KV/SendSubscriberCounts', { permission: 'node' }),
   checkSubscriberCounts: defineRpc('KV/CheckSubscriberCounts', { permission: 'node' }),

@@ -435,6 +435,7 @@ export const requestsByRpc: Readonly<Record<RpcKey, readonly HeavyRequest[] | st
   fenceShard: 'It carries FLUSHALL and FLUSHDB to the leaders, and is measured with them.',
   shareScripts: 'It carries at most 1,000 hashes, or one script of the size of a value.',
   findScripts: 'It carries at most 1,000 hashes, or one script of the size of a value.',
+  findScanCursor: 'It looks up one number in memory.',
   describeSentinel: 'It carries two addresses.',
   sendSubscriberCounts: 'It carries at most 512 counts.',
   checkSubscriberCounts: 'It only starts a copy, which is sent in batches.',

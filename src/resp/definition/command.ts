@@ -24,6 +24,7 @@ import type { PubSubBroker } from '../pubsub/broker.js';
 import type { ClientRegistry } from '../clients/client-registry.js';
 import type { SlowLog } from '../clients/slow-log.js';
 import type { ConfigParameters } from '../config/config-parameters.js';
+import type { JobCursors } from '../store/job-cursors.js';
 import type { ScanCursors } from '../store/scan-cursors.js';
 import type { SentinelView } from '../sentinel/sentinel.js';
 import type { SlotSpan } from '../../slots/slot-spans.js';
@@ -60,7 +61,7 @@ export interface CommandContext {
   readonly notifier: KeyspaceNotifier;
   /** Serves client-side caching. */
   readonly tracker: Tracker;
-  /** The SCAN cursors that this node remembers, shared by all connections. */
+  /** Issues the cursors of SCAN, and finds those of all nodes. */
   readonly scanCursors: ScanCursors;
   readonly client: ClientState;
   /**
@@ -282,7 +283,10 @@ export type SlotHandler = (
 export type JobHost = Pick<
   CommandContext,
   'broker' | 'notifier' | 'info' | 'features' | 'replyMemory' | 'peers' | 'keySampler'
->;
+> & {
+  /** Undefined on a node without Redis ports. */
+  readonly scanCursors?: ScanCursors | undefined;
+};
 
 /** Describes the plain port to the node that executes a job of one of its clients. */
 export interface PlainPort {
@@ -300,6 +304,8 @@ export interface JobContext {
   readonly outbox: Outbox;
   /** Holds the sampled keys of the commands that scripts call, until the job commits. */
   readonly samples: PendingSamples;
+  /** The cursors of SCAN. Undefined for a job that uses only its declared keys. */
+  readonly scanCursors?: JobCursors | undefined;
   /** The scripts of the whole cluster. Undefined for a client of the cluster port. */
   readonly scripts?: Peers['scripts'] | undefined;
   /** Undefined for a client of the cluster port. */

@@ -19,6 +19,7 @@ import { bulk, isNil, type Reply } from '../protocol/reply.js';
 import { Outbox } from '../pubsub/outbox.js';
 import { beginChangeReport } from '../tracking/change-report.js';
 import { findReach } from './choose-path.js';
+import { JobCursors } from '../store/job-cursors.js';
 import type { RedisJobRequest } from '../store/store.js';
 import { upgradeRemedy } from '../../config/job-budget.js';
 import { lightJob } from '../../shard/executor/job-size.js';
@@ -75,6 +76,7 @@ export function buildJobRequest(
     limits.largeReplyBytesMax,
     slotJob.wait?.signal,
   );
+  const cursors = loadsKeys ? host.scanCursors && new JobCursors(host.scanCursors) : undefined;
   let job: JobContext | undefined;
   let wasBlind = false;
   let appendReport: (() => void) | undefined;
@@ -89,7 +91,7 @@ export function buildJobRequest(
       listValueKeys: () => resolved.valueKeys,
       execute: async (keyspace) => {
         // Each run has its own outbox, so the messages of an earlier run are dropped (rule D112).
-        job = createJobContext(slotJob, host, permissions, limits);
+        job = createJobContext(slotJob, host, permissions, limits, cursors);
         keyspace.features = ClusterFeatures.at(host.features.level);
         const run = { keyspace, job, reservation, isBlind: false };
         const endReport =
@@ -130,11 +132,12 @@ function createJobContext(
   { broker, notifier, info, peers, keySampler }: JobHost,
   permissions: UserPermissions | undefined,
   limits: ApiLimits,
+  scanCursors: JobCursors | undefined,
 ): JobContext {
   const outbox = new Outbox(broker, notifier, limits.redisRequestBytesMax);
   const scripts = plainPort && peers?.scripts;
   const samples = new PendingSamples(keySampler);
-  return { permissions, limits, plainPort, scripts, info, outbox, samples };
+  return { permissions, limits, plainPort, scripts, info, outbox, samples, scanCursors };
 }
 
 /** Throws KvError if a job declares too many keys. */

@@ -156,6 +156,7 @@ function executeJob(
       replyMemory,
       keySampler,
       peers: options.getPeers?.(),
+      scanCursors: options.getPeers?.()?.cursors,
     },
     getPermissions: () => findPermissions(call, request.grant, onDenied),
   });

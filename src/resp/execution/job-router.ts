@@ -121,6 +121,16 @@ export class JobRouter {
         return reservation?.suspendCall(call, () =>
           this.start(path === 'slot' ? this.plan(request, originalRead) : attempt, done),
         );
+      case 'cursorNeeded':
+        return void restart.fetchState().then(
+          () => {
+            if (!call.ended)
+              return this.start(path === 'slot' ? this.plan(request, originalRead) : attempt, done);
+            reservation?.release();
+            done(abandonedError(), undefined);
+          },
+          (cause: unknown) => done(toKvError(cause), undefined),
+        );
       case 'fieldsDue':
         return this.start(this.plan({ ...request, isRead: false }, request), done);
       case 'expiryUnknown':

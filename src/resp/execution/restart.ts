@@ -15,6 +15,7 @@ import { HeavyJobError } from '../../shard/executor/job-size.js';
 import { FieldsDueError } from '../../shard/values/field-expiry/expire-fields.js';
 import { SlotNeededError } from '../../shard/values/key-source.js';
 import type { Reply } from '../protocol/reply.js';
+import { CursorNeededError } from '../store/job-cursors.js';
 import type { RoutedJob } from '../store/store.js';
 import { needsRound } from './choose-path.js';
 import { scriptsNeeded } from './forwarded-scripts.js';
@@ -54,6 +55,11 @@ export type Restart =
    */
   | { readonly kind: 'listingStalled' }
   /**
+   * SCAN has got a cursor of another node, and asks that node outside all locks (D808). The job keeps
+   * the answer, so this happens once for each such cursor.
+   */
+  | { readonly kind: 'cursorNeeded'; readonly fetchState: () => Promise<void> }
+  /**
    * A script that declares no keys has accessed one. It restarts in that key's slot, which can happen
    * only once.
    */
@@ -80,8 +86,10 @@ export function findRestart(
   if (error instanceof FieldsDueError && request.isRead) return { kind: 'fieldsDue' };
   if (error.code === 'KV_UNKNOWN_OUTCOME' && originalRead)
     return { kind: 'expiryUnknown', read: originalRead };
-  // These two are not KvErrors, so they arrive wrapped by `toKvError`.
+  // These three are not KvErrors, so they arrive wrapped by `toKvError`.
   if (error.cause instanceof ListingStalled) return { kind: 'listingStalled' };
+  if (error.cause instanceof CursorNeededError)
+    return { kind: 'cursorNeeded', fetchState: error.cause.fetchState };
   if (error.cause instanceof SlotNeededError) return { kind: 'slotNeeded', key: error.cause.key };
   if (path !== 'slot') return undefined;
   if (error instanceof HeavyJobError) return { kind: 'heavy' };

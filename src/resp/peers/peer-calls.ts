@@ -10,7 +10,7 @@
  */
 import type { RpcMethod } from '../../../proto/rpc-method.js';
 import type { ClusterFeatures } from '../../config/level.js';
-import { messageOf } from '../../runtime/errors.js';
+import { KvError, messageOf } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
 import type { Log } from '../../observe/log.js';
 import type { NodeLink } from '../../router/forwarding/node-link.js';
@@ -99,7 +99,9 @@ export class PeerCalls {
         log('info', { peer: node }, 'Redis commands include a node again');
       return reply;
     } catch (error) {
-      this.markUnresponsive(node, messageOf(error));
+      // A node of an earlier release has answered, although it does not know this call.
+      const isUnknownCall = error instanceof KvError && error.code === 'KV_UNIMPLEMENTED';
+      if (!isUnknownCall) this.markUnresponsive(node, messageOf(error));
       return undefined;
     }
   }

@@ -4,6 +4,7 @@ import type {
   RedisClientLine,
   UnblockRedisClientRequest,
 } from '../../../proto/messages.js';
+import type { ScanCursors } from '../store/scan-cursors.js';
 import type { RedirectTarget } from '../tracking/client-tracking.js';
 import type { ScriptReplicator } from './script-replicator.js';
 import type { SubscriptionReplicator } from './subscription-replicator.js';
@@ -15,6 +16,7 @@ export interface Peers {
     'load' | 'flush' | 'findLoadedSource' | 'fetchSource' | 'findOnOtherNodes'
   >;
   readonly clients: PeerClients;
+  readonly cursors: ScanCursors;
   readonly redirects: { createTarget(node: number, id: number): RedirectTarget };
 }
 

@@ -14,11 +14,13 @@ import type { ClientRegistry } from '../clients/client-registry.js';
 import { killClient, selectClients, unblockClient } from '../clients/client-selection.js';
 import type { PubSubBroker } from '../pubsub/broker.js';
 import { clearScriptCache, scriptCache } from '../scripts/script-cache.js';
+import { ScanCursors } from '../store/scan-cursors.js';
 import type { SentinelGroup } from './sentinel-group.js';
 import { PeerCalls, type PeerCallsOptions } from './peer-calls.js';
 import { ScriptReplicator } from './script-replicator.js';
 import type { Peers } from './peers.js';
 import { listClientPage, RemoteClients } from './remote-clients.js';
+import { buildCursorReply, RemoteCursors } from './remote-cursors.js';
 import { deliverInvalidations, RemoteRedirects } from './remote-redirects.js';
 import { SubscriptionReplicator } from './subscription-replicator.js';
 
@@ -38,6 +40,7 @@ export class RedisPeers implements Peers {
   sentinel: SentinelGroup | undefined;
   readonly subscriptions: SubscriptionReplicator;
   readonly clients: RemoteClients;
+  readonly cursors: ScanCursors;
   readonly redirects: RemoteRedirects;
   /** The handlers of the RPCs that other nodes send. */
   readonly unaryMethods: UnaryMethods;
@@ -53,10 +56,12 @@ export class RedisPeers implements Peers {
     });
     this.subscriptions = new SubscriptionReplicator(calls, broker);
     this.clients = new RemoteClients(calls);
+    this.cursors = new ScanCursors(new RemoteCursors(calls));
     this.redirects = new RemoteRedirects(calls);
     this.unaryMethods = new Map([
       serve(rpc.shareScripts, (request) => this.scripts.receive(request)),
       serve(rpc.findScripts, (request) => this.scripts.answerSearch(request)),
+      serve(rpc.findScanCursor, ({ cursor }) => buildCursorReply(this.cursors.findOwn(cursor))),
       serve(rpc.describeSentinel, () => this.sentinel?.describeSelf() ?? noSentinel),
       serve(rpc.sendSubscriberCounts, (batch) => this.subscriptions.receiveCounts(batch)),
       serve(rpc.checkSubscriberCounts, async (check) => {

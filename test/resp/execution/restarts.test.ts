@@ -4,6 +4,7 @@ import { defaultLimits as limits } from '../../../src/config/limits.js';
 import type { CommandRequest } from '../../../proto/messages.js';
 import { JobRouter } from '../../../src/resp/execution/job-router.js';
 import { ListingStalled } from '../../../src/resp/execution/round-listing.js';
+import { CursorNeededError } from '../../../src/resp/store/job-cursors.js';
 import { executeSlotJob } from '../../../src/resp/execution/send-job.js';
 import { Store, type RoutedJob } from '../../../src/resp/store/store.js';
 import { bulk, type Reply } from '../../../src/resp/protocol/reply.js';
@@ -129,6 +130,7 @@ const fates = {
   fieldsDue: failWith(new FieldsDueError(Buffer.from('a'), 1)),
   unknown: failWith(lostError),
   listingStalled: failWith(new ListingStalled(() => Promise.resolve())),
+  cursorNeeded: failWith(new CursorNeededError(() => Promise.resolve())),
   replyMemory: (request, node) => {
     request.reservation?.release();
     void node.fillMemory().then(() => node.rival.release());
@@ -157,6 +159,8 @@ const sequences: readonly [string, (keyof typeof fates)[], string][] = [
   ['MGET a b', ['replyMemory'], 'round read, round read'],
   ['MGET a b', ['fieldsDue'], 'round read, round write'],
   ['DEL a b', ['listingStalled'], 'round write, round write'],
+  ['DEL a', ['cursorNeeded'], 'slot write, slot write'],
+  ['DEL a b', ['cursorNeeded'], 'round write, round write'],
   ['DEL a', ['heavy', 'replyMemory'], 'slot write, heavy write, heavy write'],
   ['DEL a', ['heavy', 'listingStalled'], 'slot write, heavy write, heavy write'],
   ['DEL a', ['replyMemory', 'heavy'], 'slot write, slot write, heavy write'],

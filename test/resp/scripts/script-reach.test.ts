@@ -110,7 +110,7 @@ describe('what scripts and transactions can reach', () => {
 
   it('pages through a database with SCAN while it deletes', async () => {
     const redis = connect(1);
-    await redis.eval('for i = 1, 200 do redis.call("set", "k" .. i, i) end', 0);
+    await redis.eval('for i = 1, 2200 do redis.call("set", "k" .. i, i) end', 0);
     const step = `local page = redis.call("scan", ARGV[1], "match", "k1*", "count", 20)
       for _, key in ipairs(page[2]) do redis.call("del", key) end return page[1]`;
     let [cursor, pages]: [unknown, number] = ['0', 0];
@@ -118,7 +118,7 @@ describe('what scripts and transactions can reach', () => {
       cursor = await redis.eval(step, 0, String(cursor));
       pages++;
     } while (cursor !== '0');
-    expect([pages, await redis.eval('return redis.call("dbsize")', 0)]).to.deep.equal([6, 89]);
+    expect([pages, await redis.eval('return redis.call("dbsize")', 0)]).to.deep.equal([2, 1089]);
   });
 
   it('runs a blocking pop without waiting, as Redis does since 7.2', async () => {

@@ -2,7 +2,6 @@ import { expect } from 'chai';
 import { KvError } from '../../../src/runtime/errors.js';
 import type { CommandContext } from '../../../src/resp/definition/command.js';
 import { commands } from '../../../src/resp/commands/command-table.js';
-import { ScanCursors } from '../../../src/resp/store/scan-cursors.js';
 import { allSlots } from '../../../src/resp/store/key-scan.js';
 import { dispatchCommandAsync } from '../../../src/resp/execution/dispatch.js';
 import { encodeReply } from '../../../src/resp/protocol/reply.js';
@@ -12,7 +11,11 @@ import { slotOf } from '../../../src/slots/slot.js';
 import { put, write } from '../../shard/support/command-texts.js';
 import { ServedShard } from '../../shard/support/served-shard.js';
 import { parse, type RedisValue } from '../../support/redis-client.js';
-import { createTestContext, createTestStore } from '../support/command-context.js';
+import {
+  createLoneCursors,
+  createTestContext,
+  createTestStore,
+} from '../support/command-context.js';
 
 const names = Array.from({ length: 40 }, (_, n) => `key${n}`);
 /** The test has one shard, so the last page of a SCAN may reach beyond these slots. */
@@ -25,7 +28,7 @@ const leaderless = new KvError('no leader', { code: 'KV_UNAVAILABLE', outcome: '
  */
 class Port {
   slots = lowerHalf;
-  cursors = new ScanCursors();
+  cursors = createLoneCursors();
   afterPage: () => void = () => undefined;
   isDown = false;
   nowMs = 0;
@@ -102,7 +105,7 @@ describe('Redis commands that iterate over all keys of a node', () => {
   it('D68: SCAN misses no key even if the node has evicted its cursor', async () => {
     port.afterPage = () => {
       loseSlots();
-      port.cursors.find = () => undefined;
+      port.cursors.findOwn = () => undefined;
     };
     expect(await port.scanAll()).to.include.members(lowerNames);
   });
@@ -138,11 +141,12 @@ describe('Redis commands that iterate over all keys of a node', () => {
     expect(await askForCopies(1000, Buffer.alloc(4000, 'k'))).to.match(/41943040 bytes: use SCAN/);
   }).timeout(60_000);
 
-  it('SCAN resumes from its cursor after a node restart', async () => {
+  it('D806: SCAN repeats only the slot of its cursor after a node restart', async () => {
     const remembered = await port.scanAll();
-    port.cursors.find = () => undefined;
-    expect(await port.scanAll()).to.deep.equal(remembered);
-    expect(remembered.length).to.be.below(names.length);
+    port.cursors.findOwn = () => undefined;
+    const repeated = await port.scanAll();
+    expect(repeated).to.include.members([...remembered]);
+    expect(repeated.length).to.be.below(2 * names.length);
   });
 
   it('D68: KEYS and FLUSHALL still cover the slots that the node loses while they run', async () => {

@@ -24,6 +24,16 @@ export function notTested(): never {
   throw new Error('not tested here');
 }
 
+/** Creates the cursors of a node that is alone in its cluster. */
+export function createLoneCursors(): ScanCursors {
+  return new ScanCursors({
+    node: 1,
+    listOtherNodes: () => [],
+    mayHaveFormerCursors: () => false,
+    fetchState: notTested,
+  });
+}
+
 /** Creates a store whose reads and writes throw, unless they are overridden. */
 export function createTestStore(
   overrides: Partial<TestContext['store']> = {},
@@ -67,7 +77,7 @@ export function createTestContext(overrides: Partial<TestContext> = {}): TestCon
     }),
     tracker: new Tracker({ tableBytesMax: MiB, watchAllKeys: notTested }),
     replyMemory: new ReplyMemory(1024 * MiB, clock),
-    scanCursors: new ScanCursors(),
+    scanCursors: createLoneCursors(),
     clients: new ClientRegistry(() => ++lastClientId),
     slowLog: new SlowLog(parameters),
     keySampler: { drawWeight: () => 0, add: notTested },

@@ -126,7 +126,13 @@ export class PeerNetwork {
       broker,
       clients,
     });
-    const redis = await ShardRedis.open({ broker, peers, clients, ...context });
+    const redis = await ShardRedis.open({
+      broker,
+      peers,
+      clients,
+      scanCursors: peers.cursors,
+      ...context,
+    });
     return { redis, peers, broker };
   }
 

@@ -20,7 +20,7 @@ import { noKey } from '../../../src/slots/slot.js';
 import { findFirstOwner, type World } from '../../shard/transactions/world.js';
 import { parse, type RedisValue } from '../../support/redis-client.js';
 import { createSeededRandom } from '../../support/seeded-random.js';
-import { createTestContext } from './command-context.js';
+import { createLoneCursors, createTestContext } from './command-context.js';
 
 /** A command as its words, or as a line that is split at spaces. */
 export type CommandText = string | readonly (string | number)[];
@@ -40,6 +40,7 @@ export class WorldRedis {
   readonly messages: string[] = [];
   permissions: UserPermissions = allPermissions;
   readonly notifier: KeyspaceNotifier;
+  private readonly scanCursors = createLoneCursors();
   private readonly world: World;
   private readonly executor: RedisRoundExecutor;
   private readonly broker = new PubSubBroker(({ channel, payload }) =>
@@ -61,13 +62,13 @@ export class WorldRedis {
 
   /** Submits one job to the coordinator of its first key. */
   submit(lines: readonly CommandText[], fields: Partial<SlotJob> = {}): Promise<RedisValue[]> {
-    const { world, broker, notifier } = this;
+    const { world, broker, notifier, scanCursors } = this;
     const commands = lines.map((line) =>
       (typeof line === 'string' ? line.split(' ') : line).map((word) => Buffer.from(String(word))),
     );
     const plainPort = { allowsAnyKeys: true, defaultDatabase: 0 };
     const built = buildJobRequest({ commands, version: 2, plainPort, ...fields }, defaultLimits, {
-      host: createTestContext({ features: world.features, broker, notifier }),
+      host: createTestContext({ features: world.features, broker, notifier, scanCursors }),
       getPermissions: () => this.permissions,
     });
     const { job, isRead, growsData } = fields.session

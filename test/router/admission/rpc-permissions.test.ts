@@ -70,6 +70,7 @@ const expected: Readonly<Record<string, RpcPermission>> = {
   'Admin/PollCollectionCheck': 'operate',
   'KV/ShareScripts': 'node',
   'KV/FindScripts': 'node',
+  'KV/FindScanCursor': 'node',
   'KV/DescribeSentinel': 'node',
   'KV/SendSubscriberCounts': 'node',
   'KV/CheckSubscriberCounts': 'node',

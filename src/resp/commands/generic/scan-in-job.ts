@@ -3,19 +3,25 @@
  * writes. A numbered database is one slot, so the job's snapshot covers it. Database 0 spans all
  * shards, so the job runs in a round, and the listing is no snapshot (see round-listing.ts).
  */
-import { LRUCache } from 'lru-cache';
-import { MiB, noBytes } from '../../../runtime/bytes.js';
+import { MiB, noBytes, startsWith } from '../../../runtime/bytes.js';
 import { crossSlotError } from '../../../shard/base/shard-errors.js';
+import { decodeCursor, encodeCursor, type ScanPosition } from '../../../shard/reads/scan-cursor.js';
 import { SlotNeededError, type ScannedKey } from '../../../shard/values/key-source.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { entryOverheadBytes } from '../../../shard/values/stored-elements.js';
+import { getDatabasePrefix, getDatabaseSlot, toStoredKey } from '../../../slots/databases.js';
+import { keySuccessor } from '../../../slots/pins.js';
 import type { JobContext, SlotHandler } from '../../definition/command.js';
 import { CommandError } from '../../protocol/errors.js';
 import { array, bulk, integer, nil } from '../../protocol/reply.js';
+import { parseCursorNumber } from '../../store/cursor-numbers.js';
+import { allSlots } from '../../store/key-scan.js';
 import { bulksReply, arrayReply } from '../support/array-replies.js';
 import { compileGlob, parseScanOptions } from '../support/scan-options.js';
 
 const keysPerPage = 1000;
+/** These bytes end a name that sorts just before a given one. */
+const highestSuffix = Buffer.alloc(64, 0xff);
 /** KEYS returns all matches in one reply, so their size is limited. */
 export const keysReplyBytesMax = 40 * MiB;
 
@@ -25,12 +31,6 @@ export function checkKeysReplySize(bytes: number): void {
       `ERR the matching keys take more than ${keysReplyBytesMax} bytes: use SCAN, which answers in pages`,
     );
 }
-
-/**
- * The end of each recent SCAN page, by database and cursor. A scan with an unknown cursor starts again,
- * which SCAN's guarantees allow.
- */
-const pageEndByCursor = new LRUCache<string, Buffer>({ max: 4096 });
 
 /** The placeholder key that picks the coordinator of a job that lists database 0 before it uses any key. */
 const startKey = Buffer.from('keys');
@@ -93,26 +93,50 @@ export const randomkeyInJob: SlotHandler = async (_, keyspace, job) => {
   return nil;
 };
 
-export const scanInJob: SlotHandler = async ([cursorArg = noBytes, ...options], keyspace, job) => {
+/** Converts a position to the `after` of `TransactionKeyspace.scan`. */
+function toPageStart(position: ScanPosition, database: number): Uint8Array | undefined {
+  if (database === 0) return encodeCursor(position);
+  const prefix = getDatabasePrefix(database);
+  const name = position.from.subarray(prefix.length);
+  const lastByte = name.at(-1);
+  if (lastByte === undefined || !startsWith(position.from, prefix)) return undefined;
+  if (lastByte === 0) return name.subarray(0, -1);
+  // The position is at a key and not after one, as at the start of a pin, so the page starts just before.
+  return Buffer.concat([name.subarray(0, -1), Buffer.of(lastByte - 1), highestSuffix]);
+}
+
+/** Converts the `last` of a page of `TransactionKeyspace.scan` to the position that follows it. */
+function toPosition(last: Uint8Array, database: number): ScanPosition {
+  if (database === 0) return decodeCursor(last);
+  return { slot: getDatabaseSlot(database), from: keySuccessor(toStoredKey(database, last)) };
+}
+
+/**
+ * Handles SCAN. COUNT is only a hint, and is ignored here: a read costs nearly the same for 10 keys as
+ * for a full page, and other writers may be waiting for the job (rule D809).
+ */
+export const scanInJob: SlotHandler = async ([cursorArg, ...options], keyspace, job) => {
   requireListing('scan', keyspace, job);
-  const cursor = cursorArg.toString('latin1');
-  if (!/^\d{1,20}$/.test(cursor)) throw new CommandError('ERR invalid cursor');
-  const { glob, count, type } = parseScanOptions(options, 'keys');
-  const range = { prefix: glob.prefix, lengthMax: Math.min(count, keysPerPage) };
-  const page = await keyspace.scan({
-    ...range,
-    after: pageEndByCursor.get(`${keyspace.database}:${cursor}`),
-  });
+  const cursors = job?.scanCursors;
+  if (cursors === undefined) throw new RangeError('a scan by a job whose node keeps no cursors');
+  const cursor = parseCursorNumber(cursorArg);
+  const { glob, type } = parseScanOptions(options, 'keys');
+  const { database } = keyspace;
+  const prefix = toStoredKey(database, glob.prefix);
+  const start = cursor === 0 ? undefined : cursors.findStart(cursor, { database, prefix });
+  const after = start && toPageStart(start.position, database);
+  const page = await keyspace.scan({ prefix: glob.prefix, after, lengthMax: keysPerPage });
   // Looking ahead lets a scan that fits in one page end with that page, as scripts often assume.
-  const rest = page.last && (await keyspace.scan({ ...range, after: page.last, lengthMax: 1 }));
-  const isLast = rest?.last === undefined;
-  const keys = isLast ? [...page.keys, ...(rest?.keys ?? [])] : page.keys;
-  // A cursor has at most 14 digits, so that it survives Lua's conversion of numbers to strings.
-  const next = isLast ? '0' : String(1 + Math.floor(keyspace.random() * 2 ** 46));
-  if (!isLast)
-    pageEndByCursor.set(`${keyspace.database}:${next}`, Buffer.from(page.last ?? noBytes));
+  const rest =
+    page.last && (await keyspace.scan({ prefix: glob.prefix, after: page.last, lengthMax: 1 }));
+  const last = rest?.last && page.last;
+  const keys = last === undefined ? [...page.keys, ...(rest?.keys ?? [])] : page.keys;
+  const next =
+    last === undefined
+      ? 0
+      : cursors.issue({ position: toPosition(last, database), slots: allSlots, prefix }, database);
   const { work } = keyspace;
   const ofType = keys.filter((each) => type === undefined || type === each.type);
   const found = await glob.filter(ofType, ({ key }) => key, work);
-  return array([bulk(next), await arrayReply(work, found, ({ key }) => bulk(key))]);
+  return array([bulk(String(next)), await arrayReply(work, found, ({ key }) => bulk(key))]);
 };

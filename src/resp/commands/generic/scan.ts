@@ -1,6 +1,6 @@
 /** SCAN, KEYS and RANDOMKEY, which iterate over the keyspace slot by slot. */
 import { randomInt } from 'node:crypto';
-import { MiB, noBytes } from '../../../runtime/bytes.js';
+import { MiB } from '../../../runtime/bytes.js';
 import { KvError } from '../../../runtime/errors.js';
 import type { KeyValue } from '../../../shard/apply/command.js';
 import { decodeCursor, encodeCursor, type ScanPosition } from '../../../shard/reads/scan-cursor.js';
@@ -13,15 +13,9 @@ import { CommandError } from '../../protocol/errors.js';
 import { findLiteralPrefix } from '../../protocol/glob.js';
 import { array, bulk, encodeReply, nil, type Reply } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
-import {
-  allSlots,
-  readKeyPage,
-  scanKeyPages,
-  listSlotsToScan,
-  type KeyScan,
-} from '../../store/key-scan.js';
+import { readKeyPage, scanKeyPages, listSlotsToScan, type KeyScan } from '../../store/key-scan.js';
 import { compileGlob, parseScanOptions } from '../support/scan-options.js';
-import { createCursorEncoder, decodeCursorSlot, type ScanState } from '../../store/scan-cursors.js';
+import { parseCursorNumber } from '../../store/cursor-numbers.js';
 import { checkKeysReplySize, keysInJob, randomkeyInJob, scanInJob } from './scan-in-job.js';
 
 const define = createCommandBuilder('generic');
@@ -39,17 +33,25 @@ const createMeter = ({ store }: CommandContext): WorkMeter =>
   new WorkMeter(() => store.waitForTurn());
 
 async function scan(args: readonly Buffer[], context: CommandContext): Promise<Reply> {
-  const [cursorArg = noBytes, ...options] = args;
-  const text = Buffer.from(cursorArg).toString('latin1');
-  const number = /^\d{1,16}$/.test(text) ? Number(text) : -1;
+  const [cursorArg, ...options] = args;
+  const number = parseCursorNumber(cursorArg);
   const { glob, count, type } = parseScanOptions(options, 'keys');
   const { scanCursors } = context;
   const { prefix } = glob;
   const { database } = context.client;
-  const { cursor, slots } = await resolveCursor(number, toStoredKey(database, prefix), context);
+  const scope = { database, prefix: toStoredKey(database, prefix) };
+  const start =
+    number === 0
+      ? undefined
+      : scanCursors.chooseStart(number, await scanCursors.find(number), scope);
+  const slots = start?.slots ?? listSlotsToScan(context);
+  const cursor = start && encodeCursor(start.position);
   const lengthMax = Math.min(count, keysPerPageMax);
   const page = await fillPage(context, { slots, database, prefix, cursor, lengthMax });
-  const next = page.next === undefined ? 0 : scanCursors.issueCursor(page.next, slots);
+  const next =
+    page.next === undefined
+      ? 0
+      : scanCursors.issue({ position: page.next, slots, prefix: scope.prefix }, database);
   const ofType = page.kvs.filter((kv) => type === undefined || type === (kv.type || 'string'));
   const found = await glob.filter(ofType, ({ key }) => key, createMeter(context));
   return array([bulk(String(next)), array(found.map(({ key }) => bulk(key)))]);
@@ -90,37 +92,6 @@ async function fillPage(
     if (bytes >= scanBytesMax || context.store.monotonicMs() >= untilMs)
       return { kvs, next: decodeCursor(cursor) };
   }
-}
-
-/**
- * Resolves a numeric SCAN cursor, which this node or another one issued, to a scan position. Only
- * keys with the pattern's prefix are compared. Otherwise a forged cursor could reveal the existence
- * of a key that the user may not read.
- */
-async function resolveCursor(
-  number: number,
-  prefix: Uint8Array,
-  context: CommandContext,
-): Promise<ScanState> {
-  if (number === 0) return { cursor: undefined, slots: listSlotsToScan(context) };
-  const { store, scanCursors } = context;
-  const slot = number < 0 ? undefined : decodeCursorSlot(number);
-  if (slot === undefined) throw new CommandError('ERR invalid cursor');
-  const remembered = scanCursors.find(number);
-  if (remembered !== undefined) return remembered;
-  const slotStart = encodeCursor({ slot, from: noBytes });
-  const slots = listSlotsToScan(context);
-  const toCursorNumber = createCursorEncoder(slots);
-  if (toCursorNumber({ slot, from: noBytes }) === number) return { cursor: slotStart, slots };
-  for (let cursor: Uint8Array | undefined = slotStart; cursor !== undefined;) {
-    const page = await store.scan({ prefix, slot, cursor, lengthMax: keysPerPageMax });
-    const found = page.kvs
-      .map(({ key }) => ({ slot, from: keySuccessor(key) }))
-      .find((position) => toCursorNumber(position) === number);
-    if (found !== undefined) return { cursor: encodeCursor(found), slots };
-    cursor = page.done ? undefined : page.cursor;
-  }
-  return { cursor: slotStart, slots: allSlots };
 }
 
 /** Handles KEYS. It encodes page by page, because a million keys at once would stall the node. */
