@@ -49,6 +49,10 @@ function isScriptingStep({ command }: JobCommands['steps'][number]): boolean {
   return command.group === 'scripting';
 }
 
+function mayLoadKeys({ command }: JobCommands['steps'][number]): boolean {
+  return command.kind === 'slot' ? command.loadsKeys : !command.publishes;
+}
+
 /**
  * Builds the request that executes a job locally or forwards it. Throws KvError for an unknown command
  * or too many keys.
@@ -60,9 +64,7 @@ export function buildJobRequest(
 ): RedisJobRequest {
   const { database = 0, resolved = new JobCommands(database, slotJob.commands) } = slotJob;
   const { steps } = resolved;
-  const loadsKeys = steps.some(({ command }) =>
-    command.kind === 'slot' ? command.loadsKeys : !command.publishes,
-  );
+  const loadsKeys = steps.some(mayLoadKeys);
   const permissions = loadsKeys || steps.some(isScriptingStep) ? getPermissions() : undefined;
   const startKey = database === 0 ? slotJob.startKey : getDatabasePrefix(database);
   const needsStartKey = resolved.keys.length === 0 && loadsKeys && startKey !== undefined;

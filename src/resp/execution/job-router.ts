@@ -122,15 +122,7 @@ export class JobRouter {
           this.start(path === 'slot' ? this.plan(request, originalRead) : attempt, done),
         );
       case 'cursorNeeded':
-        return void restart.fetchState().then(
-          () => {
-            if (!call.ended)
-              return this.start(path === 'slot' ? this.plan(request, originalRead) : attempt, done);
-            reservation?.release();
-            done(abandonedError(), undefined);
-          },
-          (cause: unknown) => done(toKvError(cause), undefined),
-        );
+        return this.startAfterFetch(restart.fetchState(), attempt, done);
       case 'fieldsDue':
         return this.start(this.plan({ ...request, isRead: false }, request), done);
       case 'expiryUnknown':
@@ -142,6 +134,24 @@ export class JobRouter {
       case 'scriptsNeeded':
         return done(new RebuildNeededError({ sendsHashes: false }), undefined);
     }
+  }
+
+  /** Starts a job again once it knows a cursor. Meanwhile it takes no place in its connection's flow control. */
+  private startAfterFetch(fetched: Promise<void>, attempt: JobAttempt, done: Done<Replies>): void {
+    const { path, request, originalRead } = attempt;
+    const { call, reservation } = request;
+    reservation?.release();
+    call.markNotApplied();
+    const requeue = call.suspend();
+    const resume = (): void => {
+      if (call.ended) done(abandonedError(), undefined);
+      // The keys of one slot may have been separated by a pin during the wait.
+      else this.start(path === 'slot' ? this.plan(request, originalRead) : attempt, done);
+    };
+    fetched.then(
+      () => requeue(resume),
+      (cause: unknown) => done(toKvError(cause), undefined),
+    );
   }
 
   /** Creates a meter for work outside the executors. It rejects once the caller has gone. */

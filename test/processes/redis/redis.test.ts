@@ -18,8 +18,8 @@ function clientsOf({ cluster }: Fixture): readonly RedisClient[] {
 }
 
 /**
- * Reads all keys with SCAN, fetching each page through the next client, whose node has not seen the
- * cursor.
+ * Reads all keys with SCAN, fetching each page through the next client, whose node has not issued
+ * the cursor.
  */
 async function scanned(
   clients: readonly (RedisClient | undefined)[],
@@ -93,6 +93,12 @@ describe('Redis clients of a cluster', function () {
           keys.filter((key) => /^key-[1-3]/.test(key)).sort(),
         );
       expect(await first?.ask('KEYS *-59')).to.deep.equal(['key-59']);
+      const [cursor, head] = (await first?.ask('SCAN 0 MATCH key-* COUNT 7')) as [string, string[]];
+      for (const each of clients) {
+        const script = `return(redis.call('scan',${cursor},'match','key-*'))`;
+        const [end, tail] = (await each.ask(`EVAL ${script} 0`)) as [string, string[]];
+        expect([end, [...head, ...tail].sort()]).to.deep.equal(['0', keys.toSorted()]);
+      }
       expect(await first?.ask(`DEL ${keys.join(' ')} none`)).to.equal(keys.length);
       expect(await first?.ask('FLUSHALL')).to.match(/^-ERR .* --redis-flush true$/);
       const long = 'k'.repeat(5000);
