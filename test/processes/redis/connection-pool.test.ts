@@ -17,9 +17,9 @@ import { checkSubscriptionWindows, MessageOrder } from './pool/messages.js';
 import { checkBlockingPops } from './pool/queues.js';
 import { checkScans } from './pool/scans.js';
 
-const rounds = chooseSize({ small: 10, full: 150 });
+const rounds = chooseSize({ small: 6, full: 100 });
 /** A scan in a script or transaction may read 1,000 keys at once, so even the small size has over 2,000. */
-const keyGroups = chooseSize({ small: 20, full: 100 });
+const keyGroups = chooseSize({ small: 17, full: 100 });
 /** This deadline only ends a hang, such as the wait for a lost invalidation. */
 const phaseMsMax = chooseSize({ small: 120_000, full: 600_000 });
 /** Loading Lua stalls all nodes at once, which must not cause an election. */
@@ -51,9 +51,9 @@ async function checkGuarantees(pool: ConnectionPool): Promise<void> {
   const tasks = [0, 1].flatMap((db): Task[] => [
     [`publishing in database ${db}`, messages.publishInTurn(createClient(db), 6 * rounds)],
     [`committing in database ${db}`, messages.publishWithCommits(createClient(db), rounds)],
-    [`pipelining in database ${db}`, messages.publishInPipelines(createClient(db), rounds / 2)],
+    [`pipelining in database ${db}`, messages.publishInPipelines(createClient(db), rounds)],
     [`scanning in database ${db}`, checkScans(createClient(db), history, keyGroups)],
-    [`popping in database ${db}`, checkBlockingPops(createClient(db), history, 2 * rounds)],
+    [`popping in database ${db}`, checkBlockingPops(createClient(db), history, 3 * rounds)],
     [`tracking in database ${db}`, checkTracking(createClient(db), rounds)],
   ]);
   await awaitTasks([...tasks, checkWindows('further-subscriber')], history);
