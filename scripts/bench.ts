@@ -16,6 +16,7 @@ import { measureCliStart } from './bench/scenarios/cli-start.js';
 import { measureLifeCycle } from './bench/autopilot/life-cycle.js';
 import { measureDistance } from './bench/scenarios/distance.js';
 import { measureFailover } from './bench/scenarios/failover.js';
+import { measureFlushes } from './bench/scenarios/flush.js';
 import { measureIdleGroups } from './bench/scenarios/idle-groups.js';
 import { largeDataStepNames, measureLargeData } from './bench/large/bulk-steps.js';
 import { measureNeighbours } from './bench/isolation/neighbours.js';
@@ -116,6 +117,7 @@ const scenarios: Readonly<Record<string, (options: BenchOptions) => Promise<void
   'large-writes': measureLargeWrites,
   streams: measureStreams,
   sampling: measureKeySampling,
+  flush: measureFlushes,
   history: measureHistoryCost,
   watch: measureWatchLatency,
   watchers: measureWatchCost,
