@@ -1,6 +1,7 @@
 /**
  * `--only flush` shows the CPU time that all nodes spend on a flush of one key, because test suites
- * flush before every test. Each figure includes the SET of that key.
+ * flush before every test. Each figure includes the SET of that key, and the row of PING shows that
+ * cost alone.
  */
 import { printTable } from '../../../src/cli/output.js';
 import { RespConnection } from '../load/resp-connection.js';
@@ -15,6 +16,7 @@ const cases = [
   { command: 'FLUSHALL', database: 0 },
   { command: 'FLUSHDB', database: 0 },
   { command: 'FLUSHDB', database: 1 },
+  { command: 'PING', database: 1 },
 ] as const;
 
 export function measureFlushes({ turns }: { readonly turns: number }): Promise<void> {
