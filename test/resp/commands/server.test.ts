@@ -96,6 +96,9 @@ describe('a Redis port', () => {
       [1, 0],
       '-ERR value is out of range, value must between 0 and 1',
     ]);
+    expect(await redis.client().ask('INFO persistence'))
+      .to.include('rdb_last_save_time:5\r\n')
+      .and.include('rdb_changes_since_last_save:0\r\n');
   });
 
   it('closes only the older connections for CLIENT KILL MAXAGE', async () => {

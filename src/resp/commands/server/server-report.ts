@@ -14,6 +14,11 @@ export function findRedisVersion(features: ClusterFeatures): string {
   return features.has('redis74') ? '7.4.0' : '7.0.15';
 }
 
+/** Every acknowledged write is on disk, so INFO and LASTSAVE report the data as saved just now. */
+export function getLastSaveSeconds({ wallMs }: CommandContext): number {
+  return Math.floor(wallMs() / 1000);
+}
+
 /** Returns the kind of server that a client's port is, as INFO and HELLO name it. */
 export function findRedisMode({ cluster, commands }: CommandContext): string {
   if (cluster !== undefined) return 'cluster';
@@ -118,7 +123,13 @@ function collectSections(context: CommandContext): Record<string, InfoSection> {
       tracking_total_prefixes: tracker.prefixes.prefixCount,
     },
     Errorstats: connections.Errorstats,
-    Persistence: { loading: 0, rdb_bgsave_in_progress: 0, aof_rewrite_in_progress: 0 },
+    Persistence: {
+      loading: 0,
+      rdb_changes_since_last_save: 0,
+      rdb_bgsave_in_progress: 0,
+      rdb_last_save_time: getLastSaveSeconds(context),
+      aof_rewrite_in_progress: 0,
+    },
     Replication: buildReplicationSection(context),
     Cluster: { cluster_enabled: Number(isCluster) },
   };

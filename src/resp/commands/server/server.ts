@@ -13,7 +13,7 @@ import {
   type SlotHandler,
 } from '../../definition/command.js';
 import { CommandError } from '../../protocol/errors.js';
-import { info, infoInScript } from './server-report.js';
+import { info, infoInScript, getLastSaveSeconds } from './server-report.js';
 import { array, bulk, error, integer, ok, type Reply } from '../../protocol/reply.js';
 import { Glob } from '../../protocol/glob.js';
 import { databaseCount } from '../../../slots/databases.js';
@@ -95,8 +95,7 @@ const bgsave: NodeHandler = (args) => {
   return { kind: 'status', text };
 };
 
-/** Every acknowledged write is on disk, so the data is always saved as of now. */
-const lastsave: NodeHandler = (_, { wallMs }) => integer(Math.floor(wallMs() / 1000));
+const lastsave: NodeHandler = (_, context) => integer(getLastSaveSeconds(context));
 
 function time(_: readonly Buffer[], { wallMs }: CommandContext): Reply {
   const now = wallMs();
