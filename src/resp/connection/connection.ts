@@ -35,7 +35,6 @@ import {
 } from '../definition/command.js';
 import {
   commands,
-  findCommand,
   parseCommandName,
   formatUnknownCommandError,
 } from '../commands/command-table.js';
@@ -302,9 +301,10 @@ export class RespConnection implements ConnectedClient {
    * blocking command or for MONITOR.
    */
   recheckPermissions(): void {
+    const table = this.context.commands ?? commands;
     const subscriptions = this.subscriptions
       .toCommands()
-      .map((argv) => ({ command: findCommand(argv[0]), argv }));
+      .map((argv) => ({ command: table.get(parseCommandName(argv[0])), argv }));
     const isDenied = [this.blockedCommand, ...subscriptions].some(
       (entry) =>
         entry?.command !== undefined &&

@@ -150,6 +150,6 @@ export class SentinelGroup implements SentinelView {
     this.announcedMaster = master;
     if (old === undefined || formatAddress(old) === formatAddress(master)) return;
     const event = `${this.masterName} ${old.host} ${old.port} ${master.host} ${master.port}`;
-    this.options.broker.deliverSentinelEvent(switchMasterChannel, event);
+    this.options.broker.deliverSentinelEvent(switchMasterChannel, event, 'sentinel');
   }
 }

@@ -177,12 +177,18 @@ export class PubSubBroker {
     for (const subscriber of new Set(affected)) subscriber.onMessagesLost?.(agoMs);
   }
 
-  /** Delivers a Redis Sentinel event to the clients of this node that subscribed to its exact name. */
-  deliverSentinelEvent(channel: string, payload: string): void {
-    const key = toMapKey(Buffer.from(channel));
-    pushToSubscribers(this.topics.channel.get(key), ['message', channel, payload].map(bulk));
-    const patternItems = ['pmessage', channel, channel, payload].map(bulk);
-    pushToSubscribers(this.topics.pattern.get(key), patternItems);
+  /**
+   * Delivers a Redis Sentinel event to the subscribers on this node. On the plain port, a pattern must
+   * equal the event's channel, because `*` stands for the application's channels there. On the
+   * Sentinel port, the event reaches every pattern that matches it (rule D818).
+   */
+  deliverSentinelEvent(channel: string, payload: string, port: 'plain' | 'sentinel'): void {
+    const name = Buffer.from(channel);
+    const content = [channel, payload].map(bulk);
+    pushToSubscribers(this.topics.channel.get(toMapKey(name)), [bulk('message'), ...content]);
+    for (const topic of this.topics.pattern.values())
+      if (port === 'plain' ? topic.name.equals(name) : topic.glob?.matches(name) === true)
+        pushToSubscribers(topic, [bulk('pmessage'), bulk(topic.name), ...content]);
   }
 
   /** Returns the number of deliveries that `deliver` would make now. */

@@ -220,7 +220,7 @@ export class Sentinel implements SentinelView {
         current.get(node)?.isDown !== false && this.previous.get(node)?.isDown !== true;
       if (!isLost) continue;
       const event = `${masterName} ${host} ${port} ${master.host} ${master.port}`;
-      broker.deliverSentinelEvent(switchMasterChannel, event);
+      broker.deliverSentinelEvent(switchMasterChannel, event, 'plain');
     }
     this.previous = current;
   }

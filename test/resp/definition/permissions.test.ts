@@ -5,10 +5,12 @@ import type { CommandPermission } from '../../../src/resp/definition/command.js'
 import { commands } from '../../../src/resp/commands/command-table.js';
 import { RespListener } from '../../../src/resp/connection/resp-listener.js';
 import type { RedisJobRequest } from '../../../src/resp/store/store.js';
+import { sentinelPortCommands } from '../../../src/resp/commands/server/sentinel-port.js';
 import { TransactionKeyspace } from '../../../src/shard/values/keyspace.js';
 import { rightsOf, TestControl, tokenOf } from '../../auth/sample-permissions.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { createTestContext, createTestStore } from '../support/command-context.js';
+import { ShardRedis } from '../support/shard-redis.js';
 
 /** The permission that each command requires. Add every new command here. */
 const expected: Readonly<Record<CommandPermission, string>> = {
@@ -346,6 +348,27 @@ describe('a Redis client with access control enabled', () => {
       listener.recheckPermissions();
       await closed;
     });
+
+  it('D818: needs only a login for any subscription on the Sentinel port', async () => {
+    const redis = await ShardRedis.open({ accessControl: control, commands: sentinelPortCommands });
+    try {
+      const subscriber = redis.client();
+      expect(await subscriber.ask('PSUBSCRIBE *')).to.match(/^-NOAUTH/);
+      await subscriber.ask(`AUTH ${tokenOf('writer')}`);
+      expect(await subscriber.ask('PUBLISH w x')).to.match(/^-ERR unknown command/);
+      expect(await subscriber.ask('PSUBSCRIBE *')).to.deep.equal(['psubscribe', '*', 1]);
+      expect(await subscriber.ask('SUBSCRIBE +sdown')).to.deep.equal(['subscribe', '+sdown', 2]);
+      redis.listener.recheckPermissions();
+      expect(await subscriber.ask('PING')).to.deep.equal(['pong', '']);
+      const closed = new Promise((resolve) => subscriber.socket.on('end', resolve));
+      state.rights = { ...state.rights, tokens: [] };
+      control.reload();
+      redis.listener.recheckPermissions();
+      await closed;
+    } finally {
+      await redis.close();
+    }
+  });
 
   it('cannot make SCAN read keys outside the permitted prefix of its MATCH pattern, even with a forged cursor', async () => {
     await client.ask(`AUTH ${tokenOf('reader')}`);

@@ -40,7 +40,8 @@ describe('the Sentinel ports of a cluster', () => {
       },
       calls: peers.calls,
       broker: {
-        deliverSentinelEvent: (channel, text) => events.push(`${node}: ${channel} ${text}`),
+        deliverSentinelEvent: (channel, text, port) =>
+          events.push(`${port} ${node}: ${channel} ${text}`),
       },
       getAddress: () => ({ host: `n${node}`, port: 26_379 }),
     });
@@ -80,7 +81,7 @@ describe('the Sentinel ports of a cluster', () => {
     await network.advance(6 * pollIntervalMs);
     expect(listMasters(1, 2, 3)).to.eql([3, 3, 3]);
     expect(events).to.have.members(
-      [1, 3].map((id) => `${id}: +switch-master mymaster n2 6379 n3 6379`),
+      [1, 3].map((id) => `sentinel ${id}: +switch-master mymaster n2 6379 n3 6379`),
     );
   });
 

@@ -160,6 +160,14 @@ describe("a node's Redis Sentinel", () => {
     expect(everything).to.deep.equal([]);
   });
 
+  it('D818: delivers an event of the Sentinel port to every pattern that matches it', () => {
+    const node = new Fixture();
+    const patterns = ['*', '+switch-*', '+switch-master', '[-+]sdown'];
+    const received = patterns.map((pattern) => node.subscribe('pattern', pattern));
+    node.broker.deliverSentinelEvent('+switch-master', 'x', 'sentinel');
+    expect(received).to.deep.equal([['x'], ['x'], ['x'], []]);
+  });
+
   it('D116: passes no published message to the subscriptions that need only a login', () => {
     const node = new Fixture();
     const open = [

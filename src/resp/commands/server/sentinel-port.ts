@@ -12,10 +12,15 @@ const define = createCommandBuilder('server');
 const role: NodeHandler = (_, { sentinel }) =>
   array([bulk('sentinel'), array([bulk(sentinel?.masterName ?? '')])]);
 
+/** Nobody can publish on this port, so every subscription needs only a login (rule D818). */
+const subscriptionCommands = pubSubCommands
+  .filter(({ allowedWhileSubscribed }) => allowedWhileSubscribed)
+  .map((command): Command => ({ ...command, permission: 'user' }));
+
 export const sentinelPortCommands: ReadonlyMap<string, Command> = new Map(
   [
     ...connectionCommands,
-    ...pubSubCommands.filter(({ allowedWhileSubscribed }) => allowedWhileSubscribed),
+    ...subscriptionCommands,
     ...sentinelCommands,
     // These definitions replace those of the plain port.
     define.node('role', 1, role, { permission: 'user' }),
