@@ -18,7 +18,13 @@ import { hashSlotOfPin, toPinRule } from '../meta/topology/pins.js';
 import { isPin, Pins, findSegment, type PinRule } from '../slots/pins.js';
 import { findSlotRange, type SlotMap } from '../slots/slot-map.js';
 import type { Slot } from '../slots/slot.js';
-import { iterateSlots, type SlotSpan } from '../slots/slot-spans.js';
+import {
+  createSlotFilter,
+  intersectRanges,
+  subtractSpans,
+  toSortedSpans,
+  type SlotSpan,
+} from '../slots/slot-spans.js';
 
 /** The shard that owns a slot, and the epoch of that ownership. */
 export interface SlotOwner {
@@ -28,6 +34,10 @@ export interface SlotOwner {
 
 /** The epoch of a slot that has never migrated. */
 const initialEpoch = 1;
+
+function listDistinctShards(owners: readonly (SlotOwner | undefined)[]): readonly number[] {
+  return [...new Set(owners.flatMap((owner) => owner?.shard ?? []))];
+}
 
 export class ClusterView {
   /**
@@ -136,12 +146,22 @@ export class ClusterView {
     return this.pins.listRulesInHashSlot(hashSlot);
   }
 
+  /** Lists the shards that own these hash slots. The spans must be sorted and must not overlap. */
+  listHashSlotOwners(hashSlots: readonly SlotSpan[]): readonly number[] {
+    const moved = [...this.newerOwners.keys()].filter(createSlotFilter(hashSlots));
+    const unmoved = subtractSpans(hashSlots, toSortedSpans(moved));
+    return listDistinctShards([
+      ...intersectRanges(this.slotMap?.ranges ?? [], unmoved),
+      ...moved.map((slot) => this.findOwner(slot)),
+    ]);
+  }
+
   /** Lists the shards that own these hash slots or their pins. */
   listOwners(hashSlots: readonly SlotSpan[]): readonly number[] {
-    const slots = new Set(iterateSlots(hashSlots));
-    for (const pin of this.topology.pins) if (slots.has(hashSlotOfPin(pin))) slots.add(pin.slot);
-    const owners = new Set(Array.from(slots, (slot) => this.findOwner(slot)?.shard));
-    return [...owners].filter((shard) => shard !== undefined);
+    const isCovered = createSlotFilter(hashSlots);
+    const pins = this.topology.pins.filter((pin) => isCovered(hashSlotOfPin(pin)));
+    const pinOwners = listDistinctShards(pins.map(({ slot }) => this.findOwner(slot)));
+    return [...new Set([...this.listHashSlotOwners(hashSlots), ...pinOwners])];
   }
 
   /** Returns a node's client address, or undefined if the node is unknown. */

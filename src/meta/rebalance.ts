@@ -12,6 +12,7 @@ import {
   intersectRanges,
   iterateSlots,
   takeSlots,
+  subtractSpans,
   type SlotSpan,
 } from '../slots/slot-spans.js';
 import {
@@ -199,23 +200,13 @@ function computeShardLoads(
     ...open.flatMap(({ slots }) => slots),
     ...pinHashSlots.map((slot) => ({ first: slot, last: slot })),
   ];
-  const idle = intersectRanges(topology.slots, complementSpans(busy));
+  const idle = subtractSpans(topology.slots, busy);
   const ranges = groupBy(idle, ({ shard }) => shard);
   for (const load of loads)
     load.movable = mergeSpans(ranges.get(load.shard) ?? []).toSorted(
       (a, b) => b.last - b.first - (a.last - a.first) || a.first - b.first,
     );
   return loads;
-}
-
-function complementSpans(spans: readonly SlotSpan[]): readonly SlotSpan[] {
-  const rest: SlotSpan[] = [];
-  let next = 0;
-  for (const { first, last } of mergeSpans(spans)) {
-    if (first > next) rest.push({ first: next, last: first - 1 });
-    next = last + 1;
-  }
-  return next < slotCount ? [...rest, { first: next, last: slotCount - 1 }] : rest;
 }
 
 /**

@@ -39,7 +39,8 @@ import { startHistoryBackfill } from './backfill-setup.js';
 import { KeyStatistics } from './key-statistics.js';
 import { KeyCounts } from './key-counts.js';
 import type { Slot } from '../slots/slot.js';
-import { iterateSlots, mergeSpans, type SlotSpan } from '../slots/slot-spans.js';
+import { findShard } from '../meta/topology/topology.js';
+import { mergeSpans, type SlotSpan } from '../slots/slot-spans.js';
 import { awaitAllParts } from '../resp/store/partial-failure.js';
 import { findScanStart } from '../shard/reads/scan-cursor.js';
 import { ReadOnlyRunner } from '../shard/transactions/coordinator/read-only-runner.js';
@@ -245,13 +246,11 @@ export class ClientServices {
     const { components, leaderCalls } = this.options;
     const { view } = components;
     if (!view.features.has('shardFlush')) return [];
-    const owners = new Set<number>();
-    for (const slot of iterateSlots(slots)) {
-      const owner = view.findOwningShard(slot);
-      if (owner !== undefined) owners.add(owner.id);
-    }
+    const owners = view
+      .listHashSlotOwners(slots)
+      .filter((shardId) => findShard(view.topology, shardId) !== undefined);
     const replies = await awaitAllParts(
-      Array.from(owners, (shardId) =>
+      owners.map((shardId) =>
         leaderCalls.call('flushShard', { shardId, slots: [...slots], database }),
       ),
     );

@@ -14,7 +14,13 @@ import type { Log } from '../observe/log.js';
 import type { ShardTimeSample } from '../observe/metrics.js';
 import { isPin } from '../slots/pins.js';
 import { slotCount, slotOf, type Slot } from '../slots/slot.js';
-import { countSlots, iterateSlots, slotsToSpans, type SlotSpan } from '../slots/slot-spans.js';
+import {
+  countSlots,
+  createSlotFilter,
+  subtractSpans,
+  toSortedSpans,
+  type SlotSpan,
+} from '../slots/slot-spans.js';
 import { encodeCommitsCommand, encodeTimeCommand } from './apply/codecs/command-codec.js';
 import type { CommandResult, CommitResult, Write } from './apply/command.js';
 import { Call } from './base/call.js';
@@ -442,17 +448,15 @@ export class Shard {
   flush(slots: readonly SlotSpan[], scope = 0): Promise<readonly SlotSpan[]> {
     if (countSlots(slots) === slotCount) return this.commands.flush(slots, scope);
     const skipped = this.leaseTimers.findSlotsWithMembers();
-    const others = [...iterateSlots(slots)].filter((slot) => !skipped.has(slot));
-    return this.commands.flush(slotsToSpans(others), scope);
+    return this.commands.flush(subtractSpans(slots, toSortedSpans(skipped)), scope);
   }
 
   /** Begins the fence of a flush around these hash slots and their pins; see `Fences.drain`. */
   drainForFlush(name: string, slots: readonly SlotSpan[]): Promise<boolean> {
-    const isCovered = new Uint8Array(slotCount);
-    for (const { first, last } of slots) isCovered.fill(1, first, last + 1);
+    const isCovered = createSlotFilter(slots);
     return this.fences.drain(name, (slot) => {
       const rule = isPin(slot) ? this.machine.live.slotState(slot).pins[0] : undefined;
-      return isCovered[rule === undefined ? slot : slotOf(rule.key)] === 1;
+      return isCovered(rule === undefined ? slot : slotOf(rule.key));
     });
   }
 

@@ -80,6 +80,31 @@ export function intersectRanges<R extends SlotSpan>(
   return parts;
 }
 
+/** Removes slots from sorted `ranges` of hash slots. Each result keeps the other fields of its range. */
+export function subtractSpans<R extends SlotSpan>(
+  ranges: readonly R[],
+  removed: readonly SlotSpan[],
+): readonly R[] {
+  return intersectRanges(ranges, complementSpans(removed));
+}
+
+function complementSpans(spans: readonly SlotSpan[]): readonly SlotSpan[] {
+  const rest: SlotSpan[] = [];
+  let next = 0;
+  for (const { first, last } of mergeSpans(spans)) {
+    if (first > next) rest.push({ first: next, last: first - 1 });
+    next = last + 1;
+  }
+  return next < slotCount ? [...rest, { first: next, last: slotCount - 1 }] : rest;
+}
+
+/** Returns a function that tells in constant time whether a slot is a hash slot of the spans. */
+export function createSlotFilter(spans: readonly SlotSpan[]): (slot: Slot) => boolean {
+  const isCovered = new Uint8Array(slotCount);
+  for (const { first, last } of spans) isCovered.fill(1, first, last + 1);
+  return (slot) => isCovered[slot] === 1;
+}
+
 /** Splits a list of spans into its first `count` slots and the rest. */
 export function takeSlots(
   spans: readonly SlotSpan[],

@@ -36,6 +36,18 @@ describe("a node's view of the cluster", () => {
     expect(new ClusterView().findOwningShard(slot(5))).to.equal(undefined);
   });
 
+  it('lists the owners of spans, and prefers the owners that it has learned since its map', () => {
+    const view = new ClusterView();
+    const listOwners = (first: number, last: number): readonly number[] =>
+      view.listOwners([{ first, last }]);
+    expect(listOwners(0, 16_383)).to.deep.equal([]);
+    view.update(half(3, 1, 2));
+    view.learnOwner(slot(8191), { shard: 3, epoch: 2 });
+    expect(listOwners(0, 8190)).to.deep.equal([1]);
+    expect(listOwners(8191, 8192)).to.have.members([2, 3]);
+    expect(listOwners(0, 16_383)).to.have.members([1, 2, 3]);
+  });
+
   it('accepts newer topologies and ignores older ones', () => {
     const view = new ClusterView();
     view.update(half(3, 1, 2));

@@ -15,6 +15,7 @@ import { pinAt } from '../support/pinning.js';
 import { entryOf, Replica, WholeShard } from '../support/replica.js';
 import { getDatabaseSlot } from '../../../src/slots/databases.js';
 import { slotsToSpans } from '../../../src/slots/slot-spans.js';
+import { SlotTable } from '../../../src/slots/slot-table.js';
 import { ServedShard } from '../support/served-shard.js';
 import { contentOf, expectCounted, expectExactIndex, slotPairs } from '../support/slot-content.js';
 import { TwoShards } from '../support/two-shards.js';
@@ -61,6 +62,32 @@ describe('a flush of a shard', () => {
     expect(replica.machine).to.include({ keys: 0, bytes: 0 });
     expect(replica.machine.dueTimes.earliestMs).to.equal(Infinity);
     expect(await replica.one(write(put('k1', 'w')))).to.include({ revision: change + 2 });
+  });
+
+  it('D819: does not look at the slots that were never used', async () => {
+    const replica = Replica.fresh();
+    await replica.one(write(put('k', 'v')));
+    const { get } = SlotTable.prototype;
+    let lookups = 0;
+    SlotTable.prototype.get = function (this: SlotTable<unknown>, slot): unknown {
+      lookups++;
+      return get.call(this, slot);
+    };
+    try {
+      const [result] = await replica.apply([flush]);
+      expect(result?.emptiedSlots).to.deep.equal(allSlots);
+    } finally {
+      SlotTable.prototype.get = get;
+    }
+    expect(lookups).to.be.within(1, 100);
+  });
+
+  it('reports no slot of another shard as emptied', async () => {
+    const slot = slotOf(bytes('{s}'));
+    const { source, target } = new TwoShards([slot]);
+    const [first, second] = [await source.apply([flush]), await target.apply([flush])];
+    expect(first[0]?.emptiedSlots).to.deep.equal(allSlots);
+    expect(second[0]?.emptiedSlots).to.deep.equal([]);
   });
 
   it('keeps the keys of other slots', async () => {

@@ -5,7 +5,13 @@
 import type { KeyValue, WriteOperation } from '../../../shard/apply/command.js';
 import { getDatabaseSlot, numberedDatabases, toStoredKey } from '../../../slots/databases.js';
 import { slotOf } from '../../../slots/slot.js';
-import { iterateSlots, slotsToSpans, type SlotSpan } from '../../../slots/slot-spans.js';
+import {
+  createSlotFilter,
+  slotsToSpans,
+  subtractSpans,
+  toSortedSpans,
+  type SlotSpan,
+} from '../../../slots/slot-spans.js';
 import { toKvError } from '../../../wire/status.js';
 import type { CommandContext } from '../../definition/command.js';
 import { CommandError } from '../../protocol/errors.js';
@@ -62,11 +68,12 @@ async function deleteKeys(
   slots: readonly SlotSpan[],
   database: number | undefined,
 ): Promise<WriteOperation[]> {
-  const emptied = new Set(iterateSlots(await flushWholeSlots(context, slots, database)));
-  const left = slotsToSpans([...iterateSlots(slots)].filter((slot) => !emptied.has(slot)));
+  const emptied = await flushWholeSlots(context, slots, database);
+  const left = subtractSpans(slots, emptied);
   if (left.length === 0) return [];
   const revocations: WriteOperation[] = [];
-  let hasDeleted = emptied.size > 0;
+  const isEmptied = createSlotFilter(emptied);
+  let hasDeleted = emptied.length > 0;
   try {
     for await (const page of scanKeyPages(
       context,
@@ -76,7 +83,7 @@ async function deleteKeys(
       // A page may reach into emptied slots, whose keys were written after the flush.
       const removals = page
         .map((kv) => buildRemoval(toStoredKey(database ?? 0, kv.key), kv))
-        .filter(({ key }) => !emptied.has(slotOf(key)));
+        .filter(({ key }) => !isEmptied(slotOf(key)));
       revocations.push(...removals.filter(({ kind }) => kind === 'revoke'));
       const deletes = removals.filter(({ kind }) => kind === 'delete');
       await awaitAllParts(deletes.map((each) => applyRemoval(context.store, each)));
@@ -117,6 +124,6 @@ function flushWholeSlots(
 ): Promise<readonly SlotSpan[]> {
   if (database === undefined) return flushSlots(slots);
   if (database !== 0) return flushSlots(slots, database);
-  const shared = new Set(numberedDatabases.map(getDatabaseSlot));
-  return flushSlots(slotsToSpans([...iterateSlots(slots)].filter((slot) => !shared.has(slot))));
+  const shared = toSortedSpans(numberedDatabases.map(getDatabaseSlot));
+  return flushSlots(subtractSpans(slots, shared));
 }

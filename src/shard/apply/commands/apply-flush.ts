@@ -24,8 +24,11 @@ import { prefixInterval } from '../../../slots/key-interval.js';
 import { isPin } from '../../../slots/pins.js';
 import { slotOf, type Slot } from '../../../slots/slot.js';
 import {
-  iterateSlots,
+  createSlotFilter,
+  intersectRanges,
+  mergeSpans,
   slotsToSpans,
+  subtractSpans,
   toSortedSpans,
   type SlotSpan,
 } from '../../../slots/slot-spans.js';
@@ -63,12 +66,11 @@ export async function applyFlush(
   scope: number,
 ): Promise<readonly SlotSpan[]> {
   const { engine, state, storedSlots, pause } = context;
-  const hashSlots = new Set(iterateSlots(spans));
-  if (scope !== 0)
-    for (const slot of hashSlots)
-      if (!(await holdsOnlyDatabase(context, slot, scope))) hashSlots.delete(slot);
+  const hashSlots =
+    scope === 0 ? mergeSpans(spans) : await findDatabaseSpans(context, spans, scope);
+  const isCovered = createSlotFilter(hashSlots);
   const flushed = new Set(
-    storedSlots.filter((slot) => isFlushable(state, slot, hashSlots) && mayHaveData(state, slot)),
+    storedSlots.filter((slot) => mayHaveData(state, slot) && isFlushable(state, slot, isCovered)),
   );
   markFlush(state, flushed, scope);
   const keysBefore = state.keys;
@@ -88,10 +90,27 @@ export async function applyFlush(
   }
   if (state.keys < keysBefore) await dropIndexEntries(context, scope);
   for (const slot of withSessions) await recountSessions(context, slot);
+  return listEmptiedSlots(context, hashSlots);
+}
+
+/**
+ * Returns those of the hash slots that have no key left. A slot without a state or a lock of its own
+ * is empty if the shard has owned it since its bootstrap, so such slots are handled as spans. Visiting
+ * all 16,384 slots would cost every replica several milliseconds, even in an empty shard (D819).
+ */
+function listEmptiedSlots(
+  { state, storedSlots }: FlushContext,
+  hashSlots: readonly SlotSpan[],
+): readonly SlotSpan[] {
+  const isCovered = createSlotFilter(hashSlots);
   const isEmptied = (slot: Slot): boolean =>
-    isFlushable(state, slot, hashSlots) &&
-    state.slot(slot).pins.every((pin) => isFlushable(state, pin.slot, hashSlots));
-  return slotsToSpans([...hashSlots].filter(isEmptied));
+    isFlushable(state, slot, isCovered) &&
+    state.slot(slot).pins.every((pin) => isFlushable(state, pin.slot, isCovered));
+  const withState = [...storedSlots, ...state.changed.keys()];
+  const locked = [...state.locks.rounds()].flatMap(({ slots }) => [...slots]);
+  const kept = [...withState, ...locked].filter((slot) => isCovered(slot) && !isEmptied(slot));
+  const known = mergeSpans([...(state.initialSlots ?? []), ...toSortedSpans(withState)]);
+  return subtractSpans(intersectRanges(known, hashSlots), toSortedSpans(kept));
 }
 
 /**
@@ -124,29 +143,37 @@ function markFlush(state: WorkingState, flushed: ReadonlySet<Slot>, database: nu
   if (spans.length > 0) state.events?.addMark({ kind: 'flush', hashSlots: spans, database });
 }
 
-/** A range delete cannot spare some keys of a slot, because elements are not stored in key order. */
-async function holdsOnlyDatabase(
+/**
+ * Returns the slot of a numbered database, if it is among `spans` and holds no other keys. A range
+ * delete cannot spare some keys of a slot, because elements are not stored in key order.
+ */
+async function findDatabaseSpans(
   { engine, state }: FlushContext,
-  slot: Slot,
+  spans: readonly SlotSpan[],
   database: number,
-): Promise<boolean> {
-  if (slot !== getDatabaseSlot(database) || state.slot(slot).pins.length > 0) return false;
+): Promise<readonly SlotSpan[]> {
+  const slot = getDatabaseSlot(database);
+  if (!createSlotFilter(spans)(slot) || state.slot(slot).pins.length > 0) return [];
   for (const range of splitValueRange(state.prefix, state.getSlotInstance(slot), database).outside)
-    if (await hasAnyKey(engine, range)) return false;
-  return true;
+    if (await hasAnyKey(engine, range)) return [];
+  return slotsToSpans([slot]);
 }
 
 /**
  * Returns false for a slot whose records are being copied or moved. Range deletes bypass the change
  * index, so a migration's target would keep the keys (D88). A locked slot stays too (T2).
  */
-function isFlushable(state: WorkingState, slot: Slot, hashSlots: ReadonlySet<Slot>): boolean {
+function isFlushable(
+  state: WorkingState,
+  slot: Slot,
+  isCovered: (hashSlot: Slot) => boolean,
+): boolean {
   if (state.locks.has(slot)) return false;
   const slotState = state.slot(slot);
   if (slotState.ownership !== SlotOwnership.owned) return false;
   const [pin] = slotState.pins;
-  if (isPin(slot)) return pin !== undefined && hashSlots.has(slotOf(pin.key));
-  return hashSlots.has(slot) && !hasPinInTransfer(state, slotState);
+  if (isPin(slot)) return pin !== undefined && isCovered(slotOf(pin.key));
+  return isCovered(slot) && !hasPinInTransfer(state, slotState);
 }
 
 function mayHaveData(state: WorkingState, slot: Slot): boolean {

@@ -263,6 +263,12 @@ describe('a locked slot', () => {
     expect([await read('a'), await read('b'), replica.change('a')]).to.eql(['v@1', undefined, 1]);
   });
 
+  it('T2: is not reported as flushed, even if it has never been written', async () => {
+    await lock('a');
+    const [flushed] = await replica.apply([encodeFlushCommand(slotsToSpans([home]), 1000)]);
+    expect(flushed?.emptiedSlots).to.deep.equal([]);
+  });
+
   it('T2: is not frozen, and exports every change of its finish', async () => {
     const two = new TwoShards([home]);
     const { source, target } = two;
