@@ -139,6 +139,14 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('shard/apply/flush', 'D88')],
   },
   {
+    name: 'flush-reports-locked-slot',
+    breaks: 'A flush reports a locked slot without a stored state as emptied (T2)',
+    file: 'src/shard/apply/commands/apply-flush.ts',
+    find: '[...withState, ...locked]',
+    replace: 'withState',
+    checks: [tests('shard/apply/transactions/round-applier', 'not reported as flushed')],
+  },
+  {
     name: 'user-sees-all-clients',
     breaks: "An ordinary user lists and closes other users' connections (D120)",
     file: 'src/resp/clients/login.ts',
