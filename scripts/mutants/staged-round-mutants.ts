@@ -27,6 +27,14 @@ export const stagedRoundMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('shard/transactions/staged-rounds', 'T5')],
   },
   {
+    name: 'txn-place-ignored',
+    breaks: 'A younger round takes a slot at which an older one has a place (D810)',
+    file: 'src/shard/transactions/participant/reservations.ts',
+    find: 'if (this.places.isKeptFrom(claim, slot)) return false;',
+    replace: '',
+    checks: [tests('shard/transactions/reservations', 'D810')],
+  },
+  {
     name: 'txn-stale-lock-time',
     breaks: 'A staged round commits what it read before a key expired (T11)',
     file: 'src/shard/transactions/coordinator/round-times.ts',
@@ -78,7 +86,7 @@ export const stagedRoundMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'txn-light-wounds-heavy',
     breaks: 'A light round takes a slot from a heavy one (T15)',
     file: 'src/shard/transactions/participant/reservations.ts',
-    find: 'if (isHeavyRound(holder.claim.round) && !isHeavyRound(round)) return;',
+    find: 'if (isHeavyRound(holder.claim.round) && !isHeavyRound(round)) return false;',
     replace: '',
     checks: [tests('shard/transactions/lanes', 'T15')],
   },

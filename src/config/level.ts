@@ -195,6 +195,10 @@ export const featureTable = {
   },
   auditedCopies: { level: 8, summary: 'Snapshots and backups refuse to copy a damaged replica' },
   renewal: { level: 8, summary: 'A node with a damaged file renews its state' },
+  seniority: {
+    level: 8,
+    summary: 'A transaction that has waited long goes first, whatever the clocks say',
+  },
   recount: { level: 8, summary: '`quorate shard repair --from` accepts a damaged replica' },
   scanCursors: { level: 8, summary: 'A SCAN whose cursor is forgotten repeats only one slot' },
   standbyDetails: {

@@ -21,7 +21,10 @@ export { KeyKind } from '../../../storage/index.js';
 /** A round's priority in wound-wait. The earlier arrival wins a slot, and then the lower shard id. */
 export interface Claim {
   readonly round: RoundId;
-  /** The wall-clock time at which the round's oldest job arrived. It is kept across retries. */
+  /**
+   * The wall-clock time at which the round's oldest job arrived. It is kept across retries, and lowered
+   * for a job that has waited long (D812). Participants only compare it.
+   */
   readonly arrivedAtMs: number;
 }
 
@@ -81,9 +84,9 @@ export type ReserveReply =
   /** An older round has taken one of the claim's reservations. */
   | { readonly kind: 'wounded' }
   /**
-   * The slots of these keys are *occupied*: a heavy round, a slow job or an exclusion may hold them for
-   * a long time. The jobs that need them wait, and the others run in a new round (T15). Requires
-   * cluster level 6.
+   * The slots of these keys are *occupied*: a heavy round, a slow job, an exclusion or a series of other
+   * rounds may hold them for a long time. The jobs that need them wait, and the others run in a new
+   * round (T15). Requires cluster level 6.
    */
   | { readonly kind: 'occupied'; readonly keyIndexes: readonly number[] };
 

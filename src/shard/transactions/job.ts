@@ -27,8 +27,6 @@ export interface RoundJob {
   readonly isBlocking?: boolean;
   /** True if the job is already known to be large or slow, so that it runs alone from the start. */
   readonly isHeavy?: boolean;
-  /** How long the job has waited before it was submitted, which raises its priority. */
-  readonly waitedMs?: number;
   /** Fails the job with an error of the commit protocol, such as a shard without a leader. */
   readonly reject: (error: Error) => void;
 }

@@ -9,6 +9,7 @@ import { slotOf } from '../../../src/slots/slot.js';
 import { SimRandom } from '../../sim/random.js';
 import { cases, itWithAllCases } from '../../support/cases.js';
 import { bytes, put, write } from '../support/command-texts.js';
+import { DirectRound } from './direct-round.js';
 import { textExecutor, TextJob } from './text-jobs.js';
 import { entryBytesMax, keyOn, World } from './world.js';
 
@@ -56,8 +57,8 @@ describe('the progress of transactions', () => {
     const before = { ...transactionCounts };
     const reserves = world.link.hold('reserve');
     const older = TextJob.appendAll([a, b], 'o');
-    older.waitedMs = 5;
     world.submit(older);
+    world.clock.stall(5);
     // This round gets its own slot first, and asks for the other one only when it has lost that.
     const younger = world.submit(
       new TextJob([b], async (store) => {
@@ -99,6 +100,22 @@ describe('the progress of transactions', () => {
     expect(await world.finalValues([a, b])).to.deep.equal(['yx', 'Lx']);
   });
 
+  it('D810: keeps later jobs from a slot that a job was refused, while it waits for another', async () => {
+    const unlock = await lockB();
+    const earlier = world.submit(TextJob.appendAll([a, b, c], 'e'));
+    await world.pass(250);
+    const holder = await new DirectRound(world.leader(3).shard, 2).lock(c, 'H');
+    const status = world.link.hold('status', 2);
+    unlock();
+    await world.pass(250);
+    const later = world.submit(TextJob.appendAll([a2, b], 'l'));
+    await world.pass(50);
+    await holder.finish();
+    status.release();
+    await world.until('both are answered', () => [earlier, later].every(({ outcome }) => outcome));
+    expect(await world.finalValues([b, c])).to.deep.equal(['Lel', 'He']);
+  });
+
   it('fails a job whose slot stays locked with KV_MOVING, naming the coordinator', async () => {
     await lockB();
     const job = await world.outcome(world.submit(TextJob.setAll([a, b], '1')));
@@ -110,7 +127,7 @@ describe('the progress of transactions', () => {
     const job = TextJob.setAll([a, b], '1');
     const deadlineMs = world.clock.monotonicMs() + 600;
     Object.assign(job.call, { deadlineMs });
-    expectError(await world.outcome(world.submit(job)), 'KV_MOVING', 'that shard 3 coordinates');
+    expectError(await world.outcome(world.submit(job)), 'KV_MOVING', 'is in use');
     expect(world.clock.monotonicMs()).to.be.below(deadlineMs - 50);
   });
 

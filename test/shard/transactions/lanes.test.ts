@@ -35,9 +35,13 @@ describe('the two lanes of a coordinator', () => {
   });
 
   it('T15: sets aside only the light jobs that need an occupied slot, however old they are', async () => {
+    const reserves = world.link.hold('reserve', 2);
+    const blocked = world.submit(TextJob.appendAll([a, b], 'b'));
+    await world.pass(10);
+    reserves.stop();
     const heavy = submitSlow([c, b], 3000);
     await world.pass(50);
-    const blocked = world.submit(Object.assign(TextJob.appendAll([a, b], 'b'), { waitedMs: 9000 }));
+    reserves.release();
     const free = world.submit(TextJob.appendAll([a2, b2], 'f'));
     await world.pass(50);
     expect([free.result, blocked.outcome]).to.deep.equal(['OK', undefined]);

@@ -1,10 +1,12 @@
 import { expect } from 'chai';
 import { MiB } from '../../../src/runtime/bytes.js';
 import type { ReserveReply } from '../../../src/shard/transactions/calls.js';
+import { placeMsMax } from '../../../src/shard/transactions/participant/places.js';
 import {
   idleWaitMsMax,
   reservationMsMax,
   reserveWaitMsMax,
+  stuckLockMs,
   waitingRequestsMax,
 } from '../../../src/shard/transactions/participant/reservations.js';
 import { slotWaitMsMax } from '../../../src/shard/slot-waits/slot-turns.js';
@@ -102,14 +104,55 @@ describe('reservations', () => {
     expect(listValues(older.value)).to.deep.equal(['new']);
   });
 
-  it('names the busy keys and the lock after 200 ms, and returns the other slots', async () => {
+  it('names the occupied keys after 200 ms, and returns the other slots', async () => {
     await round(6).lock('b', 'new');
     const reply = track(round(5).reserve('a', 'b'));
     await served.settle();
     const waiting = served.write(write(put('a', 'new')));
     await served.pass(reserveWaitMsMax);
-    expect(reply.value).to.deep.equal({ kind: 'busy', keyIndexes: [1], lockedBy: 6 });
+    expect(reply.value).to.deep.equal({ kind: 'occupied', keyIndexes: [1] });
     expect(waiting.answers).to.have.length(1);
+  });
+
+  /** Returns the reply to a new round of a coordinator, which waits for `a` as long as it may. */
+  async function askForA(coordinator: number): Promise<ReserveReply | undefined> {
+    const reply = track(round(coordinator).reserve('a'));
+    await served.settle();
+    await served.pass(reserveWaitMsMax);
+    return reply.value;
+  }
+
+  it('D810: keeps a slot for a refused round until it prepares, but not from writes', async () => {
+    const holder = await round(4).lock('a', 'new');
+    await askForA(5);
+    await holder.finish();
+    await served.written(write(put('a', 'direct')));
+    await (await reserving(5, 'a')).finish('aborted');
+    expect((await askForA(6))?.kind).to.equal('occupied');
+    await (await round(5).lock('a', 'mine')).finish();
+    expect(listValues(await askForA(6))).to.deep.equal(['mine']);
+  });
+
+  it('D810: lets an older round pass a place, and a younger one once it has expired', async () => {
+    const holder = await round(4).lock('a', 'new');
+    await askForA(5);
+    await holder.finish();
+    await (await reserving(3, 'a')).finish('aborted');
+    await served.pass(placeMsMax);
+    await reserving(6, 'a');
+  });
+
+  it('D811: reports a lock that lasts, but not a slot that changes hands', async () => {
+    for (let n = 0; n < 3; n++) {
+      const holder = await round(4).lock('a', 'new');
+      expect((await askForA(5))?.kind).to.equal('occupied');
+      await served.pass(stuckLockMs / 2);
+      await holder.finish();
+    }
+    await round(4).lock('a', 'new');
+    await askForA(5);
+    await served.pass(stuckLockMs);
+    expect(await askForA(5)).to.deep.equal({ kind: 'busy', keyIndexes: [0], lockedBy: 4 });
   });
 
   it('waits longer for a write on a slow disk, but not forever', async () => {

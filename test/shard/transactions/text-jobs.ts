@@ -33,7 +33,6 @@ export class TextJob implements RoundJob {
   isBlocking = false;
   isHeavy = false;
   loadsKeys = false;
-  waitedMs = 0;
   executions = 0;
   outcome: { readonly result: unknown } | { readonly error: Error } | undefined;
 

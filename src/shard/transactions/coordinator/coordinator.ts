@@ -221,7 +221,7 @@ export class Coordinator implements RoundRunner {
     const round = new Round(this.options, {
       claim: {
         round: { shard, generation, term, counter },
-        arrivedAtMs: Math.min(...entries.map(({ arrivedAtMs }) => arrivedAtMs)),
+        arrivedAtMs: queue.computePriority(entries),
       },
       jobs: entries.map(({ job }) => job),
       executor: first.executor,

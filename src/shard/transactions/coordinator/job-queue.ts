@@ -8,6 +8,7 @@
  */
 import { KvError } from '../../../runtime/errors.js';
 import type { Clock } from '../../../runtime/clock.js';
+import type { Slot } from '../../../slots/slot.js';
 import type { ShardTime } from '../../base/time-scale.js';
 import { TransientSet } from '../../../runtime/transient-map.js';
 import { findGiveUpMs } from '../../../wire/give-up-time.js';
@@ -16,6 +17,12 @@ import { isAbandonedWait, listDeclaredKeys, type RoundExecutor, type RoundJob } 
 import { Obstacles, type Obstacle, type ObstaclesOptions } from './obstacles.js';
 import { keysPerCallMax, type Blockage } from './round-calls.js';
 import { endedBeforeCommitError } from './round-errors.js';
+
+/** The slots that a job was refused, and the monotonic time until which later jobs leave them to it. */
+interface AwaitedSlots {
+  readonly slots: ReadonlySet<Slot>;
+  readonly untilMs: number;
+}
 
 export interface QueuedJob {
   readonly job: RoundJob;
@@ -27,6 +34,9 @@ export interface QueuedJob {
   readonly arrivedAtMs: number;
   /** The monotonic time at which the job reached this coordinator. */
   readonly queuedAtMs: number;
+  /** The monotonic time at which the job first lost a slot to another round, or was refused one. */
+  contendedAtMs: number | undefined;
+  awaited: AwaitedSlots | undefined;
   /** Only jobs of one cohort share a round. New jobs have 0, and a failed round forms new cohorts. */
   cohort: number;
   /**
@@ -62,6 +72,12 @@ const roundLengthMax = 256;
 export const sharedConflictsMax = 2 + Math.log2(roundLengthMax);
 /** A job fails after waiting this long for obstacles. The node that received it then retries it. */
 const blockedMsMax = 1000;
+/** Later jobs stay behind a refused job for at most this long, because it may wait for a heavy round. */
+const precedenceMsMax = 1000;
+/** A job gains its first rank of seniority after contending for this long, and one more whenever that time doubles. */
+const seniorityMs = 1000;
+/** One rank of seniority outweighs any difference between clocks, because this is 139 years. */
+const rankMs = 2 ** 42;
 
 export class JobQueue {
   private readonly entries = new TransientSet<QueuedJob>();
@@ -84,8 +100,10 @@ export class JobQueue {
     this.entries.add({
       job,
       executor,
-      arrivedAtMs: Math.floor(this.options.now().wallMs - (job.waitedMs ?? 0)),
+      arrivedAtMs: Math.floor(this.options.now().wallMs),
       queuedAtMs: this.clock.monotonicMs(),
+      contendedAtMs: undefined,
+      awaited: undefined,
       cohort: 0,
       isPatient: false,
       ownConflicts: 0,
@@ -113,6 +131,44 @@ export class JobQueue {
       for (const entry of entries) Object.assign(entry, { isHeld: false, giveUpMs: undefined });
       this.options.onChange();
     });
+  }
+
+  /**
+   * Holds jobs that were refused the slots of `keys`, as `holdUntil` does. Later jobs that need a slot
+   * which they were ever refused stay behind them, because a place holds back only other lanes (D810).
+   */
+  holdForSlots(
+    entries: readonly QueuedJob[],
+    keys: readonly Uint8Array[],
+    released: Promise<unknown>,
+  ): void {
+    const slots = new Set(keys.flatMap((key) => this.options.link.locate(key)?.slot ?? []));
+    for (const earlier of new Set(entries.map(({ awaited }) => awaited)))
+      for (const slot of earlier?.slots ?? []) slots.add(slot);
+    const awaited = { slots, untilMs: this.clock.monotonicMs() + precedenceMsMax };
+    for (const entry of entries) entry.awaited = awaited;
+    const cancelTimer = this.clock.after(precedenceMsMax, () => {
+      for (const entry of entries) entry.awaited = undefined;
+      this.options.onChange();
+    });
+    this.holdUntil(entries, released.then(cancelTimer));
+  }
+
+  /**
+   * Returns the number with which a round of these jobs claims its slots. Seniority counts before the
+   * arrival time, so a shard whose clock is ahead does not lose every conflict (D812). Ranks change ever
+   * more rarely, because two rounds whose order kept changing could wound each other forever.
+   */
+  computePriority(entries: readonly QueuedJob[]): number {
+    const nowMs = this.clock.monotonicMs();
+    // The jobs of an older release gain no seniority, and would starve beside jobs that do.
+    const hasSeniority = this.options.features.has('seniority');
+    const priorities = entries.map(({ arrivedAtMs, contendedAtMs = nowMs }) => {
+      const periods = (nowMs - contendedAtMs) / seniorityMs;
+      const rank = hasSeniority && periods >= 1 ? 1 + Math.floor(Math.log2(periods)) : 0;
+      return arrivedAtMs - rank * rankMs;
+    });
+    return Math.min(...priorities);
   }
 
   /**
@@ -154,11 +210,13 @@ export class JobQueue {
   /** Returns the jobs of the next round: the oldest that is ready, and others with its executor and cohort. */
   selectJobs(): readonly QueuedJob[] {
     const selected: QueuedJob[] = [];
+    const awaited = new Set<AwaitedSlots>();
     let keys = 0;
     for (const entry of this.entries) {
+      if (entry.isHeld && entry.awaited !== undefined) awaited.add(entry.awaited);
       const [first = entry] = selected;
       if (entry.executor !== first.executor || entry.cohort !== first.cohort) continue;
-      if (entry.isHeld || !this.admit(entry)) continue;
+      if (entry.isHeld || !this.admit(entry) || this.mustStayBehind(entry, awaited)) continue;
       keys += entry.job.keys.length;
       if (entry !== first && keys > this.options.roundKeysMax) break;
       if (selected.push(entry) === roundLengthMax || this.options.lane === 'heavy') break;
@@ -233,6 +291,22 @@ export class JobQueue {
     blocked: readonly Uint8Array[],
   ): Obstacle | undefined {
     return this.obstacles.find(keys.length > keysPerCallMax ? blocked : keys);
+  }
+
+  /**
+   * Returns true if a job needs a slot for which earlier jobs wait. A read-only job takes no lock, and a
+   * job that is near its deadline needs a round to get its answer, so neither stays behind.
+   */
+  private mustStayBehind(
+    { job, queuedAtMs }: QueuedJob,
+    awaited: ReadonlySet<AwaitedSlots>,
+  ): boolean {
+    if (awaited.size === 0 || job.isReadOnly || job.keys.length > keysPerCallMax) return false;
+    const giveUpMs = findGiveUpMs(queuedAtMs, job.call.deadlineMs);
+    const needed = job.keys.flatMap((key) => this.options.link.locate(key)?.slot ?? []);
+    return [...awaited].some(
+      ({ slots, untilMs }) => untilMs < giveUpMs && needed.some((slot) => slots.has(slot)),
+    );
   }
 
   private halve(entries: readonly QueuedJob[]): void {

@@ -82,6 +82,7 @@ export class Settlement {
       }
       case 'wounded':
         transactionCounts.wounds++;
+        this.noteContention(entries);
         break;
       case 'unconfirmed':
         transactionCounts.unconfirmed_rounds++;
@@ -93,7 +94,12 @@ export class Settlement {
       case 'occupied': {
         const held = findJobsUsingKeys(round, entries, setback.keys);
         const probe = { key: setback.keys[0] ?? noKey, round: round.id };
-        queue.holdUntil(held, this.waitUntilVacant(queue, held, setback.shard, probe));
+        this.noteContention(held);
+        queue.holdForSlots(
+          held,
+          setback.keys,
+          this.waitUntilVacant(queue, held, setback.shard, probe),
+        );
         queue.closeCohort(entries);
         break;
       }
@@ -117,6 +123,10 @@ export class Settlement {
       case 'failed':
         queue.splitOrReject(entries, setback.error);
     }
+  }
+
+  private noteContention(entries: Entries): void {
+    for (const entry of entries) entry.contendedAtMs ??= this.options.clock.monotonicMs();
   }
 
   private repeatWithReservations(round: Round, entries: Entries): void {
@@ -145,7 +155,6 @@ export class Settlement {
     probe: ProbeRequest,
   ): Promise<void> {
     const { clock, link } = this.options;
-    const startMs = clock.monotonicMs();
     while (entries.some((entry) => queue.has(entry))) {
       const reads = entries
         .filter((entry) => entry.job.isReadOnly && this.options.queues.light.has(entry))
@@ -158,7 +167,7 @@ export class Settlement {
       for (const entry of entries) {
         const { ended, deadlineMs } = entry.job.call;
         if (ended) queue.reject(entry, endedBeforeCommitError());
-        else if (nextAnswerMs >= findGiveUpMs(startMs, deadlineMs))
+        else if (nextAnswerMs >= findGiveUpMs(entry.queuedAtMs, deadlineMs))
           queue.reject(entry, slotInUseError());
       }
     }

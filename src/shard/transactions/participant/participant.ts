@@ -180,6 +180,7 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
     } finally {
       if (round !== undefined) {
         this.options.reservations.onCompleted(round);
+        this.options.reservations.removePlaces(round);
         this.options.reservations.release(round);
       }
     }
@@ -273,6 +274,7 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
     const { machine, reservations } = this.options;
     const { round, decision } = request;
     this.requireLeading();
+    if (decision === 'committed') reservations.removePlaces(round);
     reservations.release(round);
     await this.preparing.get(formatRoundId(round));
     const isLocked = (): boolean => machine.locks.find(round) !== undefined;

@@ -2,6 +2,7 @@
  * Reserves slots for rounds, with wound-wait to prevent deadlocks: an older round takes a slot from
  * a younger one that has not proposed yet, and a younger round waits. No round waits for a heavy
  * round, and no light round wounds one: it is told at once that the slots are occupied (T15).
+ * A round that has waited too long for a slot gets the same answer, and keeps its place (places.ts).
  *
  * Reservations live in the leader's memory. Losing one costs a retry, because `apply` validates
  * every part (T1). A lane runs one round at a time, so only its latest round counts: the
@@ -13,11 +14,14 @@ import { oncePerTick, PeriodicTask } from '../../../runtime/tasks.js';
 import type { Slot } from '../../../slots/slot.js';
 import { TransientMap, TransientSet } from '../../../runtime/transient-map.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
+import type { PreparedRound } from '../../apply/transactions/lock-table.js';
 import { isHeavyRound, type RoundId } from '../../apply/transactions/part.js';
 import { notLeadingError } from '../../base/shard-errors.js';
 import type { SlotTurns } from '../../slot-waits/slot-turns.js';
 import type { Claim } from '../calls.js';
+import { compareClaims, compareRounds, toLaneKey } from './claims.js';
 import { Exclusions, type Exclusion, type SlotFilter, type SlotHolder } from './exclusions.js';
+import { Places } from './places.js';
 
 export type { Exclusion } from './exclusions.js';
 
@@ -30,6 +34,8 @@ export const reserveWaitMsMax = 200;
 export const idleWaitMsMax = 1000;
 /** A reservation ends after this time without a call of its round. */
 export const reservationMsMax = 1000;
+/** A lock counts as stuck once it has kept rounds waiting for this long (D811). */
+export const stuckLockMs = 2000;
 const expiryIntervalMs = 100;
 /** After a heavy round, the light jobs that have waited for it have this long to take their slots. */
 const lightTurnMs = 100;
@@ -78,6 +84,9 @@ export class Reservations {
   /** The waiting requests, oldest round first. */
   private requests: readonly Request[] = [];
   private readonly exclusions: Exclusions;
+  private readonly places: Places;
+  /** The monotonic time at which each lock first caused a refusal. */
+  private readonly firstRefusals = new WeakMap<PreparedRound, number>();
   /** Each of these answers a waiting probe if its slot has become free. */
   private readonly probes = new Map<() => void, { readonly round: RoundId; readonly slot: Slot }>();
   /** One timer serves all reservations, and runs only while there are any. */
@@ -85,6 +94,7 @@ export class Reservations {
 
   constructor(options: ReservationsOptions) {
     this.options = options;
+    this.places = new Places(options.clock);
     this.expiry = new PeriodicTask(options.clock, expiryIntervalMs, () => this.endExpired());
     const { machine, turns } = options;
     this.exclusions = new Exclusions({
@@ -120,6 +130,7 @@ export class Reservations {
       return Promise.resolve({ kind: 'wounded' });
     return new Promise((resolve) => {
       const added = slots.filter((slot) => reservation?.granted.has(slot) !== true);
+      if (claim !== undefined) this.places.renew(claim, added);
       const request: Request = { reservation, slots: added, resolve };
       this.requests = [...this.requests, request].sort((a, b) =>
         compareClaims(a.reservation?.claim, b.reservation?.claim),
@@ -129,9 +140,14 @@ export class Reservations {
     });
   }
 
-  /** Waits for up to `reserveWaitMsMax`, and returns true once a slot is no longer occupied. */
+  /**
+   * Waits for up to `reserveWaitMsMax`, and returns true once the jobs of a refused round should run
+   * again: the slot is no longer occupied, and their place there, if they have one, is called.
+   */
   waitUntilVacant(round: RoundId, slot: Slot): Promise<boolean> {
-    const isVacant = (): boolean => this.findOccupant(round, slot) === undefined;
+    const isVacant = (): boolean =>
+      this.findOccupant(round, slot) === undefined &&
+      this.places.call(round, slot, (claim) => this.mayTake(claim, slot));
     return new Promise((resolve) => {
       const end = (): void => {
         cancelTimer();
@@ -161,6 +177,11 @@ export class Reservations {
     });
   }
 
+  /** Ends the places of a round that has had its turn without proposing anything here. */
+  removePlaces(round: RoundId): void {
+    this.places.remove(round);
+  }
+
   /** Renews a round's reservation, and returns false if it has none. */
   renew(round: RoundId): boolean {
     const reservation = this.findOpen(round);
@@ -177,6 +198,7 @@ export class Reservations {
     if (reservation === undefined || !slots.every((slot) => reservation.granted.has(slot)))
       return undefined;
     reservation.state = 'proposed';
+    this.places.remove(round);
     return () => {
       this.end(reservation);
       if (this.options.machine.locks.find(round) === undefined) this.onCompleted(round);
@@ -220,6 +242,7 @@ export class Reservations {
     for (const request of this.requests) this.answer(request, { kind: 'wounded' });
     for (const holder of this.holding) this.end(holder);
     this.latestByLane.clear();
+    this.places.clear();
     this.expiry.stop();
   }
 
@@ -251,7 +274,7 @@ export class Reservations {
       const { reservation, slots } = request;
       if (reservation?.state === 'open') for (const slot of slots) this.tryTake(reservation, slot);
       if (!slots.every((slot) => this.isReady(reservation, slot))) {
-        this.refuseIfOccupied(request);
+        if (!this.refuseIfOccupied(request)) this.refuseIfPlaced(request);
         continue;
       }
       for (const slot of slots) reservation?.granted.add(slot);
@@ -262,17 +285,56 @@ export class Reservations {
   }
 
   /** Refuses a request that needs an occupied slot, and names its slots with the same occupant. */
-  private refuseIfOccupied(request: Request): void {
+  private refuseIfOccupied(request: Request): boolean {
     const { reservation, slots } = request;
-    if (reservation?.state !== 'open') return;
+    if (reservation?.state !== 'open') return false;
     const findOccupant = (slot: Slot): unknown =>
       this.findOccupant(reservation.claim.round, slot, reservation);
     const first = slots.find((slot) => findOccupant(slot) !== undefined);
-    if (first === undefined) return;
+    if (first === undefined) return false;
     const occupant = findOccupant(first);
     const occupied = new Set(slots.filter((slot) => findOccupant(slot) === occupant));
     this.refuse(request, { kind: 'occupied', slots: occupied });
     if (occupant === first) this.options.turns.keepForRound(first, reservation.claim.round);
+    return true;
+  }
+
+  /** Refuses a request at once if its lane has a place at a slot that it lacks, because waiting gains it nothing. */
+  private refuseIfPlaced(request: Request): void {
+    const { reservation, slots } = request;
+    if (reservation?.state !== 'open') return;
+    const isPlaced = (slot: Slot): boolean =>
+      !reservation.slots.has(slot) && this.places.has(reservation.claim.round, slot);
+    if (slots.some(isPlaced)) this.refuseUnready(request);
+  }
+
+  /**
+   * Refuses a request whose slots are not ready. Slots that other rounds are merely using count as
+   * occupied, so that the jobs wait for them until their deadlines (D811).
+   */
+  private refuseUnready(request: Request): void {
+    const { reservation, slots } = request;
+    const unready = slots.filter((slot) => !this.isReady(reservation, slot));
+    const taken = unready.filter((slot) => reservation?.slots.has(slot) !== true);
+    const stuck = taken.filter((slot) => this.hasStuckLock(slot));
+    const canWait = reservation !== undefined && this.options.features.has('largeCommits');
+    if (canWait && taken.length > 0 && stuck.length === 0) {
+      this.places.add(reservation.claim, taken);
+      this.refuse(request, { kind: 'occupied', slots: new Set(taken) });
+    } else
+      this.refuse(request, { kind: 'busy', slots: new Set(stuck.length > 0 ? stuck : unready) });
+  }
+
+  /** Notes that a slot's lock causes a refusal, and returns true if that same lock has done so for too long. */
+  private hasStuckLock(slot: Slot): boolean {
+    const { locks } = this.options.machine;
+    const lock = locks.get(slot);
+    if (lock === undefined) return false;
+    const nowMs = this.options.clock.monotonicMs();
+    if (isHeavyRound(lock.round)) return !locks.isMakingProgress(lock, nowMs);
+    const sinceMs = this.firstRefusals.get(lock) ?? nowMs;
+    this.firstRefusals.set(lock, sinceMs);
+    return nowMs - sinceMs >= stuckLockMs;
   }
 
   /**
@@ -301,22 +363,28 @@ export class Reservations {
         this.free(reservation, slot);
   }
 
-  private tryTake(reservation: Reservation, slot: Slot): void {
-    const { machine, turns } = this.options;
+  /** Returns true if a claim wins a slot now, if necessary by wounding its holder. */
+  private mayTake(claim: Claim, slot: Slot): boolean {
+    const { round } = claim;
+    if (this.options.machine.locks.has(slot) || this.exclusions.excludes(round, slot)) return false;
+    if (this.places.isKeptFrom(claim, slot)) return false;
     const holder = this.holders.get(slot);
-    if (holder === reservation || machine.locks.has(slot)) return;
-    const { round } = reservation.claim;
-    if (this.exclusions.excludes(round, slot)) return;
+    if (holder === undefined) return true;
+    if (isHeavyRound(holder.claim.round) && !isHeavyRound(round)) return false;
+    return holder.state !== 'proposed' && compareClaims(holder.claim, claim) >= 0;
+  }
+
+  private tryTake(reservation: Reservation, slot: Slot): void {
+    const holder = this.holders.get(slot);
+    if (holder === reservation || !this.mayTake(reservation.claim, slot)) return;
     if (holder !== undefined) {
-      if (isHeavyRound(holder.claim.round) && !isHeavyRound(round)) return;
-      if (holder.state === 'proposed' || compareClaims(holder.claim, reservation.claim) < 0) return;
       if (holder.granted.has(slot)) this.end(holder);
       else this.free(holder, slot);
     }
     this.holders.set(slot, reservation);
     if (reservation.slots.size === 0) this.holding.add(reservation);
     reservation.slots.add(slot);
-    turns.reserve(slot, round);
+    this.options.turns.reserve(slot, reservation.claim.round);
     this.expiry.start();
   }
 
@@ -330,8 +398,7 @@ export class Reservations {
     const { clock } = this.options;
     const { reservation, slots } = request;
     const giveUp = (): void => {
-      const busy = new Set(slots.filter((slot) => !this.isReady(reservation, slot)));
-      this.refuse(request, { kind: 'busy', slots: busy });
+      this.refuseUnready(request);
       this.advance();
     };
     request.cancelTimer = clock.after(reserveWaitMsMax, () => {
@@ -384,20 +451,4 @@ export class Reservations {
     this.advance();
     if (this.holders.size === 0) this.expiry.stop();
   }
-}
-
-/** Orders claims by priority, with the older one first. Readers have no claim and come before all. */
-function compareClaims(a: Claim | undefined, b: Claim | undefined): number {
-  if (a === undefined || b === undefined) return Number(b === undefined) - Number(a === undefined);
-  return a.arrivedAtMs - b.arrivedAtMs || toLaneKey(a.round) - toLaneKey(b.round);
-}
-
-/** Numbers the lanes of all coordinators, with each heavy lane before its light one. */
-function toLaneKey(round: RoundId): number {
-  return 2 * round.shard + (isHeavyRound(round) ? 0 : 1);
-}
-
-/** Orders two rounds of one lane by their start. */
-function compareRounds(a: RoundId, b: RoundId): number {
-  return a.generation - b.generation || a.term - b.term || a.counter - b.counter;
 }
