@@ -95,10 +95,9 @@ describe('the simulation of transactions that share keys', function () {
 
   for (const [n, scenario] of scenarios.entries()) {
     const { commitMs, aheadMs, isWide, overtakesMax } = scenario;
-    const rules = aheadMs > 0 ? 'D812' : 'D810, D811';
     const setting = `commits of ${commitMs} ms, ${isWide ? 'two keys' : 'one key'} and a clock ${aheadMs} ms ahead`;
 
-    it(`${rules}: none fails or starves with ${setting}`, async () => {
+    it(`D810, D811, D812: none fails or starves with ${setting}`, async () => {
       // With one replica, a commit is one sync, and one wrong clock is a majority.
       const plan = {
         ...planOfKills(n + 1),
