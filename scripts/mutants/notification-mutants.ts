@@ -43,8 +43,8 @@ export const notificationMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'subscription-confirmed-early',
     breaks: 'A subscription is confirmed before the other nodes count it',
     file: 'src/resp/connection/connection.ts',
-    find: 'this.flow.replies.add(barrier, confirmation);',
-    replace: 'this.flow.replies.add(barrier);',
+    find: 'pending.isHeld = true;',
+    replace: 'pending.isHeld = publishes;',
     checks: [tests(subscriberCounts, 'D600')],
   },
   {

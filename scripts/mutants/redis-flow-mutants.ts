@@ -22,8 +22,8 @@ export const redisFlowMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'repeated-batch-delivered-again',
     breaks: 'A relayed message is delivered twice if its acknowledgement is lost (D252)',
     file: 'src/resp/pubsub/relay-receiver.ts',
-    find: 'Math.max(0, expected - sequence)',
-    replace: '0',
+    find: 'sequence + index >= expected',
+    replace: 'index >= 0',
     checks: [tests('resp/pubsub/relay', 'D252')],
   },
   {

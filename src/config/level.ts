@@ -195,6 +195,10 @@ export const featureTable = {
   },
   auditedCopies: { level: 8, summary: 'Snapshots and backups refuse to copy a damaged replica' },
   renewal: { level: 8, summary: 'A node with a damaged file renews its state' },
+  committedPublish: {
+    level: 8,
+    summary: 'The messages of transactions in one slot have the order of their commits',
+  },
   seniority: {
     level: 8,
     summary: 'A transaction that has waited long goes first, whatever the clocks say',

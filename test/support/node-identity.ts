@@ -1,6 +1,6 @@
 /** Lets a bare HTTP/2 server pass the check that precedes a call for one node. */
 import type { IncomingHttpHeaders, ServerHttp2Stream } from 'node:http2';
-import type { StatusReply } from "../../proto/messages.js";
+import type { StatusReply } from '../../proto/messages.js';
 import { frameMessage } from '../../src/wire/grpc-frame.js';
 import { rpc } from '../../src/wire/rpc.js';
 

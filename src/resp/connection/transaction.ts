@@ -405,9 +405,14 @@ function selectJobCommands(
 ): readonly QueuedCommand[] {
   const all = queued.filter(({ command }) => findJobHandler(command) !== undefined);
   const onKeys = all.filter(({ command }) => !command.publishes);
-  if (onKeys.length + watches.length === 0 || !features.has('orderedPublish')) return onKeys;
+  const hasScript = onKeys.some(
+    ({ command }) => command.kind === 'slot' && command.loadsKeys && command.group === 'scripting',
+  );
+  if (hasScript) return features.has('orderedPublish') ? all : onKeys;
+  const hasKeys = onKeys.length + watches.length > 0;
   const fitsOutbox = all.length - onKeys.length <= outboxMessagesMax;
-  return fitsOutbox || onKeys.some(({ command }) => command.group === 'scripting') ? all : onKeys;
+  // A leader of 0.5.0 replies before its messages are delivered, so the next one could overtake them.
+  return hasKeys && fitsOutbox && features.has('committedPublish') ? all : onKeys;
 }
 
 async function executeTransaction(

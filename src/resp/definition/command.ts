@@ -284,7 +284,7 @@ export type JobHost = Pick<
   CommandContext,
   'broker' | 'notifier' | 'info' | 'features' | 'replyMemory' | 'peers' | 'keySampler'
 > & {
-  /** Undefined on a node without Redis ports. */
+  /** This is undefined while the node is still being assembled. */
   readonly scanCursors?: ScanCursors | undefined;
 };
 

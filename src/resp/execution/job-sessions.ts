@@ -105,11 +105,13 @@ function toJobSession(ticket: SessionTicket, version: RespVersion): JobSession<R
 
 /**
  * Executes the job that `build` returns, exactly once. A blocking command that had no effect gets no
- * replies, so that its caller resends it with the time that is left. Rejects with KvError.
+ * replies, so that its caller resends it with the time that is left. `onRecovered` is called if the
+ * replies come from a receipt, because the job's own reply was lost. Rejects with KvError.
  */
 export async function executeExactlyOnce(
   store: JobStore,
   build: (ticket: SessionTicket) => RedisJobRequest,
+  onRecovered: (replies: Replies) => void = () => undefined,
 ): Promise<Replies> {
   for (let attempt = 1; ; attempt++) {
     const { id, sequence } = idleSessions.pop() ?? { id: randomBytes(sessionIdBytes), sequence: 0 };
@@ -126,7 +128,10 @@ export async function executeExactlyOnce(
       if (!route.isForwarded || !isReplyLost(cause)) throw cause;
       if (!request.isRead) {
         const replies = await inquire(store, build({ ...ticket, isInquiry: true }), cause);
-        if (replies.length > 0) return replies;
+        if (replies.length > 0) {
+          onRecovered(replies);
+          return replies;
+        }
         if (store.monotonicMs() - startedMs > inquiryMsMax) throw cause;
       }
       if (request.job.blocking !== undefined) return [];

@@ -4,6 +4,7 @@
  */
 import { allPermissions, type UserPermissions } from '../../auth/access.js';
 import { recordValueBytesMax } from '../../config/limits.js';
+import { noBytes } from '../../runtime/bytes.js';
 import type { CommandContext, PlainPort } from '../definition/command.js';
 import { findCommand } from '../commands/command-table.js';
 import type { Reply } from '../protocol/reply.js';
@@ -113,13 +114,36 @@ function sendJob(slotJob: SlotJob, context: CommandContext): Promise<readonly Re
     return session?.isInquiry === true ? attachSession(request, session, job.version) : request;
   };
   const hasReceipt = plainPort?.allowsAnyKeys === true || (slotJob.database ?? 0) > 0;
-  const replies = hasReceipt ? executeExactlyOnce(store, build) : store.executeJob(build());
+  const replies = hasReceipt
+    ? executeExactlyOnce(store, build, (recovered) =>
+        reportLostMessages(slotJob, recovered, context),
+      )
+    : store.executeJob(build());
   return replies.catch(async (cause: unknown) => {
     if (!(cause instanceof RebuildNeededError)) throw cause;
     const job = { ...slotJob, ...cause.changes };
     const isEncodingStale = job.encoded !== undefined && job.sendsHashes !== sendsHashes;
     return sendJob(isEncodingStale ? await prepareLargeJob(job, context) : job, context);
   });
+}
+
+/**
+ * A leader that was lost after a transaction's commit may not have sent its messages. Sending them again
+ * could double them, so the subscribers of their channels are disconnected instead (rule D803).
+ */
+function reportLostMessages(
+  { commands }: SlotJob,
+  replies: readonly Reply[],
+  { broker, features }: CommandContext,
+): void {
+  // A transaction that WATCH has aborted has fewer replies than commands.
+  if (replies.length < commands.length || !features.has('committedPublish')) return;
+  for (const [name, channel = noBytes] of commands) {
+    const command = findCommand(name);
+    if (command?.publishes !== true) continue;
+    const isSharded = command.name === 'spublish';
+    broker.publish({ channel, payload: noBytes, isSharded, isLost: true });
+  }
 }
 
 function describePlainPort(context: CommandContext): PlainPort | undefined {

@@ -26,8 +26,8 @@ import { peerTimeoutMs, type PeerCalls } from './peer-calls.js';
 import { SubscriptionSender } from './subscription-sender.js';
 
 export const checkIntervalMs = 1000;
-/** A check is answered after this time even if a large copy is unfinished, so that it does not fail. */
-const copyWaitMsMax = peerTimeoutMs / 2;
+/** Another node's call is answered after this time even if what it waits for is unfinished, so that it does not fail. */
+const answerWaitMsMax = peerTimeoutMs / 2;
 
 /** A node becomes idle after this many checks without a subscriber, so that brief subscriptions stay fast. */
 export const idleAfterChecks = 10;
@@ -109,7 +109,10 @@ export class SubscriptionReplicator {
     const { remote, relay } = this.broker;
     const wasIdle = remote.isIdle(batch.nodeId);
     const reply = remote.receive(batch);
-    if (wasIdle && !remote.isIdle(batch.nodeId)) await relay.waitUntilDelivered();
+    const delivered = wasIdle && !remote.isIdle(batch.nodeId) && relay.waitUntilDelivered();
+    // A third node that hangs must not make this call fail.
+    if (delivered)
+      await withTimeout(this.calls.options.clock, answerWaitMsMax, delivered, () => undefined);
     return reply;
   }
 
@@ -121,7 +124,7 @@ export class SubscriptionReplicator {
     // The second wait covers the subscriptions that were confirmed while the node was still unresponsive.
     const sent = sender.waitUntilSent()?.then(() => sender.waitUntilSent());
     if (sent === undefined) return;
-    await withTimeout(this.calls.options.clock, copyWaitMsMax, sent, () => undefined);
+    await withTimeout(this.calls.options.clock, answerWaitMsMax, sent, () => undefined);
   }
 
   private get isIdle(): boolean {

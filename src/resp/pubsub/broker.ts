@@ -16,6 +16,8 @@ export interface Message {
   readonly payload: Buffer;
   /** True if the message was sent with SPUBLISH. */
   readonly isSharded: boolean;
+  /** True if this only stands for a message that may have been lost. It disconnects the channel's subscribers. */
+  readonly isLost?: boolean;
 }
 
 export interface Subscriber {
@@ -51,6 +53,11 @@ interface Topic {
 
 /** Decides whether a subscriber of a topic receives a message. */
 type DeliveryFilter = (subscriber: Subscriber, topic: Topic) => boolean;
+
+const disconnectInstead: DeliveryFilter = (subscriber) => {
+  subscriber.onMessagesLost?.(0);
+  return false;
+};
 
 /**
  * Limits the pattern matching of one message to about 10 ms, since a delivery cannot yield. A step
@@ -123,6 +130,7 @@ export class PubSubBroker {
 
   /** Delivers a message to the subscribers on this node only. Returns the number of deliveries. */
   deliver(message: Message): number {
+    if (message.isLost === true) return this.deliverIf(message, disconnectInstead);
     const notification = parseNotification(message.channel, message.payload);
     if (notification === undefined) return this.deliverIf(message);
     // A keyspace notification names a key, which only its readers may learn (rule D167).

@@ -18,7 +18,7 @@ export class RelayReceiver {
   }
 
   receive(
-    { stream = '', sequence = 0, lostAgoMs = 0 }: RelayPosition,
+    { stream = '', sequence = 0, lostAgoMs = 0, lostIndexes = [] }: RelayPosition,
     messages: readonly Message[],
   ): void {
     const { broker, nextSequenceByStream: streams } = this;
@@ -29,6 +29,9 @@ export class RelayReceiver {
     if (streams.size > streamsMax) streams.delete(oldest);
     // A gap without a loss consists of messages that this node received before it restarted.
     if (sequence > expected && lostAgoMs > 0) broker.reportLoss(lostAgoMs);
-    for (const message of messages.slice(Math.max(0, expected - sequence))) broker.deliver(message);
+    const lost = new Set(lostIndexes);
+    for (const [index, message] of messages.entries())
+      if (sequence + index >= expected)
+        broker.deliver(lost.has(index) ? { ...message, isLost: true } : message);
   }
 }

@@ -267,7 +267,9 @@ export class PubSubRelay {
     const { stream, sequence, lostAtMs } = queue;
     const nowMs = clock.monotonicMs();
     const lostAgoMs = lostAtMs === undefined ? 0 : Math.max(1, Math.floor(nowMs - lostAtMs));
-    const relay = features.has('numberedPublishes') ? { stream, sequence, lostAgoMs } : undefined;
+    const lostIndexes = batch.flatMap(({ isLost }, index) => (isLost === true ? [index] : []));
+    const position = { stream, sequence, lostAgoMs, lostIndexes };
+    const relay = features.has('numberedPublishes') ? position : undefined;
     const commands = batch.map(({ channel, payload, isSharded }) => ({
       words: [Buffer.from(isSharded ? 'SPUBLISH' : 'PUBLISH'), channel, payload],
     }));

@@ -1,3 +1,4 @@
+import { once } from 'node:events';
 import { expect } from 'chai';
 import { KeyKind } from '../../../storage/index.js';
 import { unreachableError } from '../../../src/router/forwarding/forwarder.js';
@@ -49,6 +50,21 @@ describe('a Redis command in a numbered database whose leader is lost', () => {
         expect(links).to.have.length(0);
         expect(await direct.ask('LRANGE l 0 -1')).to.deep.equal(['b', 'c']);
       });
+
+  it("D803: disconnects the subscribers of a transaction's channels if its reply is lost, and no others", async () => {
+    const [subscriber, bystander] = [entry.client(), entry.client()];
+    await subscriber.ask('SUBSCRIBE news');
+    await bystander.ask('SUBSCRIBE other');
+    const transaction = ['MULTI', 'INCR k', 'PUBLISH news 1', 'EXEC'];
+    links.push(loseRequest);
+    expect((await client.askAll(transaction)).at(-1)).to.deep.equal([1, 0]);
+    expect([published, await subscriber.collect()], 'after a lost request').to.deep.equal([1, []]);
+    const disconnected = once(subscriber.socket, 'end');
+    links.push(loseReply);
+    expect((await client.askAll(transaction)).at(-1)).to.deep.equal([2, 0]);
+    await disconnected;
+    expect([published, await bystander.collect()]).to.deep.equal([2, []]);
+  });
 
   it('D140: ignores a request that arrives late, even after later commands', async () => {
     const late: Promise<unknown>[] = [];

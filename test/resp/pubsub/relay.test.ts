@@ -177,6 +177,20 @@ describe('pub/sub messages to another node', () => {
     await waitUntil('the replies', () => replies.length === 3);
   });
 
+  it('D803: that stand for lost ones disconnect only the subscribers of their channels', async () => {
+    const other = await subscribe('other');
+    relay.send({
+      channel: Buffer.from('other'),
+      payload: Buffer.of(),
+      isSharded: false,
+      isLost: true,
+    });
+    send('1');
+    await carry('deliver');
+    await waitUntil('the disconnect', () => other.socket.readableEnded);
+    expect(await hear()).to.deep.equal([1]);
+  });
+
   it('D801: are sent to an idle node, for which no reply waits', async () => {
     isIdle = true;
     expect(await here.client().ask('PUBLISH c 1')).to.equal(0);

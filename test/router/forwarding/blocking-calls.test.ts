@@ -24,7 +24,14 @@ describe('blocking Redis commands (such as BLPOP) that are forwarded to another 
     let answered = 0;
     const forward = (body: string, blocking?: BlockingControl): void => {
       const call = new Call(60_000);
-      const request = { node: undefined, address, path: '/test', request: Buffer.from(body), call, blocking };
+      const request = {
+        node: undefined,
+        address,
+        path: '/test',
+        request: Buffer.from(body),
+        call,
+        blocking,
+      };
       forwarder.forward(request, () => answered++);
     };
     try {
