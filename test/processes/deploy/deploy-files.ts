@@ -175,7 +175,9 @@ export function readManualWorkload(host: string): Workload {
   const command = required(/^npx (quorate server .*)/m.exec(page)?.[1], 'the server command');
   const certificate = '/certificate';
   const line = command.replace('--tls $NAME', `--tls ${certificate}`).replaceAll('$NAME', host);
-  return { ...readUnitWorkload(host), argv: line.split(/ +/), env: {}, certificate };
+  // A shell would remove the quotes, which keep it from expanding the brackets of an IPv6 address.
+  const argv = line.replaceAll("'", '').split(/ +/);
+  return { ...readUnitWorkload(host), argv, env: {}, certificate };
 }
 
 export interface Manifest {
