@@ -164,6 +164,14 @@ export class ClusterView {
     return [...new Set([...this.listHashSlotOwners(hashSlots), ...pinOwners])];
   }
 
+  /**
+   * Lists the ids of the nodes that have not been removed. A removed node must get no calls, because its
+   * successor may have its address, and each call would close the connection to that successor (D795).
+   */
+  listMembers(): readonly NodeId[] {
+    return this.topology.nodes.filter(({ state }) => state !== 'removed').map(({ id }) => id);
+  }
+
   /** Returns a node's client address, or undefined if the node is unknown. */
   findClientAddress(node: number): string | undefined {
     return this.movedNodes.get(node) ?? findNode(this.topology, node)?.clientAddress;

@@ -40,7 +40,7 @@ export class OrphanedReplicas {
   private readonly fetchReplicas: FetchReplicas;
   /** Counts, for each unlisted replica, the consecutive rounds in which it has had no leader. */
   private readonly leaderlessRounds = new WeakMap<Replica, number>();
-  /** Another replica has confirmed that these are no longer voters. */
+  /** This set has the local replicas whose removal another replica has confirmed. */
   private readonly confirmed = new WeakSet<Replica>();
 
   constructor(fetchReplicas: FetchReplicas) {

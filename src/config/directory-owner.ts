@@ -212,7 +212,7 @@ function findUnusableEntry(place: Place, user: User): string | undefined {
   return isUsable(place) ? search(place.entries) : place.path;
 }
 
-/** Finds the groups of a user. Throws if the process may not become that user, and ends as `root`. */
+/** Finds the groups of a user. Throws if the process may not become that user. It is root again afterwards. */
 function lookUpUser(uid: number, fileGid: number, directory: Stats, root: User): User {
   // Kubernetes' fsGroup lets a user write through the directory's group, which no group file lists.
   const isShared = directory.uid !== uid && (directory.mode & groupWriteBit) !== 0;

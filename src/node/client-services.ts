@@ -291,13 +291,10 @@ export class ClientServices {
     const { clock, config, infrastructure, view, locateNode } = this.options.components;
     return new PubSubRelay({
       calls: infrastructure.forwarder,
-      listPeers: () =>
-        view.topology.nodes
-          .filter(({ id, state }) => id !== infrastructure.node && state !== 'removed')
-          .map(({ id }) => id),
+      listPeers: () => view.listMembers().filter((id) => id !== infrastructure.node),
       locateNode,
       isReader: (node) => isRedisReplica(view.topology, node),
-      // A node takes a subscriber without waiting for a read replica, which so cannot rely on its promise.
+      // An idle node does not wait for read replicas before it takes a subscriber, so they never skip it.
       isIdle: (node) =>
         this.messages.remote.isIdle(node) && !isRedisReplica(view.topology, infrastructure.node),
       queuedBytesMax: divideMemory(config).redisOutputBytes / 2,

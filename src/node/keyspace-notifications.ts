@@ -65,11 +65,10 @@ export class KeyspaceNotifications {
     const command = JSON.stringify({ kind: 'setSetting', name: settingName, value });
     const { version } = await this.metadataCalls.submitJsonCommand(command, false);
     // Only leaders publish the notifications of writes, so read replicas can learn the setting later.
-    const others = view.topology.nodes.filter(
-      ({ id, state }) =>
-        id !== infrastructure.node && state !== 'removed' && !isRedisReplica(view.topology, id),
-    );
-    await Promise.all(others.map(({ id }) => this.waitForVersion(id, version)));
+    const others = view
+      .listMembers()
+      .filter((id) => id !== infrastructure.node && !isRedisReplica(view.topology, id));
+    await Promise.all(others.map((id) => this.waitForVersion(id, version)));
   }
 
   /** Gives up on a node that is slow or unreachable, which learns the setting later. */

@@ -213,7 +213,7 @@ export class RedisPorts {
       clock,
       log,
       features: view.features,
-      listNodes: () => view.topology.nodes.map(({ id }) => id),
+      listNodes: () => view.listMembers(),
       isReader: (node) => isRedisReplica(view.topology, node),
       findAddress: findClientAddress,
       broker: services.messages,

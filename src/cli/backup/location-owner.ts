@@ -28,7 +28,7 @@ export function prepareWriting(
   { tls, hasNextDirectory = false }: WriterOptions = {},
 ): BackupRepository {
   if (!(repository.store instanceof DirectoryStore)) return repository;
-  // The owner may be unable to read the installation, and nothing else is loaded on first use.
+  // The progress bars are loaded now, because the owner may be unable to read the installation later.
   loadProgressBars();
   const request = { directory: repository.store.name, ownNames, warn: printWarning };
   const credentialFiles = typeof tls === 'string' ? listCertificateFiles(tls) : [];

@@ -26,7 +26,7 @@ import { peerTimeoutMs, type PeerCalls } from './peer-calls.js';
 import { SubscriptionSender } from './subscription-sender.js';
 
 export const checkIntervalMs = 1000;
-/** Another node's call is answered after this time even if what it waits for is unfinished, so that it does not fail. */
+/** This node answers another node's call within this time, even if its work is unfinished, so that the call does not time out. */
 const answerWaitMsMax = peerTimeoutMs / 2;
 
 /** A node becomes idle after this many checks without a subscriber, so that brief subscriptions stay fast. */
@@ -44,7 +44,7 @@ export class SubscriptionReplicator {
   /** The first check of each voting node, while it is in flight. */
   private readonly firstChecks = new Set<Promise<void>>();
   private readonly checks: PeriodicTask;
-  /** The checks since this node last had a subscriber. It starts as idle. */
+  /** The number of periodic checks since this node last had a subscriber. A node starts as idle. */
   private checksWithoutSubscriber = idleAfterChecks;
   /** This promise is defined while the other nodes are told that this one is no longer idle. */
   private announcement: Promise<unknown> | undefined;
@@ -110,7 +110,7 @@ export class SubscriptionReplicator {
     const wasIdle = remote.isIdle(batch.nodeId);
     const reply = remote.receive(batch);
     const delivered = wasIdle && !remote.isIdle(batch.nodeId) && relay.waitUntilDelivered();
-    // A third node that hangs must not make this call fail.
+    // The wait covers all nodes, so it has a limit in case one of them hangs.
     if (delivered)
       await withTimeout(this.calls.options.clock, answerWaitMsMax, delivered, () => undefined);
     return reply;

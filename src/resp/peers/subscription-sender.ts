@@ -91,7 +91,7 @@ export class SubscriptionSender {
     else void this.sendBatches();
   }
 
-  /** Sends a batch, because every batch says whether this node is idle. Any channel's count will do. */
+  /** Tells the receiver whether this node is idle. Every batch has that flag, so this queues an arbitrary count. */
   sendIdleFlag(): void {
     this.sendChange('channel', noBytes);
   }

@@ -16,7 +16,7 @@ export interface Message {
   readonly payload: Buffer;
   /** True if the message was sent with SPUBLISH. */
   readonly isSharded: boolean;
-  /** True if this only stands for a message that may have been lost. It disconnects the channel's subscribers. */
+  /** True for a placeholder of a message that may have been lost. Its delivery disconnects the channel's subscribers. */
   readonly isLost?: boolean;
 }
 

@@ -184,7 +184,7 @@ export class PubSubRelay {
 
   /**
    * Returns how many of the latest messages a node still lacks, among the nodes that replies wait for.
-   * A long queue always counts, because only its reply can slow down a job that publishes.
+   * A long queue always counts, because a delayed reply is the only way to slow down a script that publishes.
    */
   private countUndelivered(): number {
     let count = 0;
