@@ -65,7 +65,8 @@ export class ReadFailures {
     if (this.first === undefined) {
       dependencies.logLine('error', { group: id, error: damage.message }, 'a file is damaged');
       this.first = this.quarantine.createMarker(damage.message);
-      this.setLastResort(this.isNeeded());
+      // Just after an election, an intact voter may not have answered yet. `tick` gives it time to do so.
+      this.setLastResort(this.isNeeded({ countsSilentVoters: true }));
     }
     // A read-only engine can still apply entries in memory, which the last resort needs (D764).
     const isUsable = damage.key !== undefined || dependencies.engine.isReadOnly === true;
@@ -103,14 +104,18 @@ export class ReadFailures {
       this.setLastResort(false);
   }
 
-  /** Returns true if this replica leads, can serve, and has no intact voter that could follow it. */
-  private isNeeded(): boolean {
+  /**
+   * Returns true if this replica leads, can serve, and has no intact voter that could follow it. With
+   * `countsSilentVoters`, a connected voter counts even before it has accepted this leader's entries.
+   */
+  private isNeeded({ countsSilentVoters = false } = {}): boolean {
     const { node, replicaNodes, dependencies } = this.group;
     if (!node.isLeader || node.isApplyHalted || this.quarantine.isStored) return false;
     return !node.status().progress.some(({ id, learner, quarantine, state }) => {
       const host = replicaNodes.findNode(id);
       const isRunning = host !== undefined && dependencies.isConnected(host);
-      return isRunning && !learner && quarantine === undefined && state === 'replicate';
+      const mayFollow = state === 'replicate' || (countsSilentVoters && state === 'probe');
+      return isRunning && !learner && quarantine === undefined && mayFollow;
     });
   }
 

@@ -55,6 +55,19 @@ describe('a replica whose read has failed', () => {
       expect(await serves(cluster, leader)).to.equal(false);
     }));
 
+  it('D757: reports no damage to a client while an intact voter has yet to answer', () =>
+    withCluster({}, async (cluster) => {
+      const [leader, first, second] = await startTrio(cluster);
+      cluster.network.filter = (from) => (from === second.id ? 'lose' : 'pass');
+      await cluster.write('second');
+      await addBadBlock(leader)();
+      await cluster.until('the other node leads', () => first.group().isLeader);
+      await cluster.tick(2);
+      expect(await addBadBlock(first)()).to.include({ code: 'KV_UNAVAILABLE' });
+      cluster.network.filter = () => 'pass';
+      await cluster.until('the intact node leads', () => second.group().isLeader);
+    }));
+
   it('D756: passes on the entries that it could not apply', () =>
     withCluster({}, async (cluster) => {
       const [leader, damaged, behind] = await startTrio(cluster);
