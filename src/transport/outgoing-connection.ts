@@ -151,6 +151,8 @@ export class OutgoingConnection {
   private closed = false;
   private lastLoggedProblem = '';
   private readonly logLookupProblem: Log;
+  /** The host of the latest attempt. Each call of `options.address` may return another one. */
+  private dialledHost = '';
   private readonly options: OutgoingOptions;
 
   constructor(options: OutgoingOptions) {
@@ -285,6 +287,7 @@ export class OutgoingConnection {
     if (this.closed) return;
     const { clock, limits } = this.options;
     const address = this.options.address();
+    this.dialledHost = address.host;
     const socket = this.options.dial(address);
     this.socket = socket;
     this.parser = new FrameParser(smallFrameBytesMax);
@@ -370,8 +373,7 @@ export class OutgoingConnection {
           'the peer refused the connection, or is another node than expected',
         );
       this.lastLoggedProblem = code;
-      if (code === 'OTHER_NODE' || code === 'OTHER_CLUSTER')
-        forgetAddress(this.options.address().host);
+      if (code === 'OTHER_NODE' || code === 'OTHER_CLUSTER') forgetAddress(this.dialledHost);
       this.backoffMs = this.options.limits.reconnectMsMax;
       socket.destroy();
       return;

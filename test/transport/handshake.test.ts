@@ -273,6 +273,12 @@ describe('D16, D40, R24: the handshake between nodes', () => {
     await until('it is connected', () => node.isConnected(2));
   });
 
+  it('reaches a peer at its command-line address if another node has the recorded one', async () => {
+    const [fake, other] = [await stage.fakePeer(), await stage.node(3, { peers: { 1: 1 } })];
+    const node = await stage.node(1, { peers: { 2: other.port }, startPeers: { 2: fake.port } });
+    await until('it is connected', () => node.isConnected(2));
+  });
+
   it('D95: nodes of two clusters with one name refuse each other, and both report it', async () => {
     const conflicts = new Set<string>();
     const cluster = (identity: string): ClusterCheck => ({
