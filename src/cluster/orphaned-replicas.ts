@@ -19,7 +19,7 @@ import {
 
 /**
  * A replica that was offline during its removal is never notified. So after each run of this many
- * rounds without a leader, it asks the other replicas.
+ * rounds without a leader, it asks the other nodes.
  */
 const roundsPerQuestion = 10;
 
@@ -49,8 +49,7 @@ export class OrphanedReplicas {
 
   /** `LocalShards` calls this in each round of its reconciliation, with all local replicas. */
   observe(topology: Topology, replicas: Iterable<Replica>): void {
-    // A status lists all replicas of its node, so the questions of one round share it.
-    const replies = new Map<NodeId, Promise<readonly ReportedReplica[]>>();
+    let replies: readonly Promise<readonly ReportedReplica[]>[] | undefined;
     for (const group of replicas) {
       const isUnwanted = isOrphaned(topology, group.id, group.replica);
       // A quiescent replica that was removed while offline would never notice that it has no leader.
@@ -59,12 +58,9 @@ export class OrphanedReplicas {
       const rounds = isAlone ? (this.leaderlessRounds.get(group) ?? 0) + 1 : 0;
       this.leaderlessRounds.set(group, rounds);
       if (rounds === 0 || rounds % roundsPerQuestion !== 0) continue;
-      for (const { node } of listDesiredVoters(topology, group.id)) {
-        // A node that does not answer confirms nothing, and is asked again later.
-        const reply = replies.get(node) ?? this.fetchReplicas(node).catch(() => []);
-        replies.set(node, reply);
-        this.confirmFrom(group, reply);
-      }
+      // A status lists all replicas of its node, so the questions of one round share it.
+      replies ??= this.askAllNodes(topology);
+      for (const reply of replies) this.confirmFrom(group, reply);
     }
   }
 
@@ -75,6 +71,15 @@ export class OrphanedReplicas {
     // member, whatever its own log says.
     if (outdatedBy > 0 || !isVoter(membership.membership, group.replica)) return true;
     return this.confirmed.has(group);
+  }
+
+  /**
+   * The group's actual voters may be on any node, because the topology may list only replicas that have
+   * yet to catch up. A node that does not answer confirms nothing, and is asked again later.
+   */
+  private askAllNodes({ nodes }: Topology): readonly Promise<readonly ReportedReplica[]>[] {
+    const members = nodes.filter(({ state }) => state !== 'removed');
+    return members.map(({ id }) => this.fetchReplicas(id).catch(() => []));
   }
 
   private confirmFrom(group: Replica, reply: Promise<readonly ReportedReplica[]>): void {
@@ -90,10 +95,6 @@ export class OrphanedReplicas {
       if (others.some(provesRemoval)) this.confirmed.add(group);
     });
   }
-}
-
-function listDesiredVoters(topology: Topology, id: GroupId): readonly ReplicaRecord[] {
-  return id === metadataGroup ? topology.metadata : (findShard(topology, id)?.replicas ?? []);
 }
 
 /**

@@ -274,6 +274,25 @@ describe('replica replacement', () => {
       }));
   }
 
+  it("D798: moves an only replica back to a node that was offline when it lost the shard's earlier one", () =>
+    withShardCluster({ replicas: 2 }, async (cluster) => {
+      await cluster.write(5);
+      const [home, away] = [await followerOf(cluster), await leaderOf(cluster)];
+      const { spare } = cluster;
+      cluster.change({ kind: 'addReplica', shard: 1, node: spare.id });
+      await cluster.until('there are three voters', () => cluster.isAsWanted);
+      home.kill();
+      for (const { id: node } of [home, spare]) {
+        cluster.change({ kind: 'removeReplica', shard: 1, node });
+        await cluster.until('the replica has left', () => cluster.isAsWanted);
+      }
+      cluster.replace(away, home);
+      await home.start();
+      await cluster.tick(farewellTicks);
+      await cluster.until('the members are as wanted', () => cluster.isAsWanted);
+      await expectWhole(cluster);
+    }));
+
   it('D798: keeps a voter that the topology has dropped while its group has no leader', () =>
     withShardCluster({}, async (cluster) => {
       await cluster.write(5);
