@@ -1,4 +1,4 @@
-/** The output of the commands that run as services, such as `backup run`, which is only a log. */
+/** Long-running commands such as `backup run` print only log lines. This module keeps a failed write from ending them. */
 import { createLogOutput, LogWriter } from '../runtime/log-writer.js';
 
 /**

@@ -29,7 +29,7 @@ const streamsPerConnectionMax = 1000;
 export const reconnectIntervalMs = 5000;
 
 export class Connections {
-  /** Returns the node that the cluster has advertised at an endpoint. The client's routes know it. */
+  /** Returns the node that the topology lists at an endpoint. `AdminClient` sets this function. */
   findAdvertisedNode: (endpoint: string) => NodeName | undefined = () => undefined;
   /** Opens a socket to a node, with TLS if it is configured. */
   readonly dial: Dial;

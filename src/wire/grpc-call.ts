@@ -104,7 +104,7 @@ export class GrpcCall {
       connection.removeCall();
       if (end !== undefined) this.end(end);
     });
-    // A call that is held back counts as one in flight, so it has its place and keeps the process alive.
+    // A call that is held back is in flight too, so it counts toward the connection's limit and keeps the process alive.
     connection.addCall();
     this.withdraw = () => {
       withdraw();

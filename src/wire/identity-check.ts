@@ -28,7 +28,7 @@ const checkTimeoutMs = 5000;
 export type NodeName = Pick<StatusReply, 'clusterId' | 'nodeId'>;
 type Headers = Readonly<Record<string, string>>;
 
-/** Returns the error for a connection that leads to `found`, or undefined if that is the expected node. */
+/** Compares the node that has answered with the expected one. Returns an error that names it if they differ. */
 export function compareNodes(expected: NodeName, found: NodeName): WrongNode | undefined {
   const isSameCluster = found.clusterId === expected.clusterId;
   if (isSameCluster && found.nodeId === expected.nodeId) return undefined;
@@ -80,14 +80,14 @@ class IdentityCheck {
     this.waiting.set(release, expected);
     return () => {
       this.waiting.delete(release);
-      // An established connection finishes its check, which later calls with short timeouts need.
+      // The check continues on an established connection. Otherwise calls with short timeouts might never see it end.
       if (this.waiting.size > 0 || this.connection.wasConnected) return;
       this.statusCall?.cancel();
       this.statusCall = undefined;
     };
   }
 
-  /** The request has the credentials and the cluster's identity of the call that needs the answer. */
+  /** Sends `Status` with the credentials and the cluster header of the first call that waits. */
   private askForStatus({ authorization, [clusterHeader]: cluster }: Headers): GrpcCall {
     const headers = {
       ':path': rpc.status.path,
@@ -120,7 +120,7 @@ class IdentityCheck {
       if (cause === undefined) release(undefined);
       return cause === undefined ? [] : [{ release, cause }];
     });
-    // The connection closes first, so that a caller which retries at once gets a new one.
+    // The connection closes first, so that a caller that retries at once gets a new one.
     if (misdirected.length > 0) this.connection.abandonAddress();
     for (const { release, cause } of misdirected) release(toUnsent(cause));
   }

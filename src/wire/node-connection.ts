@@ -44,7 +44,7 @@ export class NodeConnection {
   isDraining = false;
   private readonly session: ClientHttp2Session;
   private socket: Socket | undefined;
-  /** The host of the address, as the connection has dialled it. */
+  /** This is the host name that the connection has looked up. `abandonAddress` makes the resolver forget its IP address. */
   private host = '';
   private readonly startTimer: StartTimer;
   private readonly options: NodeConnectionOptions;
@@ -127,7 +127,7 @@ export class NodeConnection {
     return stream;
   }
 
-  /** Counts a call as in flight until `removeCall`. `open` does this for each stream. */
+  /** Counts one more call in flight. The first one keeps the process alive, and starts the liveness check. */
   addCall(): void {
     this.callsInFlight += 1;
     if (this.callsInFlight > 1) return;

@@ -44,7 +44,7 @@ export class SubscriptionReplicator {
   /** The first check of each voting node, while it is in flight. */
   private readonly firstChecks = new Set<Promise<void>>();
   private readonly checks: PeriodicTask;
-  /** The number of periodic checks since this node last had a subscriber. A node starts as idle. */
+  /** This counts the seconds without a subscriber on this node. It starts at the limit, so a new node is idle. */
   private checksWithoutSubscriber = idleAfterChecks;
   /** This promise is defined while the other nodes are told that this one is no longer idle. */
   private announcement: Promise<unknown> | undefined;

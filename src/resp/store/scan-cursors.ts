@@ -32,7 +32,7 @@ export interface CursorPeers {
   readonly node: number;
   /** Returns the ids of the cluster's other nodes, including the read replicas. */
   listOtherNodes(): readonly number[];
-  /** Returns true while the cluster may have nodes that issue the cursors of release 0.5.0. */
+  /** Returns true while some node may still run release 0.5.0, whose SCAN cursors have another format. */
   mayHaveFormerCursors(): boolean;
   /** Resolves to undefined if the node does not remember the cursor, or does not answer. */
   fetchState(node: number, cursor: number): Promise<ScanState | undefined>;

@@ -97,7 +97,7 @@ const wrongAnswerReportMs = 10_000;
 /** The cluster of the node that sends. */
 export interface OwnCluster {
   readonly clusterId: string;
-  /** The cluster's identity, by which a node of another cluster rejects a request. It may be empty. */
+  /** The cluster's name and unique id, which every request carries. It is empty until the cluster has been created. */
   readonly identity: string;
 }
 

@@ -18,7 +18,7 @@ import { Obstacles, type Obstacle, type ObstaclesOptions } from './obstacles.js'
 import { keysPerCallMax, type Blockage } from './round-calls.js';
 import { endedBeforeCommitError } from './round-errors.js';
 
-/** The slots that a job was refused, and the monotonic time until which later jobs leave them to it. */
+/** A job has been refused these slots. Later jobs of its queue may not ask for them before the monotonic time `untilMs`. */
 interface AwaitedSlots {
   readonly slots: ReadonlySet<Slot>;
   readonly untilMs: number;

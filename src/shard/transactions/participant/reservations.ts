@@ -299,7 +299,7 @@ export class Reservations {
     return true;
   }
 
-  /** Refuses a request at once if its lane has a place at a slot that it lacks, because waiting gains it nothing. */
+  /** Refuses a request at once if it needs a slot at which its lane already has a place (places.ts), so it loses no turn. */
   private refuseIfPlaced(request: Request): void {
     const { reservation, slots } = request;
     if (reservation?.state !== 'open') return;
@@ -363,7 +363,7 @@ export class Reservations {
         this.free(reservation, slot);
   }
 
-  /** Returns true if a claim wins a slot now, if necessary by wounding its holder. */
+  /** Returns true if a round may reserve a slot now. In wound-wait, it may take the slot from a younger round. */
   private mayTake(claim: Claim, slot: Slot): boolean {
     const { round } = claim;
     if (this.options.machine.locks.has(slot) || this.exclusions.excludes(round, slot)) return false;
