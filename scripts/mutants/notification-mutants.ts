@@ -42,7 +42,7 @@ export const notificationMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'subscription-confirmed-early',
     breaks: 'A subscription is confirmed before the other nodes count it',
-    file: 'src/resp/connection/connection.ts',
+    file: 'src/resp/connection/pipeline.ts',
     find: 'pending.isHeld = true;',
     replace: 'pending.isHeld = publishes;',
     checks: [tests(subscriberCounts, 'D600')],

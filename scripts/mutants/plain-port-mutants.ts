@@ -9,9 +9,9 @@ export const plainPortMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'pipeline-ordered-by-slot',
     breaks: 'A pipelined command overtakes one on another slot (D178)',
-    file: 'src/resp/connection/connection.ts',
-    find: 'this.isOrdered || this.database !== 0',
-    replace: 'this.database !== 0',
+    file: 'src/resp/connection/pipeline.ts',
+    find: 'this.isOrdered || client.database !== 0',
+    replace: 'client.database !== 0',
     checks: [pipelineTests],
   },
   {

@@ -11,6 +11,22 @@ export const redisFlowMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('resp/connection/buffer-budget', 'D250')],
   },
   {
+    name: 'reads-fill-the-window',
+    breaks: 'A connection reads thousands of large values at once (D826)',
+    file: 'src/resp/connection/pipeline.ts',
+    find: 'this.readsInFlight >= readsInFlightMax',
+    replace: 'this.readsInFlight >= 100 * readsInFlightMax',
+    checks: [tests('resp/connection/long-pipelines', 'D826')],
+  },
+  {
+    name: 'batch-outgrows-its-receipt',
+    breaks: 'A lost leader makes the replies of a long pipeline of pops unknown (D140)',
+    file: 'src/resp/connection/command-batch.ts',
+    find: 'hasWrite ||= !isRead(entry);',
+    replace: 'hasWrite &&= !isRead(entry);',
+    checks: [tests('resp/connection/long-pipelines', 'D140')],
+  },
+  {
     name: 'burst-starts-at-once',
     breaks: 'Commands start although the memory budget has no room for them (D251)',
     file: 'src/resp/connection/buffers/buffer-budget.ts',
@@ -38,7 +54,7 @@ export const redisFlowMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'publish-replies-before-the-relay',
     breaks:
       'PUBLISH replies before the other nodes have its message, so a later one overtakes it (D800)',
-    file: 'src/resp/connection/connection.ts',
+    file: 'src/resp/connection/pipeline.ts',
     find: 'pending.isHeld = true;',
     replace: 'pending.isHeld = !publishes;',
     checks: [tests('resp/pubsub/relay')],

@@ -189,8 +189,8 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'ordered-by-pin',
     breaks: 'Writes to a key on one connection are reordered when the key is pinned (D69)',
-    file: 'src/resp/connection/connection.ts',
-    find: 'listOrderedSlots(keys, isOrdered, publishes);',
+    file: 'src/resp/connection/pipeline.ts',
+    find: 'listOrderedSlots(keys, isOrdered, command.publishes);',
     replace: 'keys.map((key) => this.context.store.slotOf(key));',
     checks: [commandOrderTests],
   },
@@ -205,9 +205,9 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'select-overtakes-commands',
     breaks: 'SELECT changes the database of earlier commands of its pipeline (D108)',
-    file: 'src/resp/connection/connection.ts',
-    find: ' || command.changesDatabase ||',
-    replace: ' ||',
+    file: 'src/resp/connection/pipeline.ts',
+    find: 'command.changesDatabase || ',
+    replace: '',
     checks: [tests('resp/connection/databases', 'D108')],
   },
 ];

@@ -39,11 +39,8 @@ import { RedisReport } from './redis-report.js';
 import { messageOf } from '../runtime/errors.js';
 import type { Cancel } from '../runtime/clock.js';
 
-/**
- * The maximum number of concurrently executing commands per connection. It bounds memory, because
- * each command may read a large value.
- */
-const commandsInFlightMax = 128;
+/** A connection may have two full batches in flight, so the next one is ready when one ends. */
+const keysInFlightMax = 2048;
 export const unreadReplyBytesPerClientMax = 32 * MiB;
 /** The allowance for a command's name and options, on top of its keys and values. */
 const commandOverheadBytes = 64 * KiB;
@@ -126,7 +123,7 @@ export class RedisPorts {
       countKeys: (database) => services.keyCounts.countDatabase(database),
       replicaWaits: services.createReplicaWaits(),
       wallMs: () => clock.wallMs(),
-      onCommand: (name, isBlocking) => meters.startRedisCommand(name, isBlocking),
+      startCommands: () => meters.startRedisCommands(),
       onArityError: (name) => {
         meters.commandCounts.addMalformed(name);
       },
@@ -339,8 +336,7 @@ export class RedisPorts {
           return limits.redisRequestBytesMax + commandOverheadBytes;
         },
         argumentsMax: limits.redisArgumentsMax,
-        keysInFlightMax: commandsInFlightMax,
-        isDistant: () => this.options.components.infrastructure.transport.distanceMs > 0,
+        keysInFlightMax,
         unreadBytesMax: unreadReplyBytesPerClientMax,
       },
       buffers: this.buffers,

@@ -31,13 +31,13 @@ export class FastHistogram extends Histogram {
     if (options.label === undefined) this.getSeries('');
   }
 
-  add(value: number, label = ''): void {
+  add(value: number, label = '', count = 1): void {
     const series = this.getSeries(label);
     const { bounds } = this.options;
     let at = 0;
     while (at < bounds.length && value > (bounds[at] ?? 0)) at++;
-    series.counts[at] = (series.counts[at] ?? 0) + 1;
-    series.sum += value;
+    series.counts[at] = (series.counts[at] ?? 0) + count;
+    series.sum += value * count;
   }
 
   /** Called by prom-client for each scrape. */

@@ -32,10 +32,11 @@ export class CommandCounts {
   /** The totals at the last reset, which `stats()` subtracts. */
   private statsAtLastReset: ReadonlyMap<string, CommandStats> = new Map();
 
-  add(command: string, error: string, seconds: number): void {
-    const count = this.getCounter(command);
-    count.seconds += seconds;
-    count.replies.set(error, (count.replies.get(error) ?? 0) + 1);
+  /** Counts `count` commands, each of which took `seconds`. */
+  add(command: string, error: string, seconds: number, count = 1): void {
+    const counter = this.getCounter(command);
+    counter.seconds += seconds * count;
+    counter.replies.set(error, (counter.replies.get(error) ?? 0) + count);
   }
 
   addMalformed(command: string): void {

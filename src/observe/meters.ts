@@ -27,6 +27,17 @@ const singleOperationMethods: ReadonlySet<string> = new Set([
   'Command',
 ]);
 
+/**
+ * Counts `count` Redis commands of one name, whose replies have the same error code, or '' on success.
+ * Returns their duration in milliseconds.
+ */
+export type CountCommands = (
+  command: string,
+  error: string,
+  count: number,
+  isBlocking: boolean,
+) => number;
+
 export class Meters {
   readonly activity: ActivityCounters = {
     grpc: new ActivityCounter(),
@@ -135,21 +146,18 @@ export class Meters {
     };
   }
 
-  /**
-   * Starts timing a Redis command. Call the returned function with the error code of the reply, or
-   * '' on success. It returns the duration in milliseconds.
-   */
-  startRedisCommand(command: string, isBlocking = false): (error: string) => number {
+  /** Starts timing Redis commands that begin together. */
+  startRedisCommands(): CountCommands {
     const startMs = this.clock.monotonicMs();
-    return (error) => {
-      const seconds = (this.clock.monotonicMs() - startMs) / 1000;
-      this.commandCounts.add(command, error, seconds);
-      this.commandSeconds.add(seconds, command);
+    return (command, error, count, isBlocking) => {
+      const ms = this.clock.monotonicMs() - startMs;
+      this.commandCounts.add(command, error, ms / 1000, count);
+      this.commandSeconds.add(ms / 1000, command, count);
       // A redirected command is counted by the node to which the client sends it next. The time
       // that a blocking command waits for data is not a latency.
       if (!isBlocking && error !== 'MOVED' && error !== 'ASK')
-        this.activity.redis.add(seconds * 1000, 1, error === '' ? 0 : 1);
-      return seconds * 1000;
+        this.activity.redis.add(ms, count, error === '' ? 0 : count);
+      return ms;
     };
   }
 

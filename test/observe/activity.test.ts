@@ -35,10 +35,11 @@ describe('the history of rates and latencies', () => {
     meters.startRpc('Get', false)('UNAVAILABLE');
     meters.startBatch()(10, 2);
     meters.startRpc('Put', false)('UNAVAILABLE', true);
-    meters.startRedisCommand('blpop', true)('');
+    meters.startRedisCommands()('blpop', '', 1, true);
     meters.startRpc('Put', true)('OK');
     for (const method of ['Status', 'Batch', 'Pipeline']) meters.startRpc(method, false)('OK');
-    for (const error of ['', 'MOVED', 'ASK', 'WRONGTYPE']) meters.startRedisCommand('get')(error);
+    for (const error of ['', 'MOVED', 'ASK', 'WRONGTYPE'])
+      meters.startRedisCommands()('get', error, 1, false);
     expect(summarize(meters.activity.grpc.take())).to.deep.equal([12, 3]);
     expect(summarize(meters.activity.redis.take())).to.deep.equal([2, 1]);
   });

@@ -127,11 +127,11 @@ describe('the Prometheus metrics of a node', () => {
 
   it('keep counting Redis commands across scrapes and after CONFIG RESETSTAT', () =>
     withMetrics(async ({ scrape, meters }) => {
-      meters.startRedisCommand('get')('');
-      meters.startRedisCommand('get')('MOVED');
+      meters.startRedisCommands()('get', '', 1, false);
+      meters.startRedisCommands()('get', 'MOVED', 1, false);
       await scrape();
       meters.commandCounts.reset();
-      meters.startRedisCommand('get')('');
+      meters.startRedisCommands()('get', '', 1, false);
       const families = await scrape();
       const gets = ['', 'MOVED'].map((error) =>
         valueOf(families, 'quorate_redis_commands_total', { command: 'get', error }),

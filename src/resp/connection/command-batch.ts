@@ -13,28 +13,38 @@ import type { KvError } from '../../runtime/errors.js';
 import { toStoredKey } from '../../slots/databases.js';
 import type { Slot } from '../../slots/slot.js';
 import { toKvError } from '../../wire/status.js';
-import { extractKeys, type CommandContext, type SlotCommand } from '../definition/command.js';
+import type { CommandContext } from '../definition/command.js';
 import { dispatchBatch, dispatchCommandAsync } from '../execution/dispatch.js';
 import { keepsConnectionOrder } from '../definition/plain-port.js';
 import { executeSlotJob } from '../execution/send-job.js';
 import type { Argv } from '../protocol/arguments.js';
 import { connectionClosedReply, kvErrorToReply } from '../protocol/errors.js';
-import type { Reply } from '../protocol/reply.js';
+import { snapshotBytesMax } from '../store/store.js';
+import { receiptBytesMax } from '../../shard/executor/job-receipts.js';
 import { lightJob } from '../../shard/executor/job-size.js';
+import type { Segment, StartedCommand } from './segment.js';
 
-interface BatchedCommand {
-  readonly command: SlotCommand;
-  readonly argv: Argv;
-  readonly done: (reply: Reply) => void;
-  /** Set once the batch has produced the command's reply. */
-  reply: Reply | undefined;
+/** What a batch needs of its connection's pipeline. */
+export interface BatchOwner {
+  readonly context: CommandContext;
+  readonly flow: { readonly expectedValueBytes: number };
+  /** Resolves when the client has read most of its replies, or has disconnected. */
+  waitForDrain(): Promise<void>;
+  /** Called with commands that have their replies, in the order of the pipeline. */
+  answer(segment: Segment, answered: readonly StartedCommand[]): void;
 }
 
 /** The size limit of a batch. Batching more bytes than this gains no throughput. */
 const batchBytesMax = 256 * KiB;
+/** The expected replies of a step that only reads must fit a snapshot read, with a margin. */
+const readStepBytesMax = 0.75 * snapshotBytesMax;
+/** The expected replies of any other step must fit a receipt, or a lost leader would make them unknown (rule D140). */
+const writeStepBytesMax = 0.75 * receiptBytesMax;
+/** This many commands stay in one step even if they may not fit a receipt, because each step costs a commit. */
+const writeStepLengthMin = 16;
 /**
  * Errors that a single command of a batch may have caused. After such an error, the commands are
- * retried one by one.
+ * retried in smaller steps.
  */
 const singleCommandErrorCodes: ReadonlySet<string> = new Set([
   'KV_TOO_LARGE',
@@ -54,64 +64,103 @@ const slotProbe = ['eval_ro', 'return 0', '1'].map((word) => Buffer.from(word));
 const probeTimeoutMs = 2000;
 
 export class CommandBatch {
-  private readonly entries: BatchedCommand[] = [];
-  private hasStarted = false;
+  private readonly owner: BatchOwner;
+  private readonly entries: StartedCommand[] = [];
   private totalArgumentBytes = 0;
   private totalKeys = 0;
 
-  /**
-   * Creates a batch that executes once `earlier` resolves. `waitForDrain` resolves to true when the
-   * client has read most of its replies, and to false if the client has disconnected, in which case
-   * the commands are dropped.
-   */
-  constructor(
-    earlier: Promise<unknown>,
-    context: CommandContext,
-    waitForDrain: () => Promise<boolean>,
-  ) {
-    void earlier.then(async () => {
-      const isConnected = await waitForDrain();
-      this.hasStarted = true;
-      const { entries } = this;
-      if (isConnected) await executeBatch(entries, context);
-      // The replies are given in order, because the next batch waits only for the last one.
-      for (const entry of entries)
-        entry.done(
-          entry.reply ??
-            ((await waitForDrain())
-              ? await dispatchCommandAsync(entry.command, entry.argv, context)
-              : connectionClosedReply),
-        );
-    });
+  constructor(owner: BatchOwner) {
+    this.owner = owner;
   }
 
-  /** Adds a command, whose reply `done` gets later. Returns false if the batch has already started or is full. */
-  add(command: SlotCommand, argv: Argv, done: BatchedCommand['done']): boolean {
+  /** Makes room for a command, which the caller must then add. Returns false if the batch is full. */
+  reserve(argv: Argv, keys: readonly Buffer[]): boolean {
     for (const { length } of argv) this.totalArgumentBytes += length;
-    if (this.hasStarted || this.totalArgumentBytes > batchBytesMax) return false;
+    this.totalKeys += keys.length;
     // The batch must stay a light job, because a heavy one would queue behind those of other clients.
-    this.totalKeys += extractKeys(command, argv).length;
-    if (this.totalKeys > lightJob.keys) return false;
-    this.entries.push({ command, argv, done, reply: undefined });
-    return true;
+    return this.totalArgumentBytes <= batchBytesMax && this.totalKeys <= lightJob.keys;
+  }
+
+  add(started: StartedCommand): void {
+    this.entries.push(started);
+  }
+
+  /**
+   * Executes the batch after the earlier commands. No command may be added once `onStart` has been called.
+   *
+   * Usually one step executes all commands. If a step fails, the next one has a single command, and each
+   * success doubles the length again. A step is also shorter if the values have turned out to be large (rule D826).
+   */
+  async executeAfter(earlier: readonly Promise<void>[], onStart: () => void): Promise<void> {
+    const { owner, entries } = this;
+    await (earlier.length > 1 ? Promise.all(earlier) : earlier[0]);
+    await owner.waitForDrain();
+    onStart();
+    let waiting = entries;
+    for (let lengthMax = Infinity, answered = 0; ; await owner.waitForDrain()) {
+      const step = takeStep(waiting, lengthMax, owner.flow.expectedValueBytes);
+      await executeStep(step, owner.context);
+      const left = waiting.filter(({ reply }) => reply === undefined);
+      lengthMax = waiting.length - left.length < step.length ? 1 : 2 * step.length;
+      waiting = left;
+      answered = this.answerFrom(answered);
+      if (waiting.length === 0) return;
+    }
+  }
+
+  /**
+   * Passes on the replies from index `start` up to the first command that has none, and returns that command's
+   * index. The order matters, because the next batch waits only for the last reply.
+   */
+  private answerFrom(start: number): number {
+    const { entries, owner } = this;
+    let end = start;
+    for (let first = entries[end]; first?.reply !== undefined; first = entries[end]) {
+      const from = end;
+      while (entries[end]?.segment === first.segment && entries[end]?.reply !== undefined) end++;
+      owner.answer(first.segment, entries.slice(from, end));
+    }
+    return end;
   }
 }
 
-/**
- * Executes the commands together, and sets their replies. The caller must execute any command
- * without a reply on its own. Never rejects.
- */
-async function executeBatch(
-  entries: readonly BatchedCommand[],
+/** Returns the first commands, as far as the limits of a step allow, but at least one. */
+function takeStep(
+  waiting: readonly StartedCommand[],
+  lengthMax: number,
+  valueBytes: number,
+): readonly StartedCommand[] {
+  let bytes = 0;
+  let hasWrite = false;
+  const end = waiting.findIndex((entry, index) => {
+    bytes += entry.values * valueBytes;
+    hasWrite ||= !isRead(entry);
+    const needsReceipt = hasWrite && index >= writeStepLengthMin;
+    return index >= lengthMax || bytes > (needsReceipt ? writeStepBytesMax : readStepBytesMax);
+  });
+  return end < 0 ? waiting : waiting.slice(0, Math.max(1, end));
+}
+
+/** Executes the commands together, and sets their replies. Only a single command always gets one. Never rejects. */
+async function executeStep(
+  entries: readonly StartedCommand[],
   context: CommandContext,
 ): Promise<void> {
-  if (entries.length < 2) return;
+  if (context.client.socket.destroyed) {
+    for (const entry of entries) entry.reply = connectionClosedReply;
+    return;
+  }
+  const [only] = entries;
+  if (only !== undefined && entries.length === 1) {
+    only.reply = await dispatchCommandAsync(only.command, only.argv, context);
+    return;
+  }
   const failure = await tryTogether(entries, context);
   if (failure === undefined || singleCommandErrorCodes.has(failure.code)) return;
   const isOrdered = context.client.database !== 0 || keepsConnectionOrder(context);
   const mayNeedOtherSlots =
     findKeyPerSlot(entries, context).size > 1 ||
-    (context.client.database === 0 && entries.some(({ command }) => command.loadsKeys));
+    (context.client.database === 0 && entries.some(loadsKeys));
   if (isOrdered && mayNeedOtherSlots) await executeAroundUnavailableSlots(entries, context);
   else failAll(entries, failure);
 }
@@ -121,7 +170,7 @@ async function executeBatch(
  * returns the error and sets no reply.
  */
 async function tryTogether(
-  entries: readonly BatchedCommand[],
+  entries: readonly StartedCommand[],
   context: CommandContext,
 ): Promise<KvError | undefined> {
   try {
@@ -142,7 +191,7 @@ async function tryTogether(
  * executes the others. Without the probe, each failing command would wait out its own timeout in turn.
  */
 async function executeAroundUnavailableSlots(
-  entries: readonly BatchedCommand[],
+  entries: readonly StartedCommand[],
   context: CommandContext,
 ): Promise<void> {
   const { version, database } = context.client;
@@ -150,7 +199,7 @@ async function executeAroundUnavailableSlots(
   await context.store.waitForTurn();
   if (context.client.socket.destroyed) return;
   const failures = new Map<Slot, KvError>();
-  const writers = entries.filter((entry) => !isRead(entry) || entry.command.loadsKeys);
+  const writers = entries.filter((entry) => !isRead(entry) || loadsKeys(entry));
   const wholeSlots = findKeyPerSlot(writers, context);
   await Promise.all(
     [...findKeyPerSlot(entries, context)].map(async ([slot, key]) => {
@@ -174,17 +223,21 @@ async function executeAroundUnavailableSlots(
 
 /** Returns the slots of the commands' keys, each with one of its keys. */
 function findKeyPerSlot(
-  entries: readonly BatchedCommand[],
+  entries: readonly StartedCommand[],
   { store, client }: CommandContext,
 ): ReadonlyMap<Slot, Buffer> {
-  const keys = entries.flatMap(({ command, argv }) => extractKeys(command, argv));
+  const keys = entries.flatMap((entry) => entry.keys);
   return new Map(keys.map((key) => [store.slotOf(toStoredKey(client.database, key)), key]));
 }
 
-function isRead({ command }: BatchedCommand): boolean {
+function loadsKeys({ command }: StartedCommand): boolean {
+  return command.kind === 'slot' && command.loadsKeys;
+}
+
+function isRead({ command }: StartedCommand): boolean {
   return command.flags.includes('readonly');
 }
 
-function failAll(entries: readonly BatchedCommand[], failure: KvError): void {
+function failAll(entries: readonly StartedCommand[], failure: KvError): void {
   for (const entry of entries) entry.reply = kvErrorToReply(failure, isRead(entry));
 }

@@ -1,15 +1,8 @@
 /**
- * The connection of one Redis client, with pipelining.
- *
- * Commands start as they arrive, and their replies are sent in the order of the commands. On the
- * plain port, they also take effect in that order, and consecutive ones execute as one job.
- *
- * On the cluster port, below cluster level 5 and with `--redis-plain-order slot`, a command waits
- * only for earlier commands that share a hash slot with it. For example, in `SET a 1`, `SET b 2`,
- * `GET a`, both SETs run concurrently and the GET waits for the first.
+ * The connection of one Redis client. It checks each command as it arrives, and passes it to the
+ * pipeline (`pipeline.ts`). The replies are sent in the order of the commands.
  */
 import type { Socket } from 'node:net';
-import { estimateCost } from '../../router/admission/admission-queue.js';
 import {
   createClientDetails,
   type ClientBuffers,
@@ -21,13 +14,10 @@ import type { Argv } from '../protocol/arguments.js';
 import { AdmissionControl } from './admission.js';
 import type { BufferBudget } from './buffers/buffer-budget.js';
 import { FlowControl } from './buffers/flow-control.js';
-import { countReplyValues } from './buffers/reply-estimate.js';
-import { formatLimitError, measureArgv, type ParsedCommand } from '../protocol/command-reader.js';
+import { formatLimitError, type ParsedCommand } from '../protocol/command-reader.js';
 import { findPermissionDenial } from '../definition/permissions.js';
 import {
   extractKeys,
-  findBlocking,
-  findSubcommand,
   formatFullName,
   matchesArity,
   type Command,
@@ -38,26 +28,18 @@ import {
   parseCommandName,
   formatUnknownCommandError,
 } from '../commands/command-table.js';
-import { dispatchCommand } from '../execution/dispatch.js';
 import { findDatabaseLevelError } from '../definition/database-level.js';
 import { isRedirectCode, sampleKeys } from '../definition/key-samples.js';
-import { keepsConnectionOrder } from '../definition/plain-port.js';
 import { formatEndpoint } from '../clients/client-registry.js';
-import { WaitingCommands } from './waiting-commands.js';
-import {
-  distantWriteWeight,
-  queuedRepliesPerKey,
-  subscriberBufferBytesMin,
-  type ConnectionLimits,
-} from './limits.js';
+import { Pipeline, type PipelineConnection } from './pipeline.js';
+import { subscriberBufferBytesMin, type ConnectionLimits } from './limits.js';
 import { Login } from '../clients/login.js';
 import { ReplyMode } from '../clients/reply-mode.js';
 import type { PendingReply } from './reply-queue.js';
-import { invalidateBlockedRead, trackCommand } from './cacheable-keys.js';
+import { invalidateBlockedRead } from './cacheable-keys.js';
 import { ClientTracking } from '../tracking/client-tracking.js';
 import { Subscriptions } from '../pubsub/subscriptions.js';
 import { encodeReply, error, getErrorCode, noReply, type Reply } from '../protocol/reply.js';
-import { listOrderedSlots, PerSlotCommandOrder } from './slot-order.js';
 import { Transaction } from './transaction.js';
 import { findArgumentCountError } from '../definition/argument-count.js';
 import { findArgumentSizeError } from '../definition/argument-size.js';
@@ -83,7 +65,7 @@ interface BlockingCommand {
   onReply?: (reply: Reply) => void;
 }
 
-export class RespConnection implements ConnectedClient {
+export class RespConnection implements ConnectedClient, PipelineConnection {
   readonly id: number;
   version: ClientState['version'] = 2;
   name = '';
@@ -108,7 +90,7 @@ export class RespConnection implements ConnectedClient {
   private readonly limits: ConnectionLimits;
   readonly admission: AdmissionControl;
   private readonly flow: FlowControl;
-  private keysInFlight = 0;
+  private readonly pipeline: Pipeline;
   /** The invalidations beyond the limit of unread bytes, which large replies alone may exceed. */
   private excessBytes = 0;
   private largestMessageBytes = 0;
@@ -116,10 +98,6 @@ export class RespConnection implements ConnectedClient {
   private isFlushScheduled = false;
   /** Resolves the promise of `stop()`. This field is set only during shutdown. */
   private resolveStop: (() => void) | undefined;
-  private readonly commandOrder = new PerSlotCommandOrder();
-  private readonly waitingCommands: WaitingCommands;
-  /** True once the commands in database 0 take effect in order across slots. */
-  private isOrdered = false;
 
   constructor(
     socket: Socket,
@@ -147,9 +125,9 @@ export class RespConnection implements ConnectedClient {
     // its own V8 hidden class.
     this.context = { client: this, ...context };
     this.limits = limits;
-    this.waitingCommands = new WaitingCommands(this.context, limits.unreadBytesMax);
     this.details = createClientDetails(context.store.monotonicMs());
     this.flow = new FlowControl(this, buffers, limits);
+    this.pipeline = new Pipeline(this, this.context, this.flow, limits);
     this.transaction = new Transaction(limits);
     this.login = new Login(context.accessControl, socket);
     this.admission = new AdmissionControl(this.login, tryAdmit);
@@ -337,13 +315,14 @@ export class RespConnection implements ConnectedClient {
     const { flow } = this;
     const { input } = flow;
     for (let started = 0; input.hasCommand && !this.isEnding; started++) {
-      const parsed = !this.isAtCapacity() && flow.mayStart(started) ? input.take() : undefined;
+      const parsed = !this.pipeline.isFull && flow.mayStart(started) ? input.take() : undefined;
       if (parsed === undefined) break;
       this.replyMode.beginCommand();
       if (this.isAwaitingAdmission) this.closeWithError(this.admission.checkCommand(parsed));
       if (!this.isClosing) this.handleCommand(parsed);
     }
-    if (this.isAwaitingAdmission && input.isExhausted && this.keysInFlight === 0)
+    this.pipeline.closeSegment();
+    if (this.isAwaitingAdmission && input.isExhausted && this.pipeline.isIdle)
       this.closeWithError(this.admission.checkSize(input.reader.partialCommandSize));
     if (this.isEnding) input.clear();
     if (this.isClosing || this.isHalfClosed) this.endIfAnswered();
@@ -364,15 +343,6 @@ export class RespConnection implements ConnectedClient {
     if (message === undefined) return;
     this.isClosing = true;
     this.queueReply(error(message));
-  }
-
-  private isAtCapacity(): boolean {
-    const { keysInFlightMax, unreadBytesMax } = this.limits;
-    return (
-      this.keysInFlight >= keysInFlightMax ||
-      this.flow.replies.length >= queuedRepliesPerKey * keysInFlightMax ||
-      this.flow.unreadBytes > unreadBytesMax
-    );
   }
 
   private handleCommand(parsed: ParsedCommand): void {
@@ -419,7 +389,7 @@ export class RespConnection implements ConnectedClient {
       }
       this.showToMonitors(command, argv);
       if (this.transaction.shouldIntercept(command)) this.passToTransaction(command, argv);
-      else this.startCommand(command, argv, extractKeys(command, argv));
+      else this.pipeline.start(command, argv, extractKeys(command, argv));
     }
   }
 
@@ -440,14 +410,12 @@ export class RespConnection implements ConnectedClient {
   private passToTransaction(command: Command, argv: Argv): void {
     const { memoryBytes } = this.transaction;
     const decision = this.transaction.handleCommand(command, argv, this.context);
-    this.countKeys(
-      command,
-      extractKeys(command, argv),
-      decision.kind === 'reply' ? decision.reply : noReply,
-    );
+    // The keys count for `quorate kv hot`, unless the reply sends the client to another node.
+    if (decision.kind !== 'reply' || !isRedirectCode(getErrorCode(decision.reply)))
+      sampleKeys(this.context.keySampler, command, extractKeys(command, argv), this.database);
     if (decision.kind === 'reply') this.queueReply(decision.reply);
     else
-      this.startCommand(decision.command, argv, decision.keys, {
+      this.pipeline.start(decision.command, argv, decision.keys, {
         readKeys: decision.readKeys,
         memoryBytes,
       });
@@ -457,122 +425,12 @@ export class RespConnection implements ConnectedClient {
     this.queueReply(this.transaction.rejectCommand(name, message));
   }
 
-  private startCommand(
-    command: Command,
-    argv: Argv,
-    keys: readonly Buffer[],
-    queued?: { readonly readKeys: Argv | undefined; readonly memoryBytes: number },
-  ): void {
-    const pending: PendingReply = { reply: undefined };
-    this.flow.replies.add(pending);
-    trackCommand(this.tracking, command, argv, queued?.readKeys);
-    const { publishes } = command;
-    // After an upgrade, the first ordered command waits for all that were ordered only by slot (D178).
-    const startsOrder = !this.isOrdered && keys.length > 0 && keepsConnectionOrder(this.context);
-    this.isOrdered ||= startsOrder;
-    const isOrdered = this.isOrdered || this.database !== 0;
-    const slots = listOrderedSlots(keys, isOrdered, publishes);
-    // A command that reads or deletes all keys, such as SCAN or FLUSHALL, waits for all earlier
-    // commands and runs alone.
-    const isScan = keys.length === 0 && !command.flags.includes('fast');
-    // A blocking command also runs alone, so no later command starts before it finishes.
-    const isBlocked =
-      command.kind === 'node' ? command.blocks : findBlocking(command, argv) !== undefined;
-    const subcommand = findSubcommand(command, argv);
-    const isAloneSubcommand = subcommand?.hasLargeReply === true || subcommand?.runsAlone === true;
-    // Earlier commands of a pipeline must still run with the old user and protocol version.
-    const changesLogin = this.isOrdered && (command.name === 'auth' || command.name === 'hello');
-    const runsAlone =
-      isScan || isBlocked || isAloneSubcommand || command.changesDatabase || changesLogin;
-    if (isBlocked) this.markBlocked(command, argv, pending);
-    const followsAll = runsAlone || publishes || startsOrder;
-    const values = countReplyValues(command, argv, keys.length);
-    const keyWeight = values === 0 && this.limits.isDistant?.() === true ? distantWriteWeight : 1;
-    const weight = runsAlone ? this.limits.keysInFlightMax : keyWeight * Math.max(1, keys.length);
-    this.keysInFlight += weight;
-    const argumentBytes = measureArgv(argv) + (queued?.memoryBytes ?? 0);
-    const expectedBytes = this.flow.beginCommand(argumentBytes, values);
-    const cost = estimateCost(Math.max(1, keys.length), argumentBytes);
-    const cohort = this.flow.queue?.begin(cost);
-    const recordResult = this.context.onCommand(command.name, isBlocked);
-    const { user } = this.login;
-    const done = (answer: Reply): void => {
-      const { slowLog, wallMs } = this.context;
-      const durationMs = recordResult(this.countError(answer));
-      // The commands of a transaction were counted when they were queued.
-      if (queued === undefined) this.countKeys(command, keys, answer);
-      // The time that a blocking command waits for data is not a latency.
-      if (slowLog.isSlow(durationMs) && !isBlocked)
-        slowLog.add({ command, argv, client: this, user, durationMs, wallMs: wallMs() });
-      // As in Redis, CLIENT REPLY does not silence the confirmations of subscriptions.
-      const isDropped = (isMuted && answer.kind !== 'several') || this.socket.destroyed;
-      const sent = encodeReply(isDropped ? noReply : answer, changesLogin ? this.version : version);
-      if (publishes || answer.kind === 'several') this.holdForOtherNodes(pending, publishes);
-      this.flow.replies.finish(pending, sent);
-      this.flow.endCommand(argumentBytes, values, expectedBytes, sent.length);
-      this.flow.queue?.end(cohort, cost);
-      this.keysInFlight -= weight;
-      if (isBlocked) this.markUnblocked(answer);
-      this.commandOrder.endCommand(inFlight, this.waitingCommands.closeBatch);
-      // Queued commands start synchronously, so that they can still join the batch of pipelined
-      // commands that was waiting for this reply.
-      if (this.flow.input.hasCommand) this.startQueuedCommands();
-      this.scheduleFlush();
-    };
-    const hasJoined = this.waitingCommands.joinBatch(slots, command, argv, done);
-    const earlier = hasJoined
-      ? undefined
-      : this.commandOrder.findPredecessors(followsAll ? undefined : slots);
-    const inFlight = this.commandOrder.beginCommand(slots);
-    const startsPipeline =
-      isOrdered && this.flow.input.hasCommand && command.kind === 'slot' && !runsAlone;
-    if (earlier?.length === 0 && !startsPipeline && !this.socket.destroyed)
-      dispatchCommand(command, argv, this.context, done);
-    else if (earlier !== undefined)
-      this.waitingCommands.executeAfter(earlier, slots, command, argv, done);
-    // These are read after the dispatch, because HELLO and CLIENT REPLY affect their own replies.
-    const { version } = this;
-    const { isMuted } = this.replyMode;
-  }
-
-  /**
-   * Holds a reply back until the other nodes have its messages (rule D800), or count its subscriptions
-   * (rule D600). Only the reply waits, so a pipeline needs no round trip for each command.
-   */
-  private holdForOtherNodes(pending: PendingReply, publishes: boolean): void {
-    const { broker, peers } = this.context;
-    const wait = publishes
-      ? broker.relay.waitUntilDelivered()
-      : peers?.subscriptions.waitUntilReplicated();
-    if (wait === undefined) return;
-    pending.isHeld = true;
-    if (publishes) this.messageDelivery = wait;
-    void wait.then(() => {
-      pending.isHeld = false;
-      if (this.messageDelivery === wait) this.messageDelivery = undefined;
-      this.scheduleFlush();
-    });
-  }
-
-  /** Counts a command's keys for `quorate kv hot`, unless the reply sends the client to another node. */
-  private countKeys(command: Command, keys: readonly Buffer[], reply: Reply): void {
-    if (!isRedirectCode(getErrorCode(reply)))
-      sampleKeys(this.context.keySampler, command, keys, this.database);
-  }
-
-  /** Counts the reply if it is an error. Returns its error code, or ''. */
-  private countError(reply: Reply): string {
-    const code = getErrorCode(reply);
-    if (code !== '') this.context.clients.countErrorReply(code);
-    return code;
-  }
-
-  private markBlocked(command: Command, argv: Argv, pending: PendingReply): void {
+  markBlocked(command: Command, argv: Argv, pending: PendingReply): void {
     this.blockedCommand = { command, argv, pending, abortController: new AbortController() };
     if (this.isDisconnected) this.blockedCommand.abortController.abort();
   }
 
-  private markUnblocked(reply: Reply): void {
+  markUnblocked(reply: Reply): void {
     const blocked = this.blockedCommand;
     blocked?.onReply?.(reply);
     this.blockedCommand = undefined;
@@ -585,7 +443,8 @@ export class RespConnection implements ConnectedClient {
 
   private queueReply(reply: Reply): void {
     this.flow.chargeImmediateReply();
-    this.countError(reply);
+    const code = getErrorCode(reply);
+    if (code !== '') this.context.clients.countErrorReply(code);
     const bytes = encodeReply(this.replyMode.isMuted ? noReply : reply, this.version);
     this.flow.replies.add({ reply: bytes });
     this.scheduleFlush();
@@ -595,7 +454,7 @@ export class RespConnection implements ConnectedClient {
    * Schedules a flush for after the pending promise callbacks, so that the replies to a pipeline
    * need only one socket write.
    */
-  private scheduleFlush(): void {
+  scheduleFlush(): void {
     if (this.isFlushScheduled) return;
     this.isFlushScheduled = true;
     process.nextTick(this.flushAndResume);

@@ -2,13 +2,8 @@
 import type { ReaderLimits } from '../protocol/command-reader.js';
 
 export interface ConnectionLimits extends ReaderLimits {
-  /**
-   * Limits the total number of keys of the commands in flight, because each key may add a value to
-   * a reply.
-   */
+  /** No further command starts while the commands in flight have this many keys. */
   readonly keysInFlightMax: number;
-  /** Returns true if the cluster's nodes are far apart, which lets more writes be in flight. */
-  readonly isDistant?: () => boolean;
   /** No further command starts while the client has more than this many bytes of unread replies. */
   readonly unreadBytesMax: number;
   /** Overrides the default timeout for a stalled client. */
@@ -19,12 +14,12 @@ export interface ConnectionLimits extends ReaderLimits {
  * The capacity of the reply queue, as a multiple of `keysInFlightMax`. The queue needs the extra
  * room because finished replies wait in it for earlier ones.
  */
-export const queuedRepliesPerKey = 8;
+export const queuedRepliesPerKey = 2;
 /**
- * Between distant nodes, a key counts this much towards `keysInFlightMax` if its reply holds no value.
- * The weight is a power of two, so that its sums are exact.
+ * The limit on a connection's concurrent reads, where a batch counts as one. It bounds memory,
+ * because each read may return 1 MiB without reserving it (rule D826).
  */
-export const distantWriteWeight = 1 / 8;
+export const readsInFlightMax = 128;
 /** The lowest limit on a subscriber's unread bytes. Another node can relay this many at once. */
 export const subscriberBufferBytesMin = 2 * 1024 * 1024;
 /**

@@ -49,6 +49,10 @@ export class ReplyQueue {
     return this.entries.length;
   }
 
+  isLast(entry: PendingReply): boolean {
+    return this.entries[this.entries.length - 1] === entry;
+  }
+
   /** Adds an entry at the end, or in front of `next` if that is in the queue. */
   add(entry: PendingReply, next?: PendingReply): void {
     this.bytes += entry.reply?.length ?? 0;

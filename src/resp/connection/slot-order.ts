@@ -84,19 +84,12 @@ export class PerSlotCommandOrder {
     return command;
   }
 
-  /**
-   * Marks a command as answered. Calls `onFree` for each of its slots that has no later command in
-   * flight. The calls are skipped if this command was the connection's only one for its whole
-   * duration.
-   */
-  endCommand(command: InFlightCommand, onFree: (slot: Slot) => void): void {
+  /** Marks a command as answered. */
+  endCommand(command: InFlightCommand): void {
     if (this.soleCommand === command) this.soleCommand = undefined;
     else
-      for (const slot of command.slots) {
-        if (this.latestBySlot.get(slot) !== command) continue;
-        this.latestBySlot.delete(slot);
-        onFree(slot);
-      }
+      for (const slot of command.slots)
+        if (this.latestBySlot.get(slot) === command) this.latestBySlot.delete(slot);
     command.resolve?.();
   }
 

@@ -8,6 +8,7 @@ import type { AccessControl, UserPermissions } from '../../auth/access.js';
 import type { ClusterFeatures } from '../../config/level.js';
 import type { ApiLimits } from '../../config/limits.js';
 import type { PendingSamples, SampleSink } from '../../observe/key-sampler.js';
+import type { CountCommands } from '../../observe/meters.js';
 import type { ClientState } from '../clients/client-state.js';
 import type { Argv } from '../protocol/arguments.js';
 import type { KeyspaceNotifier } from '../pubsub/keyspace-notifier.js';
@@ -93,11 +94,8 @@ export interface CommandContext {
   readonly keySampler: SampleSink;
   /** Counts followers for WAIT. */
   readonly replicaWaits: ReplicaWaits;
-  /**
-   * Called when a command starts. The returned function is called with the command's error code, or
-   * with '' on success, and returns the command's duration in milliseconds.
-   */
-  readonly onCommand: (name: string, isBlocking: boolean) => (error: string) => number;
+  /** Called when some commands start together. Returns the function that counts their replies. */
+  readonly startCommands: () => CountCommands;
   /** Called when a command is rejected for having the wrong number of arguments. */
   readonly onArityError: (name: string) => void;
   /** Resets the command statistics that INFO reports. */

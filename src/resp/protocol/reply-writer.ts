@@ -14,12 +14,17 @@ const bulkHeaders = Array.from({ length: 256 }, (_, length) => `$${length}`);
 
 export class ReplyWriter {
   private readonly parts: Uint8Array[] = [];
-  private block = Buffer.allocUnsafe(blockBytesMin);
+  private block: Buffer;
   /** The bytes [start, end) of `block` are written, but not yet in `parts`. */
   private start = 0;
   private end = 0;
   /** The total size of `parts`. */
   private partsBytes = 0;
+
+  /** If `expectedBytes` is enough for all that is written, no byte is copied twice. */
+  constructor(expectedBytes = blockBytesMin) {
+    this.block = Buffer.allocUnsafe(expectedBytes);
+  }
 
   get byteLength(): number {
     return this.partsBytes + this.end - this.start;
@@ -41,7 +46,7 @@ export class ReplyWriter {
   }
 
   writeBytes(bytes: Uint8Array): void {
-    if (bytes.length > copiedBytesMax) {
+    if (bytes.length > copiedBytesMax && this.end + bytes.length > this.block.length) {
       this.parts.push(this.takeWritten(), bytes);
       this.partsBytes += bytes.length;
       return;

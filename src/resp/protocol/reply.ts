@@ -136,9 +136,12 @@ function toSingleLine(text: string): string {
 
 export type RespVersion = 2 | 3;
 
+/** The first byte of an encoded error. */
+const minus = 0x2d;
+
 /** Returns the code of an error reply, such as 'WRONGTYPE', or '' if the reply is not an error. */
 export function getErrorCode(reply: Reply): string {
-  if (reply.kind !== 'error' && reply.kind !== 'encoded') return '';
+  if (reply.kind !== 'error' && (reply.kind !== 'encoded' || reply.bytes[0] !== minus)) return '';
   const text =
     reply.kind === 'error'
       ? `-${reply.text}`
@@ -189,6 +192,21 @@ export function encodeReply(reply: Reply, version: RespVersion): Buffer {
   if (reply.kind === 'encoded') return detachFromFrame(reply.bytes);
   const writer = new ReplyWriter();
   writeReply(writer, reply, version);
+  return writer.finish();
+}
+
+/** A simple reply needs at most this many bytes beside its content, unless it is an error or a long number. */
+const replyFrameBytes = 12;
+
+/** Encodes the replies of consecutive commands into one buffer. */
+export function encodeReplies(replies: readonly Reply[], version: RespVersion): Buffer {
+  if (replies.length < 2) return encodeReply(replies[0] ?? noReply, version);
+  let bytes = 0;
+  for (const reply of replies) bytes += estimateReplyBytes(reply, replyFrameBytes);
+  const writer = new ReplyWriter(bytes);
+  for (const reply of replies)
+    if (reply === ok) writer.writeLine('+OK');
+    else writeReply(writer, reply, version);
   return writer.finish();
 }
 

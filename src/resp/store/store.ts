@@ -93,7 +93,7 @@ export const leaderWaitMs = 1500;
 const plainLeaderWaitMs = 9000;
 
 /** A snapshot read with larger values is left to a job, which enforces the size limits of replies. */
-const snapshotBytesMax = 4 * MiB;
+export const snapshotBytesMax = 4 * MiB;
 
 /** The maximum number of cached batchers for stale reads. Each staleness bound of a client needs one. */
 const staleBatchersMax = 64;

@@ -35,8 +35,8 @@ describe('a Redis connection', () => {
     limits,
     context: createTestContext({
       store,
-      onCommand: (name) => (problem) => {
-        counted.push(`${name} ${problem}`.trim());
+      startCommands: () => (name, problem, count) => {
+        counted.push(...Array<string>(count).fill(`${name} ${problem}`.trim()));
         return 0;
       },
     }),

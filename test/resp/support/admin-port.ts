@@ -14,7 +14,7 @@ export const users: Permissions = rightsOf({
 export function openAdminPort(duration = { ms: 0 }): Promise<ShardRedis> {
   return ShardRedis.open({
     accessControl: new TestControl({ rights: users }),
-    onCommand: () => () => duration.ms,
+    startCommands: () => () => duration.ms,
   });
 }
 

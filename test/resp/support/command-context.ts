@@ -98,7 +98,7 @@ export function createTestContext(overrides: Partial<TestContext> = {}): TestCon
     keyCount: new LatestValue(clock, () => Promise.resolve([])),
     info: () => ({}),
     wallMs: () => 0,
-    onCommand: () => () => 0,
+    startCommands: () => () => 0,
     onArityError: () => undefined,
     resetStats: () => undefined,
     ...overrides,

@@ -38,6 +38,13 @@ export interface ControlledConnection {
   startQueuedCommands(): void;
 }
 
+/** The memory that is reserved for some running commands. */
+export interface Reservation {
+  commands: number;
+  argumentBytes: number;
+  replyBytes: number;
+}
+
 /** The memory of a running command's closures, promises and queue entries. */
 const runningOverheadBytes = KiB;
 /** This limits the arguments and expected replies of one connection's running commands. */
@@ -46,6 +53,8 @@ const runningBytesMax = 40 * MiB;
 const contendedRunningBytesMax = MiB;
 /** A turn starts at least this many commands, so that a short pipeline stays in one batch. */
 const turnCommandsMin = 4;
+/** After this many commands, a connection must pass the admission queue again (rule D302). */
+export const turnCommandsMax = 128;
 /**
  * Commands that have had no reply for this long give up their reservation, so that the clients of an
  * unavailable shard do not hold up all others.
@@ -73,6 +82,8 @@ export class FlowControl implements BudgetUser, AdmissionWaiter {
   private readonly estimate = new ReplyEstimate();
   private readonly charged = { input: 0, running: 0, output: 0 };
   private readonly running = { commands: 0, argumentBytes: 0, replyBytes: 0, isOverdue: false };
+  /** The size of the reservations that the budget does not know of yet. */
+  private unchargedBytes = 0;
   private lane: Lane = 'start';
   private answeredCount = 0;
   /** What the budget is granting during the current call. */
@@ -110,6 +121,10 @@ export class FlowControl implements BudgetUser, AdmissionWaiter {
     return this.inputBytes + this.unreadBytes;
   }
 
+  get expectedValueBytes(): number {
+    return this.estimate.valueBytes;
+  }
+
   private get inputBytes(): number {
     return this.input.bytes + this.connection.transaction.memoryBytes;
   }
@@ -138,7 +153,7 @@ export class FlowControl implements BudgetUser, AdmissionWaiter {
       return false;
     if (this.socket.writableNeedDrain && (isContended || !budget.acceptsUnreadReplies))
       return false;
-    if (started === 0 && !this.requestTurn()) return false;
+    if (started % turnCommandsMax === 0 && !this.requestTurn(started)) return false;
     if (!isContended || this.granted === 'start') return this.enterLane('start');
     if (started > 0) return true;
     const isSingle = input.hasOneCommand && this.running.commands === 0;
@@ -153,10 +168,11 @@ export class FlowControl implements BudgetUser, AdmissionWaiter {
   }
 
   /** Redis clients do not retry, so an overloaded node delays their commands and refuses none. */
-  private requestTurn(): boolean {
+  private requestTurn(started: number): boolean {
     // A connection that has waited for the buffer budget passed the admission queue before that, and
     // need not pass it again.
-    if (this.hasTurn || this.granted === 'start' || this.granted === 'startOne') return true;
+    const hasPassed = this.hasTurn || this.granted === 'start' || this.granted === 'startOne';
+    if (hasPassed && started === 0) return true;
     const { hasOneCommand, bytes } = this.input;
     const cost = hasOneCommand ? estimateCost(1, bytes) : Math.ceil(bytes / inputBytesPerCommand);
     return this.queue?.request(this, cost) ?? true;
@@ -182,30 +198,27 @@ export class FlowControl implements BudgetUser, AdmissionWaiter {
     return true;
   }
 
-  /** Reserves memory for a command whose reply may hold `values` values. Returns their expected size. */
-  beginCommand(argumentBytes: number, values: number): number {
-    const expectedBytes = runningOverheadBytes + this.estimate.predict(values);
+  /** Adds the memory of a command, whose reply may hold `values` values, to a reservation. */
+  reserve(reservation: Reservation, argumentBytes: number, values: number): void {
+    const replyBytes = runningOverheadBytes + this.estimate.predict(values);
     this.estimate.begin(values);
-    this.running.commands++;
-    this.running.argumentBytes += argumentBytes;
-    this.running.replyBytes += expectedBytes;
+    addToReservation(reservation, 1, argumentBytes, replyBytes);
+    addToReservation(this.running, 1, argumentBytes, replyBytes);
     this.budget.endCompletion(this);
-    this.updateCharges();
-    return expectedBytes;
+    // Small commands are charged together, at the latest when their turn ends.
+    this.unchargedBytes += argumentBytes + replyBytes;
+    if (this.unchargedBytes > allowanceBytes) this.updateCharges();
   }
 
-  endCommand(
-    argumentBytes: number,
-    values: number,
-    expectedBytes: number,
-    replyBytes: number,
-  ): void {
-    this.estimate.end(values, replyBytes);
+  endReservation({ commands, argumentBytes, replyBytes }: Reservation): void {
+    addToReservation(this.running, -commands, -argumentBytes, -replyBytes);
+  }
+
+  /** Called when `replies` replies, which hold `values` values in `replyBytes` bytes, have been queued. */
+  countReplies(replies: number, values: number, replyBytes: number): void {
+    this.estimate.end(replies, values, replyBytes);
     this.answeredCount++;
     this.running.isOverdue = this.socket.destroyed;
-    this.running.commands--;
-    this.running.argumentBytes -= argumentBytes;
-    this.running.replyBytes -= expectedBytes;
     // Small replies are charged together, when they are flushed.
     if (replyBytes > allowanceBytes) this.updateCharges();
   }
@@ -255,6 +268,7 @@ export class FlowControl implements BudgetUser, AdmissionWaiter {
 
   private updateCharges(): void {
     const { charged, budget, socket } = this;
+    this.unchargedBytes = 0;
     const isWaiting =
       this.running.isOverdue || (this.connection.isBlocked && this.running.commands === 1);
     // One connection never takes the whole share of running commands.
@@ -326,6 +340,17 @@ export class FlowControl implements BudgetUser, AdmissionWaiter {
     this.running.isOverdue = true;
     this.updateCharges();
   }
+}
+
+function addToReservation(
+  reservation: Reservation,
+  commands: number,
+  argumentBytes: number,
+  replyBytes: number,
+): void {
+  reservation.commands += commands;
+  reservation.argumentBytes += argumentBytes;
+  reservation.replyBytes += replyBytes;
 }
 
 /** Measures for how long a periodically sampled counter has stood still. */

@@ -23,7 +23,8 @@ export function countReplyValues(command: Command, argv: Argv, keyCount: number)
 }
 
 export class ReplyEstimate {
-  private valueBytes = 0;
+  /** The expected size of one value, if earlier replies can be trusted. */
+  valueBytes = 0;
   private valuesInFlight = 0;
   private trustedValues = 0;
 
@@ -38,10 +39,12 @@ export class ReplyEstimate {
     this.valuesInFlight += values;
   }
 
-  end(values: number, replyBytes: number): void {
+  /** Learns from `replies` replies, which hold `values` values in `replyBytes` bytes. */
+  end(replies: number, values: number, replyBytes: number): void {
     if (values === 0) return;
     this.trustedValues = Math.max(this.trustedValues, 2 * this.valuesInFlight);
     this.valuesInFlight -= values;
-    this.valueBytes = Math.floor(Math.max(replyBytes / values, this.valueBytes * decayFactor));
+    const decayedBytes = this.valueBytes * decayFactor ** replies;
+    this.valueBytes = Math.floor(Math.max(replyBytes / values, decayedBytes));
   }
 }
