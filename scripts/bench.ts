@@ -26,6 +26,7 @@ import { measureMemory } from './bench/memory/peak-memory.js';
 import { measureMigrations } from './bench/scenarios/migrations.js';
 import { measureJobQueue } from './bench/compare/job-queue.js';
 import { compareLayouts } from './bench/compare/layouts.js';
+import { comparePipelines } from './bench/compare/pipelines.js';
 import { compareScripts } from './bench/compare/script-comparison.js';
 import { compareRedisWithCommit, compareWithRedis } from './bench/compare/redis-comparison.js';
 import { compareWithCommit, compareWithEtcd } from './bench/compare/grpc-comparisons.js';
@@ -85,7 +86,7 @@ interface BenchOptions {
   readonly memoryMib: number;
   /** True if `large` fills its shard by an import. */
   readonly import: boolean | undefined;
-  /** The steps of `large` or the cases of `layouts`, `memory`, `neighbours` and `overload`, or undefined for all. */
+  /** The steps of `large` or the cases of `layouts`, `memory`, `neighbours`, `overload` and `pipelines`, or undefined for all. */
   readonly steps: readonly string[] | undefined;
   /** True if `neighbours` and `overload` name the functions of long event-loop turns. */
   readonly profile: boolean | undefined;
@@ -112,6 +113,7 @@ const scenarios: Readonly<Record<string, (options: BenchOptions) => Promise<void
   publish: measurePublish,
   viewers: measureViewers,
   layouts: compareLayouts,
+  pipelines: comparePipelines,
   queue: measureJobQueue,
   sizes: measureLargeValues,
   'large-writes': measureLargeWrites,
@@ -166,7 +168,7 @@ function defineProgram(): Command {
     .option('--vs <other>', 'compare with etcd, redis, or the build of a commit')
     .option(
       '--scale <share>',
-      'factor for the keys, rounds and warm-up of --vs and layouts, for the entries of streams, for the sizes of distance, history, watch, watchers, ranges, queue-head, locks, lock-queues, large-writes, memory and neighbours, for the keys and the interval of points and standby, or for the 1 GiB of catch-up',
+      'factor for the keys, rounds and warm-up of --vs, layouts and pipelines, for the entries of streams, for the sizes of distance, history, watch, watchers, ranges, queue-head, locks, lock-queues, large-writes, memory and neighbours, for the keys and the interval of points and standby, or for the 1 GiB of catch-up',
       parsePositiveNumber,
       1,
     )
@@ -177,7 +179,7 @@ function defineProgram(): Command {
     .option('--import', 'fill the shard of --only large in slot order, which is faster than SET')
     .option(
       '--steps <list>',
-      `steps of --only large, among ${largeDataStepNames.join(', ')}; or parts of the case names of --only layouts, large-writes, memory, neighbours or overload`,
+      `steps of --only large, among ${largeDataStepNames.join(', ')}; or parts of the case names of --only layouts, large-writes, memory, neighbours, overload or pipelines`,
       (list) => list.split(','),
     );
 }
@@ -190,6 +192,8 @@ async function compareBuilds(
 ): Promise<void> {
   if (options.only === 'history')
     return measureHistoryCost(options, { name, program: build.server });
+  if (options.only === 'pipelines')
+    return comparePipelines(options, { name, program: build.server });
   if (options.only === 'large-writes')
     return measureLargeWrites(options, { name, program: build.server });
   if (options.only === 'large' || options.only === 'overload') {

@@ -2,52 +2,37 @@
  * `npm run bench -- --only layouts` compares two layouts of Quorate, `auto` and eight shards, with
  * etcd, Kvrocks and Redis. Each store is loaded once, and all stores of a case share its rounds.
  */
-import { printTable } from '../../../src/cli/output.js';
-import { sumBy } from '../../../src/runtime/collections.js';
 import { installPackages } from '../../application-programs.js';
 import { limitDuration, valueBytes } from '../load/key-space.js';
 import { runRedisBenchmark, type RespServer } from '../load/redis-benchmark.js';
 import { buildRedisKey, loadRedisKeys, writeRedisKey } from '../load/redis-keys.js';
 import { runUnaryLoad } from '../load/unary-load.js';
-import { median } from '../median.js';
 import { takePeakRssMiB, waitUntilIdle } from '../process-figures.js';
-import { isInstalled, printVersion, requirePrograms } from '../required-programs.js';
+import { printVersion, requirePrograms } from '../required-programs.js';
 import { withSystem, type ComparedStore, type ComparedSystem } from '../stores/compared-store.js';
 import { startDefaultCluster, type DefaultCluster } from '../stores/default-cluster.js';
 import { requireEtcd, startEtcd } from '../stores/etcd-cluster.js';
-import { startKvrocks, startRedis } from '../stores/redis-server.js';
+import { requireKvrocks, startKvrocks, startRedis } from '../stores/redis-server.js';
 import { runQueueLoad } from './job-queue.js';
 import { ManyKeyLoad } from './many-key-tables.js';
 import {
   describeRun,
-  measureSides,
   runByDuration,
   scaleKeyCount,
   selectWorkloads,
   type ComparisonOptions,
-  type RoundMeasurement,
-  type Side,
   type Workload,
 } from './rounds.js';
-import { formatRatios } from './tables.js';
+import {
+  createClusterRow,
+  createRow,
+  printProgress,
+  StoreTable,
+  type AimedCase,
+} from './store-table.js';
 
 interface LayoutOptions extends ComparisonOptions {
   readonly steps: readonly string[] | undefined;
-}
-
-interface LayoutCase<System> extends Workload<System> {
-  /** The ratio that Quorate should reach to the first store with which it is compared. */
-  readonly aim?: number;
-}
-
-/** One store in one case. */
-interface Row<System> extends Side<System> {
-  readonly store: string;
-  /** The rows whose rates are the denominators of this row's ratios. */
-  readonly bases: readonly Row<System>[];
-  readonly aim?: number | undefined;
-  /** The distinct layouts that a cluster of Quorate has had after its runs. */
-  readonly layouts?: ReadonlySet<string>;
 }
 
 /** The number of requests in the first run of a Redis case, whose rate is not yet known. */
@@ -59,7 +44,7 @@ const queueCases = [
   { name: 'BullMQ at all nodes', usesAllNodes: true },
 ];
 
-function buildGrpcCases(keyCount: number): readonly LayoutCase<ComparedStore>[] {
+function buildGrpcCases(keyCount: number): readonly AimedCase<ComparedStore>[] {
   const newKeys = new ManyKeyLoad(keyCount);
   const buildPut = (streams: number, route: 'follower' | 'all nodes'): Workload<ComparedStore> => ({
     name: `put 64 x ${streams}${route === 'follower' ? '' : ' at all nodes'}`,
@@ -93,7 +78,7 @@ function buildGrpcCases(keyCount: number): readonly LayoutCase<ComparedStore>[] 
   ];
 }
 
-function buildRedisCases(keyRange: number): readonly LayoutCase<RespServer>[] {
+function buildRedisCases(keyRange: number): readonly AimedCase<RespServer>[] {
   const build = (
     codePath: string,
     command: string,
@@ -118,68 +103,13 @@ function buildRedisCases(keyRange: number): readonly LayoutCase<RespServer>[] {
   ];
 }
 
-const columnTitles = [
-  'case',
-  'store',
-  'operations/s',
-  'ratio (spread)',
-  'aim',
-  'p99 ms',
-  'CPU us/op',
-  'busiest loop us/op',
-  'shards, led by the follower',
-  'failed',
-];
-
-function formatCells<System>({ store, results, bases, aim, layouts }: Row<System>): string[] {
-  const formatMedian = (read: (round: RoundMeasurement) => number, digits = 0): string => {
-    const figure = median(results.map(read));
-    return Number.isNaN(figure) ? '-' : figure.toFixed(digits);
-  };
-  const ratios = bases.map((base) =>
-    results.map(({ perSecond }, n) => perSecond / (base.results[n]?.perSecond ?? NaN)),
-  );
-  return [
-    store,
-    formatMedian(({ perSecond }) => perSecond),
-    ratios.map((each, n) => `${formatRatios(each)} of ${bases[n]?.store}`).join('; '),
-    aim === undefined ? '' : `${aim} ${median(ratios[0] ?? []) >= aim ? 'met' : 'MISSED'}`,
-    formatMedian(({ p99Us }) => p99Us / 1000, 1),
-    formatMedian(({ cpuUs }) => cpuUs),
-    formatMedian(({ busiestLoopUs = NaN }) => busiestLoopUs),
-    [...(layouts ?? [])].join(' and '),
-    String(sumBy(results, ({ failures }) => failures)),
-  ];
-}
-
-function createRow<System>(store: string, system: System, load: Workload<System>): Row<System> {
-  return { store, system, load, bases: [], results: [] };
-}
-
-/** Creates a row that checks the layout after each run, because the autopilot or an election can change it. */
-function createClusterRow<System>(
-  store: string,
-  cluster: System & DefaultCluster,
-  load: LayoutCase<System>,
-  bases: readonly Row<System>[],
-): Row<System> {
-  const layouts = new Set<string>();
-  const run: Workload<System>['run'] = async (system, seconds) => {
-    const stats = await load.run(system, seconds);
-    const { total, led } = await cluster.countShards();
-    layouts.add(`${total}, ${led}`);
-    if (led > 0 || layouts.size > 1) process.exitCode = 1;
-    return stats;
-  };
-  return { ...createRow<System>(store, cluster, { ...load, run }), bases, aim: load.aim, layouts };
-}
-
 class LayoutComparison {
-  private readonly cells: string[][] = [];
+  private readonly table: StoreTable;
   private readonly options: LayoutOptions;
   private readonly clusters: ReadonlyMap<string, DefaultCluster>;
 
   constructor(options: LayoutOptions, clusters: ReadonlyMap<string, DefaultCluster>) {
+    this.table = new StoreTable(options);
     this.options = options;
     this.clusters = clusters;
   }
@@ -189,7 +119,7 @@ class LayoutComparison {
       await this.loadStore(name, cluster, (count) => cluster.loadKeys(count));
   }
 
-  async compareWithEtcd(cases: readonly LayoutCase<ComparedStore>[]): Promise<void> {
+  async compareWithEtcd(cases: readonly AimedCase<ComparedStore>[]): Promise<void> {
     if (cases.length === 0) return;
     const start = async (directory: string): Promise<ComparedStore> => ({
       ...(await startEtcd(directory, buildRedisKey)),
@@ -200,14 +130,14 @@ class LayoutComparison {
       for (const load of cases) {
         const bases = [createRow('etcd', etcd, load)];
         const rows = [...this.clusters].map((each) => createClusterRow(...each, load, bases));
-        await this.measureCase(load.name, [...bases, ...rows]);
+        await this.table.measureCase(load.name, [...bases, ...rows]);
       }
     });
   }
 
   async compareWithRedis(
     redis: RespServer,
-    cases: readonly LayoutCase<RespServer>[],
+    cases: readonly AimedCase<RespServer>[],
   ): Promise<void> {
     if (cases.length === 0) return;
     await withSystem(startKvrocks, async (kvrocks) => {
@@ -217,7 +147,7 @@ class LayoutComparison {
       for (const load of cases) {
         const bases = servers.map((each) => createRow(...each, load));
         const rows = [...this.clusters].map((each) => createClusterRow(...each, load, bases));
-        await this.measureCase(load.name, [...bases, ...rows]);
+        await this.table.measureCase(load.name, [...bases, ...rows]);
       }
     });
   }
@@ -243,11 +173,11 @@ class LayoutComparison {
       const load = { ...buildLoad(0, ports), aim: queueAim };
       return [createClusterRow(`${layout}, db 0`, cluster, load, [oneSlot, ...bases]), oneSlot];
     });
-    await this.measureCase(name, [...bases, ...rows]);
+    await this.table.measureCase(name, [...bases, ...rows]);
   }
 
   print(): void {
-    printTable(columnTitles, this.cells);
+    this.table.print();
     for (const [name, { pids }] of this.clusters) {
       const peakMiB = Math.max(...pids.map(takePeakRssMiB));
       console.log(`Peak memory of a node with ${name}: ${peakMiB.toFixed(0)} MiB.`);
@@ -264,32 +194,6 @@ class LayoutComparison {
     await waitUntilIdle(pids, compactionTimeoutMs);
     printProgress(`loaded ${name}`);
   }
-
-  /** A case that fails sets the exit code. The others still run, because loading takes minutes. */
-  private async measureCase<System extends ComparedSystem>(
-    name: string,
-    rows: readonly Row<System>[],
-  ): Promise<void> {
-    try {
-      await measureSides(rows, this.options);
-    } catch (error) {
-      console.error(`${name} has failed:`, error);
-      this.cells.push([name, 'FAILED']);
-      process.exitCode = 1;
-      return;
-    }
-    if (this.cells.length === 0) printProgress(columnTitles.join(' | '));
-    for (const row of rows) {
-      const cells = [name, ...formatCells(row)];
-      this.cells.push(cells);
-      printProgress(cells.join(' | '));
-      if (row.results.some(({ failures }) => failures > 0)) process.exitCode = 1;
-    }
-  }
-}
-
-function printProgress(text: string): void {
-  process.stderr.write(`${process.uptime().toFixed(0)} s: ${text}\n`);
 }
 
 export async function compareLayouts(options: LayoutOptions): Promise<void> {
@@ -325,10 +229,4 @@ export async function compareLayouts(options: LayoutOptions): Promise<void> {
       comparison.print();
     }),
   );
-}
-
-function requireKvrocks(): void {
-  if (!isInstalled('kvrocks'))
-    throw new Error('not installed: kvrocks. conda-forge has a package.');
-  printVersion('kvrocks');
 }

@@ -3,7 +3,7 @@
  * With one shard, the settings are the defaults too, so the autopilot is on.
  */
 import { slotOf } from '../../../src/client/index.js';
-import { LocalCluster } from '../../../src/testing/local-cluster.js';
+import { LocalCluster, type LocalClusterOptions } from '../../../src/testing/local-cluster.js';
 import { parsePort } from '../../../src/testing/ports.js';
 import { buildRedisKey, loadRedisKeys } from '../load/redis-keys.js';
 import type { ComparedStore } from './compared-store.js';
@@ -61,9 +61,10 @@ async function loadKeys(cluster: LocalCluster, count: number): Promise<void> {
 export async function startDefaultCluster(
   directory: string,
   shards: number | 'auto',
+  options: Pick<LocalClusterOptions, 'program' | 'network'> = {},
 ): Promise<DefaultCluster> {
-  const probed = await startProbedCluster(directory, { redis: true }, async (options) => {
-    const prepared = await LocalCluster.prepare(options);
+  const probed = await startProbedCluster(directory, { ...options, redis: true }, async (all) => {
+    const prepared = await LocalCluster.prepare(all);
     try {
       await createCluster(prepared, shards);
     } catch (error) {

@@ -24,7 +24,7 @@ export const quorateMethods = {
 
 type ClusterOptions = Pick<
   LocalClusterOptions,
-  'flags' | 'program' | 'execArguments' | 'environment' | 'shards' | 'redis'
+  'flags' | 'program' | 'execArguments' | 'environment' | 'shards' | 'redis' | 'network'
 >;
 
 export interface QuorateOptions extends ClusterOptions {

@@ -10,6 +10,7 @@ import type { LocalCluster, LocalClusterOptions } from '../../../src/testing/loc
 import { freePortBlock, parsePort } from '../../../src/testing/ports.js';
 import { readWorkCounts, sumMetric } from '../node-metrics.js';
 import type { RespServer } from '../load/redis-benchmark.js';
+import { isInstalled, printVersion } from '../required-programs.js';
 import { startProbedCluster, type ProbedCluster } from './quorate-cluster.js';
 
 const execFileAsync = promisify(execFile);
@@ -72,6 +73,12 @@ export async function startRedis(
     'warning',
     ...flags,
   ]);
+}
+
+export function requireKvrocks(): void {
+  if (!isInstalled('kvrocks'))
+    throw new Error('not installed: kvrocks. conda-forge has a package.');
+  printVersion('kvrocks');
 }
 
 /** Starts the kvrocks on the PATH. */
