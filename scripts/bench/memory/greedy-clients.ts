@@ -1,9 +1,10 @@
 /** Clients that ask a node for far more than its memory at once, and may never read the replies. */
 import { connect as connectHttp2 } from 'node:http2';
-import { connect as connectTcp } from 'node:net';
+import { connect as connectTcp, type Socket } from 'node:net';
 import { frameMessage } from '../../../src/wire/grpc-frame.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import type { LocalNode } from '../../../src/testing/local-cluster.js';
+import { encodeCommands } from '../load/resp-connection.js';
 
 export const greedyClientsProgram = import.meta.filename;
 const connections = 200;
@@ -13,8 +14,8 @@ export const largeKeys: readonly Buffer[] = Array.from({ length: 32 }, (_, n) =>
 );
 export const largeValue = Buffer.alloc(500_000, 'value');
 
-/** Opens one connection, and sends all its requests. */
-type GreedyClient = (node: LocalNode) => void;
+/** Opens one connection, and sends all its requests. If it has a harmless start, it resolves after that. */
+type GreedyClient = (node: LocalNode) => void | Promise<void>;
 type Reading = 'reads' | 'never reads';
 
 /** `calls` has the encoded messages of each call. */
@@ -42,12 +43,16 @@ function createRedisClient(
   const pipeline = Buffer.from(
     commands.map((words) => `*${words.length}\r\n${words.map(encodeWord).join('')}`).join(''),
   );
-  return ({ redisPlainAddress }) => {
-    const { hostname, port } = new URL(`redis://${redisPlainAddress}`);
-    const socket = connectTcp(Number(port), hostname).on('error', ignoreDisconnect);
+  return (node) => {
+    const socket = connectRedis(node);
     if (reading === 'reads') socket.resume();
     socket.write(pipeline);
   };
+}
+
+function connectRedis({ redisPlainAddress }: LocalNode): Socket {
+  const { hostname, port } = new URL(`redis://${redisPlainAddress}`);
+  return connectTcp(Number(port), hostname).on('error', ignoreDisconnect);
 }
 
 function ignoreDisconnect(): void {
@@ -127,10 +132,53 @@ export function createHugeReplyClients(): Readonly<Record<string, GreedyClient>>
   };
 }
 
+export const tinyKeys: readonly string[] = largeKeys.map((_, n) => `tiny/${n}`);
+export const tinyValue = 'v';
+/** A growing pipeline has this many GETs of tiny values, and then as many of large ones. */
+const growingGets = 3000;
+/** A slow reader takes one chunk of at most 64 KiB in this time. */
+const slowReadPauseMs = 100;
+
+/**
+ * Sends one pipeline whose values turn out to be large after thousands of tiny ones, when the node
+ * has the most reads in flight. The client reads the tiny values at full speed.
+ */
+function createGrowingClient(reading: 'reads slowly' | 'stops reading'): GreedyClient {
+  const listGets = (keys: readonly (Buffer | string)[]): string[][] =>
+    Array.from({ length: growingGets }, (_, n) => ['GET', String(keys[n % keys.length])]);
+  const { bytes } = encodeCommands([...listGets(tinyKeys), ...listGets(largeKeys)]);
+  const tinyRepliesBytes = growingGets * `$${tinyValue.length}\r\n${tinyValue}\r\n`.length;
+  return (node) =>
+    new Promise((resolve) => {
+      const socket = connectRedis(node).on('close', () => resolve());
+      socket.write(bytes);
+      socket.on('data', () => {
+        if (socket.bytesRead < tinyRepliesBytes) return;
+        resolve();
+        socket.pause();
+        if (reading === 'reads slowly') setTimeout(() => socket.resume(), slowReadPauseMs);
+      });
+    });
+}
+
+export function createGrowingClients(): Readonly<Record<string, GreedyClient>> {
+  return {
+    'growing-get-slow': createGrowingClient('reads slowly'),
+    'growing-get-unread': createGrowingClient('stops reading'),
+  };
+}
+
 // The clients run in a process of their own, so that they do not delay the bystander's client.
 if (process.argv[1] === greedyClientsProgram) {
   const [name = '', node = ''] = process.argv.slice(2);
-  const connect = createGreedyClients()[name] ?? createHugeReplyClients()[name];
-  for (let n = 0; n < connections; n++) connect?.(JSON.parse(node) as LocalNode);
-  process.on('disconnect', () => process.exit()).send?.('started');
+  const clients = {
+    ...createGreedyClients(),
+    ...createHugeReplyClients(),
+    ...createGrowingClients(),
+  };
+  process.on('disconnect', () => process.exit());
+  await Promise.race(
+    Array.from({ length: connections }, async () => clients[name]?.(JSON.parse(node) as LocalNode)),
+  );
+  process.send?.('started');
 }

@@ -1,7 +1,7 @@
 /**
  * `--only memory` prints the peak resident memory of nodes with a given `--memory-mib`: with many
- * written shards, with a follower that falls behind, with clients that burst or never read, and with
- * many replies of the largest size.
+ * written shards, with a follower that falls behind, with clients that burst or never read, with
+ * many replies of the largest size, and with pipelines whose values turn out to be large.
  */
 import { fork } from 'node:child_process';
 import { once } from 'node:events';
@@ -16,11 +16,14 @@ import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { readRssMiB, takePeakRssMiB, waitUntilIdle } from '../process-figures.js';
 import {
   createGreedyClients,
+  createGrowingClients,
   createHugeReplyClients,
   hugeKeys,
   largeKeys,
   largeValue,
   greedyClientsProgram,
+  tinyKeys,
+  tinyValue,
 } from './greedy-clients.js';
 
 /** A case ends early once a node has this multiple of its limit, so that it does not exhaust the machine. */
@@ -58,12 +61,17 @@ export async function measureMemory(options: MemoryOptions): Promise<void> {
   if (isChosen('follower')) await measureFollower(options, record);
   const clients = Object.keys(createGreedyClients()).filter(isChosen);
   if (clients.length > 0) await measureClients(clients, options, record);
-  const hugeCases = Object.keys(createHugeReplyClients())
-    .flatMap((client) => entryRoles.map((role) => ({ client, role, name: `${client}@${role}` })))
-    .filter(({ name }) => isChosen(name));
-  if (hugeCases.length > 0) await measureHugeReplies(hugeCases, options, record);
+  const listCases = (all: object, roles: readonly EntryRole[]): readonly ReplyCase[] =>
+    Object.keys(all)
+      .flatMap((client) => roles.map((role) => ({ client, role, name: `${client}@${role}` })))
+      .filter(({ name }) => isChosen(name));
+  const growing = createGrowingClients();
+  const oneShard = listCases({ ...createHugeReplyClients(), ...growing }, ['leader', 'replica']);
+  if (oneShard.length > 0) await measureReplies(1, oneShard, options, record);
+  const eightShards = listCases(growing, ['spread']);
+  if (eightShards.length > 0) await measureReplies(8, eightShards, options, record);
   if (rows.length === 0)
-    throw new Error('--steps selects no case: name shards, follower, grpc, redis or huge');
+    throw new Error('--steps selects no case: name shards, follower, grpc, redis, huge or growing');
   printTable(['case', 'peak MiB', `of ${memoryMib}`, 'bystander succeeded'], rows);
 }
 
@@ -111,37 +119,40 @@ function measureClients(
   });
 }
 
-/** The role of the node that the clients connect to. */
-const entryRoles = ['leader', 'replica'] as const;
+/** The role of the node that the clients connect to. With `spread`, it leads some of several shards. */
+type EntryRole = 'leader' | 'replica' | 'spread';
 
-interface HugeReplyCase {
+interface ReplyCase {
   readonly name: string;
   readonly client: string;
-  readonly role: (typeof entryRoles)[number];
+  readonly role: EntryRole;
 }
 
-function measureHugeReplies(
-  cases: readonly HugeReplyCase[],
+function measureReplies(
+  shards: number,
+  cases: readonly ReplyCase[],
   { scale, seconds, memoryMib }: MemoryOptions,
   record: Recorder,
 ): Promise<void> {
-  return withCluster({ nodes: 3, shards: 1, memoryMib }, async (cluster) => {
+  return withCluster({ nodes: 3, shards, memoryMib }, async (cluster) => {
     await fillCaches(cluster, Math.ceil(120_000 * scale));
-    await withRedis(cluster, 1, storeHugeKeys);
-    record('huge keys stored', cluster);
+    await withRedis(cluster, 1, storeReplyKeys);
+    record(shards === 1 ? 'huge keys stored' : `huge keys stored on ${shards} shards`, cluster);
     for (const { name, client, role } of cases) {
       await cluster.waitUntilReady(timeoutMs);
       const leader = (await cluster.leader(1)) ?? 1;
-      const entry = role === 'leader' ? leader : (leader % 3) + 1;
+      const entry = role === 'replica' ? (leader % 3) + 1 : leader;
       const child = fork(greedyClientsProgram, [client, JSON.stringify(cluster.node(entry))]);
-      await once(child, 'message', { signal: AbortSignal.timeout(timeoutMs) });
+      // The memory is watched from now on, but `seconds` counts from the end of a harmless start.
+      let endMs = performance.now() + timeoutMs;
+      child.once('message', () => (endMs = performance.now() + seconds * 1000));
       const isTooLarge = (): boolean =>
         listPids(cluster).some((pid) => readRssMiB(pid) > abortFactor * memoryMib);
-      const endMs = performance.now() + seconds * 1000;
       const isOver = (): boolean => performance.now() >= endMs || isTooLarge();
       const bystander = await withRedis(cluster, entry, (redis) =>
         runRedisBystander(redis, isOver),
       );
+      if (child.exitCode !== null) throw new Error(`the clients of ${name} have failed`);
       child.kill('SIGKILL');
       record(name, cluster, bystander);
       // The writes of clients that have disconnected still run, and would distort the next case.
@@ -162,7 +173,9 @@ async function becomesIdle(cluster: LocalCluster): Promise<boolean> {
   return performance.now() - startMs < waitMs;
 }
 
-async function storeHugeKeys(redis: Redis): Promise<void> {
+async function storeReplyKeys(redis: Redis): Promise<void> {
+  for (const key of tinyKeys) await redis.set(key, tinyValue);
+  for (const key of largeKeys) await redis.set(key, largeValue);
   await redis.set(hugeKeys.string, Buffer.alloc(32 * MiB, 'value'));
   const element = Buffer.alloc(10_000, 'element');
   for (let first = 0; first < 3000; first += 50) {
