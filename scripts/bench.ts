@@ -26,7 +26,7 @@ import { measureMemory } from './bench/memory/peak-memory.js';
 import { measureMigrations } from './bench/scenarios/migrations.js';
 import { measureJobQueue } from './bench/compare/job-queue.js';
 import { compareLayouts } from './bench/compare/layouts.js';
-import { comparePipelines } from './bench/compare/pipelines.js';
+import { comparePipelines, type OtherBuild } from './bench/compare/pipelines.js';
 import { compareScripts } from './bench/compare/script-comparison.js';
 import { compareRedisWithCommit, compareWithRedis } from './bench/compare/redis-comparison.js';
 import { compareWithCommit, compareWithEtcd } from './bench/compare/grpc-comparisons.js';
@@ -94,6 +94,12 @@ interface BenchOptions {
   readonly vs: string | undefined;
 }
 
+/** Runs the cases of `overload` and `pipelines` that have an aim for one shard. */
+async function measureAims(options: BenchOptions, other?: OtherBuild): Promise<void> {
+  await comparePipelines({ ...options, steps: ['GET', 'local SET'] }, other);
+  await measureOverload({ ...options, steps: ['Put on 1'] });
+}
+
 /** The scenarios that `--only` accepts without `--vs`. */
 const scenarios: Readonly<Record<string, (options: BenchOptions) => Promise<void>>> = {
   backups: () => measureBackups(consistentCutCount),
@@ -133,6 +139,7 @@ const scenarios: Readonly<Record<string, (options: BenchOptions) => Promise<void
   import: measureImport,
   neighbours: measureNeighbours,
   overload: measureOverload,
+  aims: measureAims,
   autopilot: () => Promise.resolve(measureLifeCycle()),
   large: (options) => measureLargeData({ ...options, program: undefined }),
 };
@@ -190,12 +197,11 @@ async function compareBuilds(
   build: CommitBuild,
   options: BenchOptions,
 ): Promise<void> {
-  if (options.only === 'history')
-    return measureHistoryCost(options, { name, program: build.server });
-  if (options.only === 'pipelines')
-    return comparePipelines(options, { name, program: build.server });
-  if (options.only === 'large-writes')
-    return measureLargeWrites(options, { name, program: build.server });
+  const other: OtherBuild = { name, program: build.server };
+  if (options.only === 'history') return measureHistoryCost(options, other);
+  if (options.only === 'pipelines') return comparePipelines(options, other);
+  if (options.only === 'aims') return measureAims(options, other);
+  if (options.only === 'large-writes') return measureLargeWrites(options, other);
   if (options.only === 'large' || options.only === 'overload') {
     const measure = options.only === 'large' ? measureLargeData : measureOverload;
     console.log(`Commit ${name}:`);

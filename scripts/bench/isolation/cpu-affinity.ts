@@ -1,4 +1,4 @@
-/** Keeps the load generator and the nodes on different cores. Works only on Linux. */
+/** Gives the nodes' event loops cores of their own. Works only on Linux. */
 import { execFileSync } from 'node:child_process';
 import { readFileSync } from 'node:fs';
 
@@ -12,22 +12,29 @@ function listAllowedCores(): number[] {
   });
 }
 
-function pinProcesses(pids: readonly number[], cores: readonly number[]): void {
+/** Pins the main thread of each process, or all its threads. */
+function pinThreads(
+  threads: 'main' | 'all',
+  pids: readonly number[],
+  cores: readonly number[],
+): void {
+  const flags = threads === 'all' ? ['--all-tasks'] : [];
   for (const pid of pids)
-    execFileSync('taskset', ['--all-tasks', '--pid', '--cpu-list', cores.join(), String(pid)]);
+    execFileSync('taskset', [...flags, '--pid', '--cpu-list', cores.join(), String(pid)]);
 }
 
 /**
- * Runs `measure` with the clients on the last core, and the nodes on all others. Without this, a higher
- * offered rate would take CPU time from the nodes. A machine with one core runs all on that core.
+ * Runs `measure` with the nodes' event loops on the first half of the cores, and all else on the other
+ * half. Otherwise a higher offered rate would take CPU time from the loops, and RocksDB's compactions
+ * would change their capacity from one second to the next. A machine with one core runs all on that core.
  */
-export async function runOnSeparateCores(
+export async function runWithPinnedLoops(
   { clients, nodes }: Readonly<Record<'clients' | 'nodes', readonly number[]>>,
   measure: () => Promise<void>,
 ): Promise<void> {
   const cores = listAllowedCores();
-  pinProcesses(clients, cores.slice(-1));
-  pinProcesses(nodes, cores.length > 1 ? cores.slice(0, -1) : cores);
+  pinThreads('all', [...clients, ...nodes], cores.slice(Math.floor(cores.length / 2)));
+  pinThreads('main', nodes, cores.slice(0, Math.max(1, Math.floor(cores.length / 2))));
   await measure();
-  pinProcesses([...clients, ...nodes], cores);
+  pinThreads('all', [...clients, ...nodes], cores);
 }

@@ -58,6 +58,10 @@ export class RespConnection {
     return this.pending.length;
   }
 
+  get isClosed(): boolean {
+    return this.socket.destroyed;
+  }
+
   /** Resolves after the last reply. A lost connection counts as an error reply. */
   send({ bytes, replyCount }: RespRequest): Promise<RespResult> {
     return new Promise((resolve) => {

@@ -191,13 +191,19 @@ class LoadConnection implements OpenLoopConnection {
     return this.calls.size;
   }
 
-  offer(count: number): number {
-    if (this.socket.destroyed) return 0;
+  get freeCount(): number {
+    if (this.isClosed) return 0;
     const fitting = Math.floor(this.sendWindowBytes / this.context.laterRequest.messageBytes);
-    const sent = Math.min(count, fitting, defaultLimits.streamsMax - this.calls.size);
-    for (let n = 0; n < sent; n++) this.startCall();
+    return Math.min(fitting, defaultLimits.streamsMax - this.calls.size);
+  }
+
+  get isClosed(): boolean {
+    return this.socket.destroyed;
+  }
+
+  send(startTimesMs: readonly number[]): void {
+    for (const startMs of startTimesMs) this.startCall(startMs);
     this.flushFrames();
-    return sent;
   }
 
   failCalls(): void {
@@ -209,14 +215,14 @@ class LoadConnection implements OpenLoopConnection {
     this.socket.destroy();
   }
 
-  private startCall(): void {
+  private startCall(sentMs = performance.now()): void {
     const { load, firstRequest, laterRequest } = this.context;
     const keyNumber = load.nextKey();
     if (keyNumber === undefined) return;
     const streamId = this.nextStreamId;
     this.nextStreamId += 2;
     this.sendWindowBytes -= laterRequest.messageBytes;
-    this.calls.set(streamId, { keyNumber, sentMs: performance.now(), reply: undefined });
+    this.calls.set(streamId, { keyNumber, sentMs, reply: undefined });
     this.outgoing.push((streamId === 1 ? firstRequest : laterRequest).encode(streamId, keyNumber));
   }
 
