@@ -242,6 +242,10 @@ export async function measureOverload(options: OverloadOptions): Promise<void> {
   );
   const selected = selectWorkloads(all, options.steps?.join(), '--steps');
   console.log('Times are in ms. "on 8" means eight shards.');
+  if (options.scale < 1)
+    console.log(
+      'SHORTENED RUN: a short warm-up understates the capacity, so more seems to be kept.',
+    );
   const summary: string[][] = [];
   for (const shards of new Set(selected.map((each) => each.shards)))
     await ObservedCluster.use({ ...options, shards }, async (observed) => {
