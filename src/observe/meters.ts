@@ -52,9 +52,9 @@ export class Meters {
     labelNames: ['method', 'code'] as const,
     registers: [],
     collect: () => {
-      for (const [method, count] of this.successesSinceScrape)
-        this.calls.inc({ method, code: 'OK' }, count);
-      this.successesSinceScrape.clear();
+      for (const [code, counts] of this.callsSinceScrape)
+        for (const [method, count] of counts) this.calls.inc({ method, code }, count);
+      this.callsSinceScrape.clear();
     },
   });
   readonly callSeconds = new FastHistogram({
@@ -110,10 +110,10 @@ export class Meters {
     bounds: [128, KiB, 4 * KiB, 16 * KiB, 64 * KiB, 256 * KiB, 1024 * KiB, 8192 * KiB],
   });
   /**
-   * Counts successful RPCs by method since the last scrape. This is cheaper than incrementing the
+   * Counts RPCs by status code and method since the last scrape. This is cheaper than incrementing the
    * prom-client counter each time.
    */
-  private readonly successesSinceScrape = new Map<string, number>();
+  private readonly callsSinceScrape = new Map<string, Map<string, number>>();
   private readonly clock: Pick<Clock, 'monotonicMs'>;
 
   constructor(clock: Meters['clock']) {
@@ -167,9 +167,9 @@ export class Meters {
   startRpc(method: string, isForwarded: boolean): (code: string, isRedirected?: boolean) => void {
     const startMs = this.clock.monotonicMs();
     return (code, isRedirected = false) => {
-      if (code === 'OK')
-        this.successesSinceScrape.set(method, (this.successesSinceScrape.get(method) ?? 0) + 1);
-      else this.calls.inc({ method, code });
+      let counts = this.callsSinceScrape.get(code);
+      if (counts === undefined) this.callsSinceScrape.set(code, (counts = new Map()));
+      counts.set(method, (counts.get(method) ?? 0) + 1);
       const ms = this.clock.monotonicMs() - startMs;
       this.callSeconds.add(ms / 1000, method);
       if (!isForwarded && !isRedirected && singleOperationMethods.has(method))

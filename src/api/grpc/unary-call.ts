@@ -97,7 +97,7 @@ export const largeReplyPaths: ReadonlySet<string> = new Set(
 );
 
 /** The RPCs that wait for admission. All others, such as lease renewals, are never shed (D304). */
-const admittedPaths: ReadonlySet<string> = new Set(
+export const admittedPaths: ReadonlySet<string> = new Set(
   [
     rpc.get,
     rpc.put,
@@ -248,7 +248,8 @@ export class UnaryCall
 
   /** Starts the call. grpc-js calls this instead of `onData` and `onEnd`, with the whole message. */
   start(request: Uint8Array): void {
-    if (this.deadlineMs <= this.replyFlow.terms.clock.monotonicMs()) {
+    const remainingMs = this.deadlineMs - this.replyFlow.terms.clock.monotonicMs();
+    if (remainingMs <= 0) {
       this.fail(deadlineError(false));
       return;
     }
@@ -266,7 +267,7 @@ export class UnaryCall
     if (queue === undefined || this.forwarded || !admittedPaths.has(this.path)) {
       this.request = request;
       this.replyFlow.begin(this);
-    } else if (queue.refuses(this.deadlineMs)) this.fail(overloadError);
+    } else if (queue.refuses(remainingMs)) this.fail(overloadError);
     else {
       const hasMany = this.path === rpc.batch.path || this.path === rpc.txn.path;
       const operations = hasMany ? Math.ceil(request.length / bytesPerOperation) : 1;

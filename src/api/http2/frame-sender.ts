@@ -17,6 +17,7 @@ import {
 } from './frames.js';
 import { zeroTableSizeUpdate } from './hpack-encoder.js';
 import type { ServerStream } from './server-stream.js';
+import type { SkippedStreams } from './skipped-streams.js';
 import { copyBytes } from '../../runtime/bytes.js';
 
 /** The number of bytes that one stream may send before the next stream gets its turn. */
@@ -75,6 +76,8 @@ export class Slab {
 export interface FrameSenderOptions {
   readonly socket: Duplex;
   readonly slab: Slab;
+  /** The source of the held refusals, which join every write. */
+  readonly skipped: SkippedStreams;
   readonly controlFramesMax: number;
   /** Schedules a call of `flush` for after the currently running code. */
   readonly flushSoon: () => void;
@@ -149,10 +152,13 @@ export class FrameSender {
   }
 
   flush(): void {
-    const { socket, slab } = this.options;
+    const { socket, slab, skipped } = this.options;
     if (socket.writableNeedDrain || !socket.writable) return;
     for (const frame of this.controlFrames) appendFrame(slab, frame);
     if (this.controlFrames.length > 0) this.controlFrames = [];
+    if (skipped.hasHeld)
+      for (const streamId of skipped.takeHeld())
+        this.writeHeaderBlock(streamId, skipped.response, Flag.END_STREAM);
     const { streamQueue } = this;
     this.streamQueue = [];
     // Streams that have had their turn are requeued behind those that have not.

@@ -42,28 +42,30 @@ import { checkPriority, readUint32Payload, stripPadding, stripPriority } from '.
 import { readSettings } from './peer-settings.js';
 import { parseRequestHead, type RequestHead } from './request-head.js';
 import { ServerStream, type StreamConsumer, type StreamOwner } from './server-stream.js';
+import { SkippedStreams, type Refusal, type SkippedStreamsOwner } from './skipped-streams.js';
+
+/** Starts to serve a stream, and returns the consumer of its body. It may respond synchronously. */
+export type StreamHandler = (stream: ServerStream) => StreamConsumer;
 
 export interface ServerConnectionOptions {
   readonly socket: Duplex;
   readonly clock: Clock;
   readonly limits: Http2Limits;
   readonly slab: Slab;
-  /**
-   * Called for each new request, and returns the consumer of its body. The callback may respond
-   * synchronously.
-   */
-  readonly onStream: (stream: ServerStream, head: RequestHead) => StreamConsumer;
+  /** Called for each new request. A refusal skips the request's stream, and a handler serves it. */
+  readonly onRequest: (head: RequestHead) => Refusal | StreamHandler;
   readonly onClosed: () => void;
   /** Returns true if it has given a received chunk back to the socket, to be parsed later. */
   readonly deferInput?: (chunk: Buffer) => boolean;
 }
 
-export class ServerConnection implements StreamOwner {
+export class ServerConnection implements StreamOwner, SkippedStreamsOwner {
   private readonly options: ServerConnectionOptions;
   private readonly reader: FrameReader;
   private readonly decoder: HpackDecoder;
   private readonly sender: FrameSender;
   private readonly streams = new TransientMap<number, ServerStream>();
+  private readonly skipped: SkippedStreams;
   /**
    * The ids of closed streams whose late frames are ignored: streams that this side closed while
    * the peer was still sending, and streams that the peer reset. The set keeps the newest `2 *
@@ -90,8 +92,8 @@ export class ServerConnection implements StreamOwner {
    * is draining (RFC 9113, 6.8).
    */
   private lastAcceptedId = 0;
-  /** The highest stream id that the peer skipped without opening it. */
-  private lastSkippedId = 0;
+  /** The highest stream id that the peer passed over without opening it. */
+  private lastUnusedId = 0;
   /** The initial send window for new streams, from the peer's SETTINGS. */
   private peerStreamWindow = windowDefault;
   private unacknowledgedBytes = 0;
@@ -116,9 +118,11 @@ export class ServerConnection implements StreamOwner {
     this.flush = () => {
       this.flushNow();
     };
+    this.skipped = new SkippedStreams(this, clock, limits.streamWindowBytes);
     this.sender = new FrameSender({
       socket,
       slab,
+      skipped: this.skipped,
       controlFramesMax: limits.controlFramesMax,
       flushSoon: () => {
         this.flushSoon();
@@ -142,7 +146,7 @@ export class ServerConnection implements StreamOwner {
   }
 
   get streamCount(): number {
-    return this.streams.size;
+    return this.streams.size + this.skipped.size;
   }
 
   /**
@@ -204,7 +208,7 @@ export class ServerConnection implements StreamOwner {
     stream.unacknowledgedBytes += bytes;
     if (stream.unacknowledgedBytes < this.options.limits.streamWindowBytes / 2) return;
     stream.receiveWindow += stream.unacknowledgedBytes;
-    this.sender.sendControl(windowUpdateFrame(stream.id, stream.unacknowledgedBytes));
+    this.sendWindowUpdate(stream.id, stream.unacknowledgedBytes);
     stream.unacknowledgedBytes = 0;
   }
 
@@ -212,6 +216,42 @@ export class ServerConnection implements StreamOwner {
     if (!stream.remoteEnded) this.rememberReset(stream.id);
     this.closeStream(stream);
     this.sender.sendControl(resetFrame(stream.id, code));
+  }
+
+  // The following methods implement SkippedStreamsOwner.
+
+  flushSoon(): void {
+    if (this.isFlushScheduled) return;
+    this.isFlushScheduled = true;
+    runAsMicrotask(this.flush);
+  }
+
+  sendWindowUpdate(streamId: number, bytes: number): void {
+    this.sender.sendControl(windowUpdateFrame(streamId, bytes));
+  }
+
+  promoteSkipped(streamId: number): ServerStream | undefined {
+    const request = this.skipped.remove(streamId);
+    if (request === undefined) return undefined;
+    const stream = this.openStream(streamId);
+    stream.remoteEnded = request === 'complete';
+    stream.end(this.skipped.response);
+    return stream;
+  }
+
+  /**
+   * Returns the open stream that a frame is for. A skipped stream becomes an ordinary one, so that
+   * trailers, resets and protocol violations have the same effect on both.
+   */
+  private findStream(streamId: number): ServerStream | undefined {
+    return this.streams.get(streamId) ?? this.promoteSkipped(streamId);
+  }
+
+  private openStream(streamId: number): ServerStream {
+    const windows = { send: this.peerStreamWindow, receive: this.options.limits.streamWindowBytes };
+    const stream = new ServerStream(this, streamId, windows);
+    this.streams.set(streamId, stream);
+    return stream;
   }
 
   private registerSocketHandlers(): void {
@@ -252,19 +292,16 @@ export class ServerConnection implements StreamOwner {
       if (!(error instanceof ConnectionError)) throw error;
       this.fail(error);
     }
-  }
-
-  private flushSoon(): void {
-    if (this.isFlushScheduled) return;
-    this.isFlushScheduled = true;
-    runAsMicrotask(this.flush);
+    // Held refusals must not delay a drain, nor occupy the streams that a lease renewal needs (D823).
+    if (this.skipped.hasHeld && (this.isDraining || this.streamCount > this.streamsMax / 2))
+      this.flushSoon();
   }
 
   private flushNow(): void {
     this.isFlushScheduled = false;
     if (this.ended) return;
     this.sender.flush();
-    if (this.isDraining && this.streams.size === 0 && this.sender.idle) this.finish();
+    if (this.isDraining && this.streamCount === 0 && this.sender.idle) this.finish();
   }
 
   /**
@@ -295,6 +332,7 @@ export class ServerConnection implements StreamOwner {
   }
 
   private abortAllStreams(code: number): void {
+    this.skipped.clear();
     for (const stream of this.streams.values()) {
       this.closeStream(stream);
       stream.consumer?.onAborted(code);
@@ -346,9 +384,12 @@ export class ServerConnection implements StreamOwner {
     // Decode the block even for a refused or closed stream, to keep the HPACK dynamic table in
     // sync.
     const fields = this.decoder.decode(block);
-    const stream = this.streams.get(streamId);
+    if (streamId > this.lastStreamId) {
+      this.onRequest(streamId, fields, endStream);
+      return;
+    }
+    const stream = this.findStream(streamId);
     if (stream !== undefined) this.onTrailers(stream, fields, endStream);
-    else if (streamId > this.lastStreamId) this.onRequest(streamId, fields, endStream);
     else this.onClosedStreamFrame(streamId, endStream);
   }
 
@@ -358,29 +399,37 @@ export class ServerConnection implements StreamOwner {
     endStream: boolean,
   ): void {
     if (streamId % 2 === 0) throw protocolError('a client opens a stream with an even id');
-    if (streamId > this.lastStreamId + 2) this.lastSkippedId = streamId - 2;
+    if (streamId > this.lastStreamId + 2) this.lastUnusedId = streamId - 2;
     this.lastStreamId = streamId;
     if (!this.isDraining) this.lastAcceptedId = streamId;
-    const { limits, onStream } = this.options;
     const head = fields === undefined ? undefined : parseRequestHead(fields);
-    const full = this.isDraining || this.streams.size >= this.streamsMax;
+    const full = this.isDraining || this.streamCount >= this.streamsMax;
     if (full) this.refuseStream(streamId, ErrorCode.REFUSED_STREAM, endStream);
     else if (fields === undefined)
       this.refuseStream(streamId, ErrorCode.ENHANCE_YOUR_CALM, endStream);
     else if (head === undefined) this.refuseStream(streamId, ErrorCode.PROTOCOL_ERROR, endStream);
-    else {
-      const windows = { send: this.peerStreamWindow, receive: limits.streamWindowBytes };
-      const stream = new ServerStream(this, streamId, windows);
-      stream.expectedBytes = head.contentLength;
-      this.streams.set(streamId, stream);
-      const consumer = onStream(stream, head);
-      // `onStream` may have overflowed the control frame queue, which closes the connection.
-      if (this.ended) consumer.onAborted(ErrorCode.CANCEL);
-      // The callback may have reset the stream synchronously.
-      if (stream.closed) return;
-      stream.consumer = consumer;
-      if (endStream) this.endRequest(stream);
+    else this.acceptRequest(streamId, head, endStream);
+  }
+
+  private acceptRequest(streamId: number, head: RequestHead, endStream: boolean): void {
+    const answer = this.options.onRequest(head);
+    if (typeof answer !== 'function') {
+      if (!this.ended) this.skipped.add(streamId, answer);
+      if (endStream) this.skipped.skipData(streamId, 0, true);
+      return;
     }
+    const stream = this.openStream(streamId);
+    stream.expectedBytes = head.contentLength;
+    const consumer = answer(stream);
+    // The callbacks may have overflowed the control frame queue, which closes the connection.
+    if (this.ended) {
+      this.closeStream(stream);
+      consumer.onAborted(ErrorCode.CANCEL);
+    }
+    // The handler may have reset the stream synchronously.
+    if (stream.closed) return;
+    stream.consumer = consumer;
+    if (endStream) this.endRequest(stream);
   }
 
   private onTrailers(
@@ -400,7 +449,7 @@ export class ServerConnection implements StreamOwner {
    */
   private onClosedStreamFrame(streamId: number, endStream: boolean): void {
     if (!this.recentlyReset.has(streamId)) {
-      if (streamId <= this.lastSkippedId || streamId % 2 === 0) {
+      if (streamId <= this.lastUnusedId || streamId % 2 === 0) {
         throw protocolError(`stream ${streamId} is out of order`);
       }
       throw new ConnectionError(ErrorCode.STREAM_CLOSED, `stream ${streamId} is closed`);
@@ -415,7 +464,8 @@ export class ServerConnection implements StreamOwner {
     const endStream = (flags & Flag.END_STREAM) !== 0;
     this.replenishConnectionWindow(length);
     if (bytes.length === 0 && !endStream) this.countIdleFrame();
-    const stream = this.streams.get(streamId);
+    if (this.skipped.skipData(streamId, length, endStream)) return;
+    const stream = this.findStream(streamId);
     if (stream === undefined) {
       this.onClosedStreamFrame(streamId, endStream);
       return;
@@ -459,7 +509,8 @@ export class ServerConnection implements StreamOwner {
       return;
     }
     this.checkOpened(streamId);
-    const stream = this.streams.get(streamId);
+    // A skipped stream sends no DATA, so it ignores a legal increment.
+    const stream = increment === 0 ? this.findStream(streamId) : this.streams.get(streamId);
     if (stream === undefined) return;
     stream.sendWindow += increment;
     if (increment === 0) this.failStream(stream, ErrorCode.PROTOCOL_ERROR);
@@ -472,7 +523,7 @@ export class ServerConnection implements StreamOwner {
     const code = readUint32Payload('RST_STREAM', payload);
     if (streamId === 0) throw protocolError('RST_STREAM on stream 0');
     this.checkOpened(streamId);
-    const stream = this.streams.get(streamId);
+    const stream = this.findStream(streamId);
     if (stream === undefined) return;
     // No frame should follow RST_STREAM, but grpc-java may still have one queued.
     this.rememberReset(streamId);
@@ -528,12 +579,14 @@ export class ServerConnection implements StreamOwner {
 
   private onPriority(streamId: number, payload: Buffer): void {
     if (streamId === 0) throw protocolError('PRIORITY on stream 0');
-    const stream = this.streams.get(streamId);
     if (payload.length === 5) {
       checkPriority(streamId, payload);
       this.countIdleFrame();
-    } else if (stream !== undefined) this.failStream(stream, ErrorCode.FRAME_SIZE_ERROR);
-    else throw frameSizeError('a PRIORITY that is not 5 bytes');
+      return;
+    }
+    const stream = this.findStream(streamId);
+    if (stream === undefined) throw frameSizeError('a PRIORITY that is not 5 bytes');
+    this.failStream(stream, ErrorCode.FRAME_SIZE_ERROR);
   }
 
   /** Throws a connection error for a frame on a stream that was never opened (RFC 9113, 5.1). */
@@ -595,7 +648,7 @@ export class ServerConnection implements StreamOwner {
   private replenishConnectionWindow(bytes: number): void {
     this.unacknowledgedBytes += bytes;
     if (this.unacknowledgedBytes < this.options.limits.connectionWindowBytes / 2) return;
-    this.sender.sendControl(windowUpdateFrame(0, this.unacknowledgedBytes));
+    this.sendWindowUpdate(0, this.unacknowledgedBytes);
     this.unacknowledgedBytes = 0;
   }
 }

@@ -190,8 +190,9 @@ export class BatchPipeline {
   ): Promise<BatchReply> {
     const { queue } = this;
     const { clock, limits, deadlines } = this.environment;
-    const deadlineMs = computeDeadline(request.timeoutMs || undefined, clock.monotonicMs(), limits);
-    if (queue?.refuses(deadlineMs) === true)
+    const nowMs = clock.monotonicMs();
+    const deadlineMs = computeDeadline(request.timeoutMs || undefined, nowMs, limits);
+    if (queue?.refuses(deadlineMs - nowMs) === true)
       return Promise.resolve(failAllOperations(request, overloadError));
     const cost = callCost + estimateCost(request.operations?.length ?? 0, reservation?.bytes ?? 0);
     return new Promise((resolve) => {

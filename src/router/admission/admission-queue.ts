@@ -52,12 +52,13 @@ const toleratedLength = 384;
  */
 const sharedLength = 512;
 
-/** All refusals share one error, because building and encoding it would cost as much as a put. */
-export const overloadError = overloadedError(
-  'this node receives more requests than it can serve, and this connection is among the busiest: ' +
-    'try again later, send less at once, or add nodes',
-  { retryAfterMs: 100 },
-);
+/**
+ * All refusals share one error, because building and encoding it would cost as much as a put. Its
+ * message is short, because a gRPC response contains it three times.
+ */
+export const overloadError = overloadedError('node overloaded: retry later, or send less at once', {
+  retryAfterMs: 100,
+});
 
 export function estimateCost(operations: number, bytes: number): number {
   return operations + Math.floor(bytes / bytesPerCost);
@@ -226,13 +227,20 @@ export class ConnectionQueue {
     return oldest === undefined ? 0 : this.node.clock.monotonicMs() - oldest.sinceMs;
   }
 
-  /** Returns true, and counts the refusal, if a new gRPC call should fail with `overloadError`. */
-  refuses(deadlineMs: number): boolean {
-    const { node, length } = this;
-    if (length === 0 || this.isLight || !node.isOverloaded) return false;
-    const { delayMs } = this;
+  /** False if `refuses` would accept any call, whatever its timeout. */
+  get mayRefuse(): boolean {
+    return this.length > 0 && !this.isLight && this.node.isOverloaded;
+  }
+
+  /**
+   * Returns true, and counts the refusal, if a new gRPC call should fail with `overloadError`.
+   * `remainingMs` is the time until the call's deadline.
+   */
+  refuses(remainingMs: number): boolean {
+    if (!this.mayRefuse) return false;
+    const { node, length, delayMs } = this;
     // Even a short queue refuses a call that would probably time out after it has started.
-    const wouldTimeOut = delayMs > (deadlineMs - node.clock.monotonicMs()) / 2;
+    const wouldTimeOut = delayMs > remainingMs / 2;
     if (delayMs <= delayMsMax || !(wouldTimeOut || node.exceedsShare(length))) return false;
     node.countRefusal();
     return true;

@@ -3,12 +3,21 @@ import { PassThrough } from 'node:stream';
 import { expect } from 'chai';
 import { callsPerTickMax, InputPacer } from '../../../src/api/grpc/lean/input-pacer.js';
 import { parkIntervalMs, ReplyBudget } from '../../../src/api/grpc/reply-flow.js';
+import { holdMsMax } from '../../../src/api/http2/skipped-streams.js';
 import { BatchPipeline, type BatchExecutor } from '../../../src/api/services/batch-pipeline.js';
 import { defaultLimits as limits } from '../../../src/config/limits.js';
-import { AdmissionQueue, tickCostMax } from '../../../src/router/admission/admission-queue.js';
+import { admissionCounts } from '../../../src/observe/keyspace-counts.js';
+import {
+  AdmissionQueue,
+  overloadError,
+  tickCostMax,
+} from '../../../src/router/admission/admission-queue.js';
 import { Deadlines } from '../../../src/router/calls/deadlines.js';
-import type { UnaryMethod } from '../../../src/router/calls/unary.js';
+import { forwardedHeader, type UnaryMethod } from '../../../src/router/calls/unary.js';
+import type { KvError } from '../../../src/runtime/errors.js';
 import { rpc } from '../../../src/wire/rpc.js';
+import { clusterHeader } from '../../../src/wire/identity-check.js';
+import { statusToError } from '../../../src/wire/status.js';
 import { HeldTicks, ManualClock } from '../../support/manual-clock.js';
 import {
   connectTo,
@@ -46,6 +55,7 @@ for (const kind of endpointKinds)
         kind,
         clock,
         admission,
+        cluster: () => 'ours',
         unaryMethods: new Map([rpc.get, rpc.put, rpc.renew].map(({ path }) => [path, serve])),
         streamMethods: {
           pipeline: (requests, sink) => new BatchPipeline(terms, execute, sink).serve(requests),
@@ -78,12 +88,67 @@ for (const kind of endpointKinds)
       const waiting = await fillQueue();
       clock.jump(6000);
       expect(admission.delayMs).to.equal(6000);
-      expect(await awaitStatus(call(rpc.put.path))).to.equal(8);
+      const refused = call(rpc.put.path);
+      await waitUntil('the put is refused', () => port.counted.length === 1);
       expect(await awaitStatus(call(rpc.renew.path))).to.equal(0);
+      clock.jump(holdMsMax);
+      expect(await awaitStatus(refused)).to.equal(8);
       expect(started).to.equal(1);
       clock.release();
       for (const each of waiting) expect(await awaitStatus(each)).to.equal(0);
     });
+
+    /** Sends a put to an overloaded node whose clock stands still, and waits for the answer. */
+    async function putWith(headers: object, request: Uint8Array = answered): Promise<RawCall> {
+      const sent = new RawCall(session, rpc.put.path, framed(request), headers);
+      await sent.closed;
+      return sent;
+    }
+
+    it('refuses small and large calls with a short timeout at once, and counts them', async () => {
+      await fillQueue();
+      clock.jump(6000);
+      const before = admissionCounts.refused;
+      for (const request of [answered, Buffer.alloc(limits.requestBytesMax)]) {
+        const { headers, stream } = await putWith({ 'grpc-timeout': '100m' }, request);
+        const { message, fields } = statusToError(headers, '');
+        expect(message).to.equal(overloadError.message);
+        expect(fields).to.include({
+          code: 'KV_OVERLOADED',
+          outcome: 'notApplied',
+          retryAfterMs: 100,
+        });
+        expect([headers['grpc-retry-pushback-ms'], stream.rstCode]).to.deep.equal(['100', 0]);
+      }
+      expect(admissionCounts.refused - before).to.equal(2);
+      expect(port.counted).to.deep.equal(['RESOURCE_EXHAUSTED', 'RESOURCE_EXHAUSTED']);
+    });
+
+    it('D821: gives other errors, retried calls and forwarded calls their own answers', async () => {
+      await fillQueue();
+      clock.jump(6000);
+      const before = admissionCounts.refused;
+      const getError = async (headers: object): Promise<KvError> =>
+        statusToError((await putWith(headers)).headers, '');
+      expect((await getError({ [clusterHeader]: 'other' })).code).to.equal('KV_WRONG_CLUSTER');
+      expect((await getError({ 'grpc-timeout': 'soon' })).code).to.equal('KV_INVALID');
+      expect((await getError({ 'grpc-timeout': '0m' })).code).to.equal('KV_DEADLINE');
+      expect((await putWith({ 'content-type': 'text/plain' })).headers[':status']).to.equal(415);
+      expect((await putWith({ [forwardedHeader]: '1' })).status).to.equal('0');
+      expect(admissionCounts.refused).to.equal(before);
+      const { fields } = await getError({ 'grpc-previous-rpc-attempts': '1' });
+      expect(fields).to.include({ code: 'KV_OVERLOADED', outcome: 'unknown', retryAfterMs: 200 });
+    });
+
+    if (kind === 'lean')
+      it('D821: refuses a call before its body arrives', async () => {
+        await fillQueue();
+        clock.jump(6000);
+        const sent = new RawCall(session, rpc.put.path, undefined, { 'grpc-timeout': '100m' });
+        await waitUntil('it is refused', () => port.counted.length === 1);
+        sent.end(framed(answered));
+        expect([await awaitStatus(sent), started]).to.deep.equal([8, 0]);
+      });
 
     it('refuses the calls and batches that reach the front just before their deadline', async () => {
       const waiting = await fillQueue();

@@ -277,7 +277,7 @@ function connectionOn(socket: MemorySocket, service: EchoService): ServerConnect
     clock: systemClock,
     limits: { ...defaultHttp2Limits, controlFramesMax: 200 },
     slab: new Slab(),
-    onStream: service.onStream,
+    onRequest: service.onRequest,
     onClosed: () => undefined,
   });
 }

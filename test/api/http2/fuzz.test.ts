@@ -62,7 +62,7 @@ async function play(chunks: readonly Buffer[], turnEach: boolean): Promise<Outco
     clock,
     limits,
     slab: new Slab(),
-    onStream: service.onStream,
+    onRequest: service.onRequest,
     onClosed: () => undefined,
   });
   for (const chunk of chunks) {
@@ -110,7 +110,9 @@ function cut(bytes: Buffer, lengths: readonly number[]): Buffer[] {
 }
 
 const payload = fc.uint8Array({ maxLength: 40 }).map((bytes) => Buffer.from(bytes));
-const path = fc.constantFrom('/echo', '/hang', '/early', '/size/50000', '/size/10', '/head/20000');
+const path = fc.constantFrom(
+  ...'/echo /hang /early /skip /urgent /size/50000 /size/10 /head/20000'.split(' '),
+);
 
 /** Generates input bytes from the id of the next stream that a well-behaved peer would open. */
 type Part = { readonly opens: boolean; readonly bytes: (next: number) => Buffer };

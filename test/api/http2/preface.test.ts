@@ -27,7 +27,7 @@ function serve(socket: Duplex): ServerConnection {
     clock: systemClock,
     limits: defaultHttp2Limits,
     slab: new Slab(),
-    onStream: new EchoService().onStream,
+    onRequest: new EchoService().onRequest,
     onClosed: () => undefined,
   });
 }

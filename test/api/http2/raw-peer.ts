@@ -6,9 +6,10 @@ import { Slab } from '../../../src/api/http2/frame-sender.js';
 import { Flag, FrameType, preface } from '../../../src/api/http2/frames.js';
 import { encodeHeaderBlock } from '../../../src/api/http2/hpack-encoder.js';
 import { defaultHttp2Limits, type Http2Limits } from '../../../src/api/http2/limits.js';
-import { ServerConnection } from '../../../src/api/http2/server-connection.js';
+import { ServerConnection, type StreamHandler } from '../../../src/api/http2/server-connection.js';
 import type { RequestHead } from '../../../src/api/http2/request-head.js';
 import type { ServerStream, StreamConsumer } from '../../../src/api/http2/server-stream.js';
+import type { Refusal } from '../../../src/api/http2/skipped-streams.js';
 import { systemClock } from '../../../src/runtime/clock.js';
 import { string } from './hpack-writer.js';
 
@@ -75,10 +76,12 @@ export const hello = Buffer.concat([preface, settings()]);
 
 const okHead = encodeHeaderBlock([[':status', '200']]);
 const okTail = encodeHeaderBlock([['grpc-status', '0']]);
+export const refusalBlock = encodeHeaderBlock([[':status', '429']]);
 
 /**
  * Echoes request bodies. '/hang' never responds, '/early' responds before the body arrives,
- * '/size/N' returns N bytes, and '/head/N' returns a header field of N characters.
+ * '/size/N' returns N bytes, and '/head/N' returns a header field of N characters. '/skip' and
+ * '/urgent' are refused at their headers.
  */
 export class EchoService {
   readonly hanging = new Map<number, ServerStream>();
@@ -86,7 +89,12 @@ export class EchoService {
   readonly ended: number[] = [];
   lastHead: RequestHead | undefined;
 
-  readonly onStream = (stream: ServerStream, head: RequestHead): StreamConsumer => {
+  readonly onRequest = (head: RequestHead): Refusal | StreamHandler =>
+    head.path === '/skip' || head.path === '/urgent'
+      ? { response: refusalBlock, isUrgent: head.path === '/urgent' }
+      : (stream) => this.serve(stream, head);
+
+  private serve(stream: ServerStream, head: RequestHead): StreamConsumer {
     this.lastHead = head;
     const parts: Buffer[] = [];
     const [, kind, length] = head.path.split('/');
@@ -116,7 +124,7 @@ export class EchoService {
         this.hanging.delete(stream.id);
       },
     };
-  };
+  }
 }
 
 export interface EchoServer {
@@ -136,7 +144,7 @@ export async function echoServer(limits: Partial<Http2Limits> = {}): Promise<Ech
       clock: systemClock,
       limits: { ...defaultHttp2Limits, ...limits },
       slab,
-      onStream: service.onStream,
+      onRequest: service.onRequest,
       onClosed: () => connections.delete(connection),
     });
     connections.add(connection);

@@ -38,7 +38,7 @@ class Client {
       });
     };
     for (let n = 0; n < count; n++) {
-      if (queue.refuses(sentMs + timeoutMs)) this.refused++;
+      if (queue.refuses(timeoutMs)) this.refused++;
       else {
         this.pending++;
         const waiter = { onAdmitted };

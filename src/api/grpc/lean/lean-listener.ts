@@ -17,8 +17,9 @@ import { ErrorCode } from '../../http2/frames.js';
 import { encodeHeaderBlock } from '../../http2/hpack-encoder.js';
 import { defaultHttp2Limits, type Http2Limits } from '../../http2/limits.js';
 import type { RequestHead } from '../../http2/request-head.js';
-import { ServerConnection } from '../../http2/server-connection.js';
+import { ServerConnection, type StreamHandler } from '../../http2/server-connection.js';
 import type { ServerStream, StreamConsumer } from '../../http2/server-stream.js';
+import type { Refusal } from '../../http2/skipped-streams.js';
 import { AuthInterceptor } from '../auth-interceptor.js';
 import { findNonGrpcHttpStatus } from '../call-status.js';
 import type { GrpcJsServer } from '../grpc-js/grpc-js-server.js';
@@ -35,6 +36,7 @@ import { adaptErrorToAttempt, type CallAttempt } from '../retried-call.js';
 import { isBidirectional } from '../stream-methods.js';
 import { isLongLivedCall, StreamAllowance } from '../stream-allowance.js';
 import { extractGrpcCallHeaders, type GrpcCallHeaders } from './call-fields.js';
+import { refuseEarly } from './early-refusal.js';
 import { FragmentBudget } from './fragment-budget.js';
 import { encodeTrailersOnlyResponse } from './header-blocks.js';
 import { InputPacer } from './input-pacer.js';
@@ -129,8 +131,7 @@ export class LeanListener implements Listener {
       limits: this.limits,
       slab: this.slab,
       deferInput: (chunk) => this.pacer.defer(socket, chunk),
-      onStream: (stream, head) =>
-        this.onStream(stream, head, { fragments, flow, interceptor, allowance }),
+      onRequest: (head) => this.onRequest(head, { fragments, flow, interceptor, allowance }),
       onClosed: () => {
         this.open.delete(connection);
       },
@@ -143,29 +144,40 @@ export class LeanListener implements Listener {
     this.open.add(connection);
   }
 
-  private onStream(
-    stream: ServerStream,
-    head: RequestHead,
-    context: ConnectionContext,
-  ): StreamConsumer {
-    const { fragments, flow, interceptor } = context;
-    const { methods, onCall, requestBudget: budget } = this.options;
+  /** Checks the headers of a new call, and then refuses it or returns the handler of its stream. */
+  private onRequest(head: RequestHead, context: ConnectionContext): Refusal | StreamHandler {
     this.pacer.countCall();
     const incoming = extractGrpcCallHeaders(head);
-    let recordStatus = onCall(head.path, incoming.forwarded);
+    const recordStatus = this.options.onCall(head.path, incoming.forwarded);
     let access: UserPermissions | undefined;
     try {
-      access = interceptor.authorize(incoming);
+      access = context.interceptor.authorize(incoming);
     } catch (error) {
-      return this.rejectCall(stream, incoming, toKvError(error), recordStatus);
+      return (stream) => this.rejectCall(stream, incoming, toKvError(error), recordStatus);
     }
     const httpStatus = findNonGrpcHttpStatus(head.method, incoming.contentType);
     if (httpStatus !== undefined) {
       // Metrics count every call that ends without a gRPC status as cancelled.
       recordStatus('CANCELLED');
-      stream.end(encodeHeaderBlock([[':status', String(httpStatus)]]));
-      return discardRequest(stream);
+      return (stream) => {
+        stream.end(encodeHeaderBlock([[':status', String(httpStatus)]]));
+        return discardRequest(stream);
+      };
     }
+    const refusal = refuseEarly(incoming, context.flow);
+    if (refusal === undefined)
+      return (stream) => this.serveCall(head, { stream, incoming, access, recordStatus }, context);
+    recordStatus('RESOURCE_EXHAUSTED');
+    return refusal;
+  }
+
+  private serveCall(
+    head: RequestHead,
+    { stream, incoming, access, recordStatus }: AuthorizedCall,
+    context: ConnectionContext,
+  ): StreamConsumer {
+    const { fragments, flow, interceptor } = context;
+    const { methods, requestBudget: budget } = this.options;
     if (isLongLivedCall(head.path)) {
       const [removeCall, recordInMetrics] = [context.allowance.addCall(), recordStatus];
       recordStatus = (...status) => {

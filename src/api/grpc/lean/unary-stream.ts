@@ -9,11 +9,11 @@ import type { UnaryRow } from '../method-table.js';
 import type { ReplyFlowControl } from '../reply-flow.js';
 import type { RequestBudget } from '../request-budget.js';
 import { UnaryCall, type UnaryResponder } from '../unary-call.js';
+import { overloadResponse } from './early-refusal.js';
 import type { FragmentBudget } from './fragment-budget.js';
 import { encodeTrailersOnlyResponse, okHeaders, okTrailers } from './header-blocks.js';
 import { recordValueBytesMax } from '../../../config/limits.js';
 
-const overloadResponse = encodeTrailersOnlyResponse(toStatusTrailers(overloadError));
 /** A request gets a wider flow-control window once this much of it has arrived. */
 const largeRequestBytes = 256 * KiB;
 /**

@@ -8,6 +8,7 @@ import { ErrorCode, FrameType, windowDefault } from '../../../../src/api/http2/f
 import { defaultHttp2Limits, type Http2Limits } from '../../../../src/api/http2/limits.js';
 import { ServerConnection } from '../../../../src/api/http2/server-connection.js';
 import type { StreamConsumer } from '../../../../src/api/http2/server-stream.js';
+import { holdMsMax, unfinishedMsMin } from '../../../../src/api/http2/skipped-streams.js';
 import { ManualClock } from '../../../support/manual-clock.js';
 import { EchoService, END, MemorySocket, type Frame } from '../raw-peer.js';
 import { framesIn } from './models.js';
@@ -35,19 +36,25 @@ export async function checkConnection(
   sent: readonly Frame[],
 ): Promise<void> {
   const socket = new MemorySocket();
+  const closed = once(socket, 'close');
   const service = new EchoService();
   const histories: string[][] = [];
+  const clock = new ManualClock();
   const connection: ServerConnection = new ServerConnection({
     socket,
-    clock: new ManualClock(),
+    clock,
     limits,
     slab,
-    onStream: (stream, head) => {
-      assert.ok(connection.streamCount <= limits.streamsMax, 'too many streams');
-      if (head.path === '/') connection.sendGoaway();
-      const events: string[] = [];
-      histories.push(events);
-      return recording(service.onStream(stream, head), events);
+    onRequest: (head) => {
+      assert.ok(connection.streamCount < limits.streamsMax, 'too many streams');
+      const answer = service.onRequest(head);
+      if (typeof answer !== 'function') return answer;
+      return (stream) => {
+        if (head.path === '/') connection.sendGoaway();
+        const events: string[] = [];
+        histories.push(events);
+        return recording(answer(stream), events);
+      };
     },
     onClosed: () => undefined,
   });
@@ -56,8 +63,17 @@ export async function checkConnection(
     await Promise.resolve();
   }
   await new Promise((resolve) => setImmediate(resolve));
-  await once(socket.destroy(), 'close');
+  // Every other input ends at once, so that the connection also closes with skipped streams.
+  if (sent.length % 2 === 0) {
+    for (let ms = 0; ms < 2 * unfinishedMsMin; ms += holdMsMax) clock.jump(holdMsMax);
+    await new Promise((resolve) => setImmediate(resolve));
+    const served = histories.filter((events) => !/gone|sent/.test(events.join())).length;
+    assert.equal(connection.streamCount, served, 'a skipped stream is never answered');
+  }
+  socket.destroy();
+  await closed;
   assert.equal(connection.streamCount, 0);
+  assert.equal(clock.timersSet, 0, 'a timer outlives its connection');
   for (const events of histories) assert.match(events.join(' '), /^(data )*(end )?(gone|sent)$/);
   checkOutput(Buffer.concat(socket.sent), sent);
 }

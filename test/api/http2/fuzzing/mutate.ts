@@ -27,7 +27,8 @@ const numbers = [
   2 ** 31 - 1,
   2 ** 31,
 ];
-const paths = '/ /echo /hang /early /hoard /size/9 /size/70000 /head/17000'.split(' ');
+const paths =
+  '/ /echo /hang /early /hoard /skip /skip /urgent /size/9 /size/70000 /head/17000'.split(' ');
 const names = 'te content-length connection :authority :path x X'.split(' ');
 const values = ['', '0', '3', 'trailers', '\n', ' \xff', 'v'.repeat(90)];
 

@@ -1,0 +1,132 @@
+/**
+ * The streams of one connection that were refused at their HEADERS frame. Such a *skipped* stream is
+ * only an id: its DATA is discarded, and its response is a header block that all of them share. The
+ * responses are held back and written together, because a system call costs more than a refusal.
+ *
+ * Invariant (D822): a skipped stream counts as open until its response is written, and is answered in
+ * bounded time. For example, if 8 refused requests end at 0 ms and the connection writes a reply at
+ * 20 ms, their responses share that write. Without a reply, they leave by 50 ms.
+ */
+import type { Clock } from '../../runtime/clock.js';
+import { PeriodicTask } from '../../runtime/tasks.js';
+import { TransientMap } from '../../runtime/transient-map.js';
+
+/** The response to a complete request waits at most this long for other output of its connection. */
+export const holdMsMax = 50;
+/**
+ * A request that does not end is answered after one to two times this delay. It is not answered at
+ * once, because that needs a reset, and HAProxy then forwards the reset instead of the response.
+ */
+export const unfinishedMsMin = 1000;
+
+/** The answer to a request that is refused at its HEADERS frame. */
+export interface Refusal {
+  /** The header block that is the whole response. It must be the same for all refusals of a connection. */
+  readonly response: Uint8Array;
+  /** True if the response must not be held back, because the client will not wait long for it. */
+  readonly isUrgent: boolean;
+}
+
+/** The operations that skipped streams need from their connection. */
+export interface SkippedStreamsOwner {
+  /** Schedules a write, which includes the held responses. */
+  flushSoon(): void;
+  /** Lets the peer send `bytes` more bytes on a stream. */
+  sendWindowUpdate(streamId: number, bytes: number): void;
+  /** Removes a skipped stream, and answers it now as an ordinary stream. */
+  promoteSkipped(streamId: number): unknown;
+}
+
+const noResponse = new Uint8Array();
+
+export class SkippedStreams {
+  /** The header block that answers every skipped stream. */
+  response: Uint8Array = noResponse;
+  /** The unfinished requests, each with the bytes that have not been returned to its window. */
+  private readonly unfinished = new TransientMap<number, number>();
+  /** The complete requests, whose responses are held back. */
+  private held: number[] = [];
+  private newestId = 0;
+  /** The newest stream whose refusal is urgent. Older streams are treated as urgent too. */
+  private newestUrgentId = 0;
+  /** The newest stream at the previous check for overdue requests. */
+  private checkedId = 0;
+  private msSinceCheck = 0;
+  private readonly timer: PeriodicTask;
+  private readonly streamWindowBytes: number;
+  private readonly owner: SkippedStreamsOwner;
+
+  constructor(owner: SkippedStreamsOwner, clock: Clock, streamWindowBytes: number) {
+    this.owner = owner;
+    this.streamWindowBytes = streamWindowBytes;
+    this.timer = new PeriodicTask(clock, holdMsMax, () => this.onTimer());
+  }
+
+  get size(): number {
+    return this.unfinished.size + this.held.length;
+  }
+
+  get hasHeld(): boolean {
+    return this.held.length > 0;
+  }
+
+  add(streamId: number, { response, isUrgent }: Refusal): void {
+    this.response = response;
+    this.unfinished.set(streamId, 0);
+    this.newestId = streamId;
+    if (isUrgent) this.newestUrgentId = streamId;
+    this.timer.start();
+  }
+
+  /** Discards a DATA frame. Returns false if the stream is not a skipped one that expects data. */
+  skipData(streamId: number, length: number, endStream: boolean): boolean {
+    const earlierBytes = this.unfinished.get(streamId);
+    if (earlierBytes === undefined) return false;
+    const bytes = earlierBytes + length;
+    if (endStream) {
+      this.unfinished.delete(streamId);
+      this.held.push(streamId);
+      if (streamId <= this.newestUrgentId) this.owner.flushSoon();
+    } else if (bytes < this.streamWindowBytes / 2) this.unfinished.set(streamId, bytes);
+    else {
+      this.unfinished.set(streamId, 0);
+      this.owner.sendWindowUpdate(streamId, bytes);
+    }
+    return true;
+  }
+
+  /** Forgets a stream. Returns the state of its request, or undefined if it was not skipped. */
+  remove(streamId: number): 'unfinished' | 'complete' | undefined {
+    if (this.unfinished.delete(streamId)) return 'unfinished';
+    const index = this.held.indexOf(streamId);
+    if (index < 0) return undefined;
+    this.held.splice(index, 1);
+    return 'complete';
+  }
+
+  /** Returns and forgets the streams whose responses are held back. The caller must write those. */
+  takeHeld(): readonly number[] {
+    const { held } = this;
+    this.held = [];
+    return held;
+  }
+
+  /** Forgets all streams. Called when the connection ends. */
+  clear(): void {
+    this.unfinished.clear();
+    this.held = [];
+    this.timer.stop();
+  }
+
+  private onTimer(): void {
+    if (this.size === 0) this.timer.stop();
+    if (this.hasHeld) this.owner.flushSoon();
+    this.msSinceCheck += holdMsMax;
+    if (this.msSinceCheck < unfinishedMsMin) return;
+    // Stream ids only grow, so an id tells whether its stream was already open at the previous check.
+    for (const streamId of this.unfinished.keys())
+      if (streamId <= this.checkedId) this.owner.promoteSkipped(streamId);
+    this.checkedId = this.newestId;
+    this.msSinceCheck = 0;
+  }
+}
