@@ -9,7 +9,6 @@
  */
 import type { Clock } from '../../runtime/clock.js';
 import { PeriodicTask } from '../../runtime/tasks.js';
-import { TransientMap } from '../../runtime/transient-map.js';
 
 /** The response to a complete request waits at most this long for other output of its connection. */
 export const holdMsMax = 50;
@@ -42,14 +41,18 @@ const noResponse = new Uint8Array();
 export class SkippedStreams {
   /** The header block that answers every skipped stream. */
   response: Uint8Array = noResponse;
-  /** The unfinished requests, each with the bytes that have not been returned to its window. */
-  private readonly unfinished = new TransientMap<number, number>();
+  /**
+   * The streams whose requests are still arriving. There is usually at most one,
+   * and a Map would allocate a hash table for each.
+   */
+  private unfinished: number[] = [];
+  /** For each stream in `unfinished`, the bytes that have not been returned to its window. */
+  private unacknowledgedBytes: number[] = [];
   /** The complete requests, whose responses are held back. */
   private held: number[] = [];
-  private newestId = 0;
   /** The newest stream whose refusal is urgent. Older streams are treated as urgent too. */
   private newestUrgentId = 0;
-  /** The newest stream at the previous check for overdue requests. */
+  /** The newest unfinished stream at the previous check for overdue requests. */
   private checkedId = 0;
   private msSinceCheck = 0;
   private readonly timer: PeriodicTask;
@@ -63,7 +66,7 @@ export class SkippedStreams {
   }
 
   get size(): number {
-    return this.unfinished.size + this.held.length;
+    return this.unfinished.length + this.held.length;
   }
 
   get hasHeld(): boolean {
@@ -72,24 +75,24 @@ export class SkippedStreams {
 
   add(streamId: number, { response, isUrgent }: Refusal): void {
     this.response = response;
-    this.unfinished.set(streamId, 0);
-    this.newestId = streamId;
+    this.unfinished.push(streamId);
+    this.unacknowledgedBytes.push(0);
     if (isUrgent) this.newestUrgentId = streamId;
     this.timer.start();
   }
 
   /** Discards a DATA frame. Returns false if the stream is not a skipped one that expects data. */
   skipData(streamId: number, length: number, endStream: boolean): boolean {
-    const earlierBytes = this.unfinished.get(streamId);
-    if (earlierBytes === undefined) return false;
-    const bytes = earlierBytes + length;
+    const index = this.unfinished.indexOf(streamId);
+    if (index < 0) return false;
+    const bytes = (this.unacknowledgedBytes[index] ?? 0) + length;
     if (endStream) {
-      this.unfinished.delete(streamId);
+      this.removeUnfinished(index);
       this.held.push(streamId);
       if (streamId <= this.newestUrgentId) this.owner.flushSoon();
-    } else if (bytes < this.streamWindowBytes / 2) this.unfinished.set(streamId, bytes);
+    } else if (bytes < this.streamWindowBytes / 2) this.unacknowledgedBytes[index] = bytes;
     else {
-      this.unfinished.set(streamId, 0);
+      this.unacknowledgedBytes[index] = 0;
       this.owner.sendWindowUpdate(streamId, bytes);
     }
     return true;
@@ -97,11 +100,13 @@ export class SkippedStreams {
 
   /** Forgets a stream. Returns the state of its request, or undefined if it was not skipped. */
   remove(streamId: number): 'unfinished' | 'complete' | undefined {
-    if (this.unfinished.delete(streamId)) return 'unfinished';
-    const index = this.held.indexOf(streamId);
-    if (index < 0) return undefined;
-    this.held.splice(index, 1);
-    return 'complete';
+    if (this.held.includes(streamId)) {
+      removeAt(this.held, this.held.indexOf(streamId));
+      return 'complete';
+    }
+    if (!this.unfinished.includes(streamId)) return undefined;
+    this.removeUnfinished(this.unfinished.indexOf(streamId));
+    return 'unfinished';
   }
 
   /** Returns and forgets the streams whose responses are held back. The caller must write those. */
@@ -113,9 +118,15 @@ export class SkippedStreams {
 
   /** Forgets all streams. Called when the connection ends. */
   clear(): void {
-    this.unfinished.clear();
+    this.unfinished = [];
+    this.unacknowledgedBytes = [];
     this.held = [];
     this.timer.stop();
+  }
+
+  private removeUnfinished(index: number): void {
+    removeAt(this.unfinished, index);
+    removeAt(this.unacknowledgedBytes, index);
   }
 
   private onTimer(): void {
@@ -124,9 +135,15 @@ export class SkippedStreams {
     this.msSinceCheck += holdMsMax;
     if (this.msSinceCheck < unfinishedMsMin) return;
     // Stream ids only grow, so an id tells whether its stream was already open at the previous check.
-    for (const streamId of this.unfinished.keys())
-      if (streamId <= this.checkedId) this.owner.promoteSkipped(streamId);
-    this.checkedId = this.newestId;
+    const overdue = this.unfinished.filter((streamId) => streamId <= this.checkedId);
+    for (const streamId of overdue) this.owner.promoteSkipped(streamId);
+    this.checkedId = Math.max(0, ...this.unfinished);
     this.msSinceCheck = 0;
   }
+}
+
+/** Removes an element in constant time, by moving the last one to its place. */
+function removeAt(numbers: number[], index: number): void {
+  const last = numbers.pop();
+  if (last !== undefined && index < numbers.length) numbers[index] = last;
 }

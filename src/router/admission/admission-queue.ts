@@ -107,17 +107,16 @@ export class AdmissionQueue {
     return [...this.light, ...this.heavy].reduce((ms, { delayMs }) => Math.max(ms, delayMs), 0);
   }
 
-  get isOverloaded(): boolean {
-    const nowMs = this.clock.monotonicMs();
+  // ---- Called by `ConnectionQueue`
+
+  isOverloaded(nowMs: number): boolean {
     if (nowMs - this.lastRefusalMs < overloadHoldMs) return true;
     return this.length > 0 && nowMs - this.standingSinceMs >= standingMsMin;
   }
 
-  // ---- Called by `ConnectionQueue`
-
-  countRefusal(): void {
+  countRefusal(nowMs: number): void {
     admissionCounts.refused++;
-    this.lastRefusalMs = this.clock.monotonicMs();
+    this.lastRefusalMs = nowMs;
   }
 
   exceedsShare(length: number): boolean {
@@ -208,6 +207,8 @@ export class ConnectionQueue {
   /** The cost of the waiting and the running requests. */
   private cost = 0;
   private readonly waiters = new TransientMap<AdmissionWaiter, QueueEntry>();
+  /** Caches the first entry of `waiters`, because every refusal reads it. */
+  private oldest: QueueEntry | undefined;
   private readonly node: AdmissionQueue;
 
   constructor(node: AdmissionQueue) {
@@ -223,13 +224,12 @@ export class ConnectionQueue {
   }
 
   get delayMs(): number {
-    const [oldest] = this.waiters.values();
-    return oldest === undefined ? 0 : this.node.clock.monotonicMs() - oldest.sinceMs;
+    return this.measureDelayMs(this.node.clock.monotonicMs());
   }
 
   /** False if `refuses` would accept any call, whatever its timeout. */
   get mayRefuse(): boolean {
-    return this.length > 0 && !this.isLight && this.node.isOverloaded;
+    return this.length > 0 && !this.isLight;
   }
 
   /**
@@ -238,12 +238,20 @@ export class ConnectionQueue {
    */
   refuses(remainingMs: number): boolean {
     if (!this.mayRefuse) return false;
-    const { node, length, delayMs } = this;
+    const { node, length } = this;
+    const nowMs = node.clock.monotonicMs();
+    if (!node.isOverloaded(nowMs)) return false;
+    const delayMs = this.measureDelayMs(nowMs);
     // Even a short queue refuses a call that would probably time out after it has started.
     const wouldTimeOut = delayMs > remainingMs / 2;
     if (delayMs <= delayMsMax || !(wouldTimeOut || node.exceedsShare(length))) return false;
-    node.countRefusal();
+    node.countRefusal(nowMs);
     return true;
+  }
+
+  private measureDelayMs(nowMs: number): number {
+    if (this.oldest === undefined) [this.oldest] = this.waiters.values();
+    return nowMs - (this.oldest?.sinceMs ?? nowMs);
   }
 
   /** Returns true if the waiter may start now. Otherwise it is queued, unless it already waits. */
@@ -262,6 +270,7 @@ export class ConnectionQueue {
     const entry = this.waiters.size === 0 ? undefined : this.waiters.get(waiter);
     if (entry === undefined) return false;
     this.waiters.delete(waiter);
+    this.oldest = undefined;
     this.cost -= entry.cost;
     this.node.onRemoved(this);
     return true;
@@ -273,15 +282,15 @@ export class ConnectionQueue {
     if (oldest === undefined) return;
     const [waiter, { call, sinceMs }] = oldest;
     if (call !== undefined && this.isTooLate(call.deadlineMs, sinceMs)) {
-      this.node.countRefusal();
+      this.node.countRefusal(this.node.clock.monotonicMs());
       call.fail(overloadError);
     } else if (this.remove(waiter)) waiter.onAdmitted();
   }
 
   /** Under overload, a call is too late if it has spent most of its time waiting, and little is left. */
   private isTooLate(deadlineMs: number, sinceMs: number): boolean {
-    if (this.isLight || !this.node.isOverloaded) return false;
     const nowMs = this.node.clock.monotonicMs();
+    if (this.isLight || !this.node.isOverloaded(nowMs)) return false;
     const waitedMs = nowMs - sinceMs;
     return waitedMs > delayMsMax && deadlineMs - nowMs < Math.min(waitedMs, sufficientTimeMs);
   }
