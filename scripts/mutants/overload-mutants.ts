@@ -67,6 +67,14 @@ export const overloadMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('api/grpc/overload')],
   },
   {
+    name: 'retry-is-refused-early',
+    breaks: 'An overloaded node tells a retried write that it was not applied (D821)',
+    file: 'src/api/grpc/lean/early-refusal.ts',
+    find: ' || previousAttempts > 0',
+    replace: ' || previousAttempts < 0',
+    checks: [tests('api/grpc/overload')],
+  },
+  {
     name: 'renewal-has-no-room',
     breaks: 'A backlog of writes leaves no room for lease renewals (D304)',
     file: 'src/shard/writes/shard-writes.ts',

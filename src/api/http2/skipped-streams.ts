@@ -42,17 +42,18 @@ export class SkippedStreams {
   /** The header block that answers every skipped stream. */
   response: Uint8Array = noResponse;
   /**
-   * The streams whose requests are still arriving. There is usually at most one,
-   * and a Map would allocate a hash table for each.
+   * The streams whose requests are still arriving. There is usually at most one, so a Map would
+   * allocate and drop a hash table for every refusal.
    */
   private unfinished: number[] = [];
   /** For each stream in `unfinished`, the bytes that have not been returned to its window. */
   private unacknowledgedBytes: number[] = [];
   /** The complete requests, whose responses are held back. */
   private held: number[] = [];
+  private newestId = 0;
   /** The newest stream whose refusal is urgent. Older streams are treated as urgent too. */
   private newestUrgentId = 0;
-  /** The newest unfinished stream at the previous check for overdue requests. */
+  /** The newest stream at the previous check for overdue requests. */
   private checkedId = 0;
   private msSinceCheck = 0;
   private readonly timer: PeriodicTask;
@@ -77,6 +78,7 @@ export class SkippedStreams {
     this.response = response;
     this.unfinished.push(streamId);
     this.unacknowledgedBytes.push(0);
+    this.newestId = streamId;
     if (isUrgent) this.newestUrgentId = streamId;
     this.timer.start();
   }
@@ -137,7 +139,7 @@ export class SkippedStreams {
     // Stream ids only grow, so an id tells whether its stream was already open at the previous check.
     const overdue = this.unfinished.filter((streamId) => streamId <= this.checkedId);
     for (const streamId of overdue) this.owner.promoteSkipped(streamId);
-    this.checkedId = Math.max(0, ...this.unfinished);
+    this.checkedId = this.newestId;
     this.msSinceCheck = 0;
   }
 }

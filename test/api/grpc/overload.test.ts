@@ -136,7 +136,10 @@ for (const kind of endpointKinds)
       expect((await putWith({ 'content-type': 'text/plain' })).headers[':status']).to.equal(415);
       expect((await putWith({ [forwardedHeader]: '1' })).status).to.equal('0');
       expect(admissionCounts.refused).to.equal(before);
-      const { fields } = await getError({ 'grpc-previous-rpc-attempts': '1' });
+      const { fields } = await getError({
+        'grpc-previous-rpc-attempts': '1',
+        'grpc-timeout': '100m',
+      });
       expect(fields).to.include({ code: 'KV_OVERLOADED', outcome: 'unknown', retryAfterMs: 200 });
     });
 
