@@ -5,6 +5,7 @@ import { callsPerTickMax, InputPacer } from '../../../src/api/grpc/lean/input-pa
 import { parkIntervalMs, ReplyBudget } from '../../../src/api/grpc/reply-flow.js';
 import { holdMsMax } from '../../../src/api/http2/skipped-streams.js';
 import { BatchPipeline, type BatchExecutor } from '../../../src/api/services/batch-pipeline.js';
+import { emptyPermissions, type Permissions } from '../../../src/auth/permissions.js';
 import { defaultLimits as limits } from '../../../src/config/limits.js';
 import { admissionCounts } from '../../../src/observe/keyspace-counts.js';
 import {
@@ -18,6 +19,7 @@ import type { KvError } from '../../../src/runtime/errors.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { clusterHeader } from '../../../src/wire/identity-check.js';
 import { statusToError } from '../../../src/wire/status.js';
+import { rightsOf, TestControl, tokenOf } from '../../auth/sample-permissions.js';
 import { HeldTicks, ManualClock } from '../../support/manual-clock.js';
 import {
   connectTo,
@@ -30,6 +32,7 @@ import {
 } from '../client-port.js';
 
 const [answered, locked] = [Buffer.of(1), Buffer.of(0)];
+const login = { authorization: `Bearer ${tokenOf('ann')}` };
 
 for (const kind of endpointKinds)
   describe(`an overloaded ${kind} endpoint`, () => {
@@ -38,10 +41,14 @@ for (const kind of endpointKinds)
     let port: TestPort;
     let session: ClientHttp2Session;
     let started: number;
+    let auth: { rights: Permissions };
+    let accessControl: TestControl;
 
     beforeEach(async () => {
       [clock, started] = [new HeldTicks(), 0];
       admission = new AdmissionQueue(clock, () => 0);
+      auth = { rights: emptyPermissions };
+      accessControl = new TestControl(auth);
       const serve: UnaryMethod = (request, _call, done) => {
         started++;
         if (answered.equals(request)) done(undefined, request);
@@ -55,6 +62,7 @@ for (const kind of endpointKinds)
         kind,
         clock,
         admission,
+        accessControl,
         cluster: () => 'ours',
         unaryMethods: new Map([rpc.get, rpc.put, rpc.renew].map(({ path }) => [path, serve])),
         streamMethods: {
@@ -141,6 +149,21 @@ for (const kind of endpointKinds)
         'grpc-timeout': '100m',
       });
       expect(fields).to.include({ code: 'KV_OVERLOADED', outcome: 'unknown', retryAfterMs: 200 });
+    });
+
+    it('D821: gives a call with a bad or missing token its authentication error', async () => {
+      await fillQueue();
+      auth.rights = rightsOf({ ann: { write: [''] } });
+      accessControl.reload();
+      clock.jump(6000);
+      const before = admissionCounts.refused;
+      const codes: string[] = [];
+      for (const credentials of [{}, { authorization: 'Bearer wrong' }, login]) {
+        const { headers } = await putWith({ ...credentials, 'grpc-timeout': '100m' });
+        codes.push(statusToError(headers, '').code);
+      }
+      expect(codes).to.deep.equal(['KV_UNAUTHENTICATED', 'KV_UNAUTHENTICATED', 'KV_OVERLOADED']);
+      expect(admissionCounts.refused - before).to.equal(1);
     });
 
     if (kind === 'lean')
