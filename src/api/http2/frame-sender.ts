@@ -76,7 +76,7 @@ export class Slab {
 export interface FrameSenderOptions {
   readonly socket: Duplex;
   readonly slab: Slab;
-  /** The source of the held refusals, which join every write. */
+  /** The refused streams. Each write includes the responses that they have held back. */
   readonly skipped: SkippedStreams;
   readonly controlFramesMax: number;
   /** Schedules a call of `flush` for after the currently running code. */

@@ -52,7 +52,10 @@ export interface ServerConnectionOptions {
   readonly clock: Clock;
   readonly limits: Http2Limits;
   readonly slab: Slab;
-  /** Called for each new request. A refusal skips the request's stream, and a handler serves it. */
+  /**
+   * Called with the headers of each new request. It returns a handler to serve the request, or a
+   * refusal to answer it without reading its body (see `SkippedStreams`).
+   */
   readonly onRequest: (head: RequestHead) => Refusal | StreamHandler;
   readonly onClosed: () => void;
   /** Returns true if it has given a received chunk back to the socket, to be parsed later. */
@@ -292,7 +295,8 @@ export class ServerConnection implements StreamOwner, SkippedStreamsOwner {
       if (!(error instanceof ConnectionError)) throw error;
       this.fail(error);
     }
-    // Held refusals must not delay a drain, nor occupy the streams that a lease renewal needs (D823).
+    // A stream stays open while its refusal is held back. So write the refusals now if a drain waits
+    // for them, or if the client may soon have no free stream for a lease renewal (D823).
     if (this.skipped.hasHeld && (this.isDraining || this.streamCount > this.streamsMax / 2))
       this.flushSoon();
   }
@@ -509,7 +513,8 @@ export class ServerConnection implements StreamOwner, SkippedStreamsOwner {
       return;
     }
     this.checkOpened(streamId);
-    // A skipped stream sends no DATA, so it ignores a legal increment.
+    // The response to a skipped stream has no body, so its send window does not matter. Only the
+    // illegal increment of 0 needs that stream, to reset it.
     const stream = increment === 0 ? this.findStream(streamId) : this.streams.get(streamId);
     if (stream === undefined) return;
     stream.sendWindow += increment;

@@ -1,7 +1,7 @@
 /**
- * The streams of one connection that were refused at their HEADERS frame. Such a *skipped* stream is
- * only an id: its DATA is discarded, and its response is a header block that all of them share. The
- * responses are held back and written together, because a system call costs more than a refusal.
+ * Tracks the *skipped* streams of one connection: those whose requests were refused at their HEADERS
+ * frame. They have no `ServerStream` object, their DATA is discarded, and all get the same response.
+ * The responses are held back and written together, because a system call costs more than a refusal.
  *
  * Invariant (D822): a skipped stream counts as open until its response is written, and is answered in
  * bounded time. For example, if 8 refused requests end at 0 ms and the connection writes a reply at
@@ -13,8 +13,9 @@ import { PeriodicTask } from '../../runtime/tasks.js';
 /** The response to a complete request waits at most this long for other output of its connection. */
 export const holdMsMax = 50;
 /**
- * A request that does not end is answered after one to two times this delay. It is not answered at
- * once, because that needs a reset, and HAProxy then forwards the reset instead of the response.
+ * A refused request that is still arriving gets at least this long to end, and at most twice as long.
+ * Answering it before its end needs an RST_STREAM, and HAProxy then forwards only that reset, so the
+ * client would not see the response.
  */
 export const unfinishedMsMin = 1000;
 
@@ -32,7 +33,7 @@ export interface SkippedStreamsOwner {
   flushSoon(): void;
   /** Lets the peer send `bytes` more bytes on a stream. */
   sendWindowUpdate(streamId: number, bytes: number): void;
-  /** Removes a skipped stream, and answers it now as an ordinary stream. */
+  /** Turns a skipped stream into an ordinary `ServerStream`, and queues its response at once. */
   promoteSkipped(streamId: number): unknown;
 }
 
@@ -42,18 +43,21 @@ export class SkippedStreams {
   /** The header block that answers every skipped stream. */
   response: Uint8Array = noResponse;
   /**
-   * The streams whose requests are still arriving. There is usually at most one, so a Map would
-   * allocate and drop a hash table for every refusal.
+   * The ids of the streams whose requests are still arriving. This is an array, because it usually
+   * alternates between zero and one element, and a Map would then allocate a new hash table each time.
    */
   private unfinished: number[] = [];
   /** For each stream in `unfinished`, the bytes that have not been returned to its window. */
   private unacknowledgedBytes: number[] = [];
-  /** The complete requests, whose responses are held back. */
+  /** The ids of the streams whose requests are complete, and whose responses are held back. */
   private held: number[] = [];
   private newestId = 0;
-  /** The newest stream whose refusal is urgent. Older streams are treated as urgent too. */
+  /**
+   * The id of the newest stream whose refusal is urgent. Older streams count as urgent too, which
+   * costs at most an early write and saves a flag for each stream.
+   */
   private newestUrgentId = 0;
-  /** The newest stream at the previous check for overdue requests. */
+  /** The value of `newestId` when the timer last looked for requests that take too long to end. */
   private checkedId = 0;
   private msSinceCheck = 0;
   private readonly timer: PeriodicTask;

@@ -227,7 +227,7 @@ export class ConnectionQueue {
     return this.measureDelayMs(this.node.clock.monotonicMs());
   }
 
-  /** False if `refuses` would accept any call, whatever its timeout. */
+  /** A cheap precondition of `refuses`. While it is false, no new call of this connection is refused. */
   get mayRefuse(): boolean {
     return this.length > 0 && !this.isLight;
   }

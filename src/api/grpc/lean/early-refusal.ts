@@ -20,7 +20,10 @@ export const overloadResponse = encodeTrailersOnlyResponse(toStatusTrailers(over
 const heldRefusal: Refusal = { response: overloadResponse, isUrgent: false };
 const urgentRefusal: Refusal = { response: overloadResponse, isUrgent: true };
 
-/** A refusal is held back only if that takes at most a tenth of the call's timeout. */
+/**
+ * The refusal of a call with a shorter timeout than this is not held back, because the delay could
+ * exceed a tenth of that timeout.
+ */
 const heldTimeoutMsMin = 10 * holdMsMax;
 
 /** Returns the refusal of an authorized gRPC call, or undefined if the call takes the ordinary path. */
@@ -28,16 +31,19 @@ export function refuseEarly(
   { path, forwarded, previousAttempts, timeout }: GrpcCallHeaders,
   { queue, terms }: ReplyFlowControl,
 ): Refusal | undefined {
-  // A forwarded call may bypass the queue, and a retried call needs an error of its own (D400).
+  // A forwarded call may be exempt from admission. A retried call cannot use the shared response,
+  // because its error has a longer retry delay and, for a write, an unknown outcome (D400).
   if (forwarded || previousAttempts > 0) return undefined;
   if (queue?.mayRefuse !== true || !admittedPaths.has(path)) return undefined;
   let timeoutMs: number;
   try {
+    // With a start time of 0, the deadline equals the timeout after its default and maximum apply.
     timeoutMs = computeDeadline(parseTimeoutMs(timeout), 0, terms.limits);
   } catch {
-    // The ordinary path reports a malformed timeout, and also one of 0.
+    // The timeout is malformed, and the ordinary path reports that.
     return undefined;
   }
+  // A timeout of 0 has already passed, so the ordinary path answers it with `KV_DEADLINE`.
   if (timeoutMs === 0 || !queue.refuses(timeoutMs)) return undefined;
   return timeoutMs < heldTimeoutMsMin ? urgentRefusal : heldRefusal;
 }
