@@ -10,8 +10,8 @@ export const plainPortMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'pipeline-ordered-by-slot',
     breaks: 'A pipelined command overtakes one on another slot (D178)',
     file: 'src/resp/connection/pipeline.ts',
-    find: 'this.isOrdered || client.database !== 0',
-    replace: 'client.database !== 0',
+    find: 'this.isOrdered || this.context.client.database !== 0',
+    replace: 'this.context.client.database !== 0',
     checks: [pipelineTests],
   },
   {
@@ -41,7 +41,7 @@ export const plainPortMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'pipeline-fails-with-dead-shard',
     breaks: 'A dead shard fails the pipelined commands that do not need it (D179)',
-    file: 'src/resp/connection/command-batch.ts',
+    file: 'src/resp/connection/batch-step.ts',
     find: 'isOrdered && mayNeedOtherSlots',
     replace: '!isOrdered && mayNeedOtherSlots',
     checks: [pipelineTests],

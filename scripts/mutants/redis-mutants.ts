@@ -190,7 +190,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'ordered-by-pin',
     breaks: 'Writes to a key on one connection are reordered when the key is pinned (D69)',
     file: 'src/resp/connection/pipeline.ts',
-    find: 'listOrderedSlots(keys, isOrdered, command.publishes);',
+    find: 'listOrderedSlots(keys, keepsOrder, command.publishes);',
     replace: 'keys.map((key) => this.context.store.slotOf(key));',
     checks: [commandOrderTests],
   },

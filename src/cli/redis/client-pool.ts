@@ -13,8 +13,8 @@ import { formatDuration } from '../../overview/format.js';
 import { listPrimaryAddresses, type Client } from './clients.js';
 
 /**
- * A node runs commands with at most 128 keys at a time for each connection. Transactions with many keys
- * therefore need several connections to keep a node busy while it waits for its disk.
+ * A node runs the transactions of one connection one after another. It therefore takes
+ * several connections to keep a node busy while it waits for its disk.
  */
 const clientCount = 8;
 

@@ -6,106 +6,103 @@
  * across slots, the first command joins the batch too, and the batch may use any keys. That includes
  * a batch of reads: sent concurrently, `GET done` and `GET result` could see `done` without `result`.
  *
- * A batch is only an optimization, so a command never fails because of another one (rule D179).
+ * A batch executes in *steps*, each of which is one job. Usually one step has all its commands. The
+ * steps are shorter if the values turn out to be large (rule D826), and after a step has failed.
  */
 import { KiB } from '../../runtime/bytes.js';
-import type { KvError } from '../../runtime/errors.js';
-import { toStoredKey } from '../../slots/databases.js';
-import type { Slot } from '../../slots/slot.js';
-import { toKvError } from '../../wire/status.js';
-import type { CommandContext } from '../definition/command.js';
-import { dispatchBatch, dispatchCommandAsync } from '../execution/dispatch.js';
-import { keepsConnectionOrder } from '../definition/plain-port.js';
-import { executeSlotJob } from '../execution/send-job.js';
-import type { Argv } from '../protocol/arguments.js';
-import { connectionClosedReply, kvErrorToReply } from '../protocol/errors.js';
-import { snapshotBytesMax } from '../store/store.js';
 import { receiptBytesMax } from '../../shard/executor/job-receipts.js';
 import { lightJob } from '../../shard/executor/job-size.js';
+import type { Command, CommandContext } from '../definition/command.js';
+import type { Argv } from '../protocol/arguments.js';
+import { connectionClosedReply } from '../protocol/errors.js';
+import { estimateReplyBytes, noReply } from '../protocol/reply.js';
+import { snapshotBytesMax } from '../store/store.js';
+import { executeStep, isRead } from './batch-step.js';
 import type { Segment, StartedCommand } from './segment.js';
 
 /** What a batch needs of its connection's pipeline. */
 export interface BatchOwner {
   readonly context: CommandContext;
-  readonly flow: { readonly expectedValueBytes: number };
-  /** Resolves when the client has read most of its replies, or has disconnected. */
-  waitForDrain(): Promise<void>;
+  readonly flow: {
+    readonly expectedValueBytes: number;
+    waitForReader(): Promise<void>;
+  };
+  /** True if the commands that have not begun to execute must be dropped. */
+  readonly dropsCommands: boolean;
   /** Called with commands that have their replies, in the order of the pipeline. */
   answer(segment: Segment, answered: readonly StartedCommand[]): void;
 }
 
 /** The size limit of a batch. Batching more bytes than this gains no throughput. */
 const batchBytesMax = 256 * KiB;
-/** The expected replies of a step that only reads must fit a snapshot read, with a margin. */
-const readStepBytesMax = 0.75 * snapshotBytesMax;
-/** The expected replies of any other step must fit a receipt, or a lost leader would make them unknown (rule D140). */
+/** The expected replies of a step must fit a snapshot read, with a margin. */
+const stepBytesMax = 0.75 * snapshotBytesMax;
+/** A step with more commands than this is *long*. A long step must have small replies. */
+const shortStepLengthMax = 128;
+/** The expected replies of a long step that writes must fit a receipt, or a lost leader would make them unknown (rule D140). */
 const writeStepBytesMax = 0.75 * receiptBytesMax;
-/** This many commands stay in one step even if they may not fit a receipt, because each step costs a commit. */
-const writeStepLengthMin = 16;
+/** A script is assumed to use this many keys or elements for each key that it names. */
+const weightPerKeyMax = 8;
+
 /**
- * Errors that a single command of a batch may have caused. After such an error, the commands are
- * retried in smaller steps.
+ * Estimates the work of a command, in keys. GET and SET weigh 1, a ZADD of two members 4, and a script
+ * with one key 8. The weight limits both a batch and the commands that a connection has in flight.
  */
-const singleCommandErrorCodes: ReadonlySet<string> = new Set([
-  'KV_TOO_LARGE',
-  'KV_INVALID',
-  'KV_DISK_FULL',
-  'KV_DAMAGED',
-  'KV_UNIMPLEMENTED',
-]);
-/**
- * These commands test whether a key or slot is locked. WATCH waits only for a lock on its key, like a
- * read. A script waits for any lock on its slot, like a write. Both accept a key of any type, and
- * change no hit or miss counter.
- */
-const keyProbe = [Buffer.from('watch')];
-const slotProbe = ['eval_ro', 'return 0', '1'].map((word) => Buffer.from(word));
-/** The batch has already waited for its slots, so a probe must not take as long again. */
-const probeTimeoutMs = 2000;
+export function weighCommand(command: Command, argv: Argv, keys: readonly Buffer[]): number {
+  const keyCount = Math.max(1, keys.length);
+  if (command.kind !== 'slot' || command.toWriteOperations !== undefined) return keyCount;
+  if (command.loadsKeys) return weightPerKeyMax * keyCount;
+  if (!command.flags.includes('write')) return keyCount;
+  return Math.max(keyCount, Math.min(argv.length - 2, weightPerKeyMax * keyCount));
+}
 
 export class CommandBatch {
+  /** True once the batch has a command whose reply may hold a stored value. */
+  readsValues = false;
   private readonly owner: BatchOwner;
   private readonly entries: StartedCommand[] = [];
+  private readonly weightMax: number;
   private totalArgumentBytes = 0;
-  private totalKeys = 0;
+  private totalWeight = 0;
 
   constructor(owner: BatchOwner) {
     this.owner = owner;
+    // The batch must stay a light job, because a heavy one would queue behind those of other clients.
+    this.weightMax = Math.min(lightJob.keys, owner.context.store.limits.batchLengthMax);
   }
 
   /** Makes room for a command, which the caller must then add. Returns false if the batch is full. */
-  reserve(argv: Argv, keys: readonly Buffer[]): boolean {
+  reserve(argv: Argv, weight: number): boolean {
     for (const { length } of argv) this.totalArgumentBytes += length;
-    this.totalKeys += keys.length;
-    // The batch must stay a light job, because a heavy one would queue behind those of other clients.
-    return this.totalArgumentBytes <= batchBytesMax && this.totalKeys <= lightJob.keys;
+    this.totalWeight += weight;
+    return this.totalArgumentBytes <= batchBytesMax && this.totalWeight <= this.weightMax;
   }
 
   add(started: StartedCommand): void {
     this.entries.push(started);
+    this.readsValues ||= started.values > 0;
   }
 
-  /**
-   * Executes the batch after the earlier commands. No command may be added once `onStart` has been called.
-   *
-   * Usually one step executes all commands. If a step fails, the next one has a single command, and each
-   * success doubles the length again. A step is also shorter if the values have turned out to be large (rule D826).
-   */
+  /** Executes the batch after the earlier commands. No command may be added once `onStart` has been called. */
   async executeAfter(earlier: readonly Promise<void>[], onStart: () => void): Promise<void> {
     const { owner, entries } = this;
     await (earlier.length > 1 ? Promise.all(earlier) : earlier[0]);
-    await owner.waitForDrain();
+    await owner.flow.waitForReader();
     onStart();
     let waiting = entries;
-    for (let lengthMax = Infinity, answered = 0; ; await owner.waitForDrain()) {
+    let answered = 0;
+    for (let lengthMax = Infinity; !owner.dropsCommands; await owner.flow.waitForReader()) {
       const step = takeStep(waiting, lengthMax, owner.flow.expectedValueBytes);
       await executeStep(step, owner.context);
-      const left = waiting.filter(({ reply }) => reply === undefined);
-      lengthMax = waiting.length - left.length < step.length ? 1 : 2 * step.length;
-      waiting = left;
+      // After a failure, the steps begin with one command and double, which soon isolates its cause.
+      lengthMax = step.some(lacksReply) ? 1 : 2 * step.length;
+      if (step.length > shortStepLengthMax) discardExcessReads(step);
+      waiting = waiting.filter(lacksReply);
       answered = this.answerFrom(answered);
       if (waiting.length === 0) return;
     }
+    for (const entry of entries.slice(answered)) entry.reply = connectionClosedReply;
+    this.answerFrom(answered);
   }
 
   /**
@@ -124,6 +121,8 @@ export class CommandBatch {
   }
 }
 
+const lacksReply = ({ reply }: StartedCommand): boolean => reply === undefined;
+
 /** Returns the first commands, as far as the limits of a step allow, but at least one. */
 function takeStep(
   waiting: readonly StartedCommand[],
@@ -135,109 +134,23 @@ function takeStep(
   const end = waiting.findIndex((entry, index) => {
     bytes += entry.values * valueBytes;
     hasWrite ||= !isRead(entry);
-    const needsReceipt = hasWrite && index >= writeStepLengthMin;
-    return index >= lengthMax || bytes > (needsReceipt ? writeStepBytesMax : readStepBytesMax);
+    const isLongWrite = hasWrite && index >= shortStepLengthMax;
+    return index >= lengthMax || bytes > (isLongWrite ? writeStepBytesMax : stepBytesMax);
   });
   return end < 0 ? waiting : waiting.slice(0, Math.max(1, end));
 }
 
-/** Executes the commands together, and sets their replies. Only a single command always gets one. Never rejects. */
-async function executeStep(
-  entries: readonly StartedCommand[],
-  context: CommandContext,
-): Promise<void> {
-  if (context.client.socket.destroyed) {
-    for (const entry of entries) entry.reply = connectionClosedReply;
-    return;
-  }
-  const [only] = entries;
-  if (only !== undefined && entries.length === 1) {
-    only.reply = await dispatchCommandAsync(only.command, only.argv, context);
-    return;
-  }
-  const failure = await tryTogether(entries, context);
-  if (failure === undefined || singleCommandErrorCodes.has(failure.code)) return;
-  const isOrdered = context.client.database !== 0 || keepsConnectionOrder(context);
-  const mayNeedOtherSlots =
-    findKeyPerSlot(entries, context).size > 1 ||
-    (context.client.database === 0 && entries.some(loadsKeys));
-  if (isOrdered && mayNeedOtherSlots) await executeAroundUnavailableSlots(entries, context);
-  else failAll(entries, failure);
-}
-
 /**
- * Executes the commands together, if they have a common path. If that fails without any effect, it
- * returns the error and sets no reply.
+ * If a long step has only read, and its replies are far larger than expected, the later ones are
+ * discarded. Their commands execute again when the client has read the earlier ones, so a client that
+ * pauses does not hold that memory.
  */
-async function tryTogether(
-  entries: readonly StartedCommand[],
-  context: CommandContext,
-): Promise<KvError | undefined> {
-  try {
-    const replies = await dispatchBatch(entries, context);
-    entries.forEach((entry, n) => {
-      entry.reply = replies?.[n];
-    });
-  } catch (cause) {
-    const failure = toKvError(cause);
-    if (failure.outcome === 'notApplied' || entries.every(isRead)) return failure;
-    failAll(entries, failure);
-  }
-  return undefined;
-}
-
-/**
- * Probes all slots of a failed batch at once, fails the commands whose slots do not answer, and
- * executes the others. Without the probe, each failing command would wait out its own timeout in turn.
- */
-async function executeAroundUnavailableSlots(
-  entries: readonly StartedCommand[],
-  context: CommandContext,
-): Promise<void> {
-  const { version, database } = context.client;
-  // Under overload, hundreds of batches time out in one tick, and many clients have disconnected.
-  await context.store.waitForTurn();
-  if (context.client.socket.destroyed) return;
-  const failures = new Map<Slot, KvError>();
-  const writers = entries.filter((entry) => !isRead(entry) || loadsKeys(entry));
-  const wholeSlots = findKeyPerSlot(writers, context);
-  await Promise.all(
-    [...findKeyPerSlot(entries, context)].map(async ([slot, key]) => {
-      try {
-        const commands = [[...(wholeSlots.has(slot) ? slotProbe : keyProbe), key]];
-        await executeSlotJob({ commands, version, database, timeoutMs: probeTimeoutMs }, context);
-      } catch (cause) {
-        failures.set(slot, toKvError(cause));
-      }
-    }),
+function discardExcessReads(step: readonly StartedCommand[]): void {
+  let bytes = 0;
+  const end = step.findIndex(
+    ({ reply = noReply }) => (bytes += estimateReplyBytes(reply)) > snapshotBytesMax,
   );
-  for (const entry of entries) {
-    const slots = [...findKeyPerSlot([entry], context).keys()];
-    const failure = slots.map((slot) => failures.get(slot)).find(Boolean);
-    // Only the probe was sent, so even a write is known to have had no effect.
-    if (failure !== undefined) entry.reply = kvErrorToReply(failure, true);
-  }
-  const others = entries.filter(({ reply }) => reply === undefined);
-  if (others.length > 1 && !context.client.socket.destroyed) await tryTogether(others, context);
-}
-
-/** Returns the slots of the commands' keys, each with one of its keys. */
-function findKeyPerSlot(
-  entries: readonly StartedCommand[],
-  { store, client }: CommandContext,
-): ReadonlyMap<Slot, Buffer> {
-  const keys = entries.flatMap((entry) => entry.keys);
-  return new Map(keys.map((key) => [store.slotOf(toStoredKey(client.database, key)), key]));
-}
-
-function loadsKeys({ command }: StartedCommand): boolean {
-  return command.kind === 'slot' && command.loadsKeys;
-}
-
-function isRead({ command }: StartedCommand): boolean {
-  return command.flags.includes('readonly');
-}
-
-function failAll(entries: readonly StartedCommand[], failure: KvError): void {
-  for (const entry of entries) entry.reply = kvErrorToReply(failure, isRead(entry));
+  // A script that only reads may still publish.
+  if (end >= 0 && step.every((entry) => isRead(entry) && entry.command.group !== 'scripting'))
+    for (const entry of step.slice(end + 1)) entry.reply = undefined;
 }

@@ -20,11 +20,11 @@ import { dispatchCommand } from '../execution/dispatch.js';
 import type { Argv } from '../protocol/arguments.js';
 import { measureArgv } from '../protocol/command-reader.js';
 import { connectionClosedReply } from '../protocol/errors.js';
-import { noReply, type Reply } from '../protocol/reply.js';
+import { getErrorCode, noReply, type Reply } from '../protocol/reply.js';
 import { turnCommandsMax, type FlowControl } from './buffers/flow-control.js';
 import { countReplyValues } from './buffers/reply-estimate.js';
 import { trackCommand } from './cacheable-keys.js';
-import { CommandBatch, type BatchOwner } from './command-batch.js';
+import { CommandBatch, weighCommand, type BatchOwner } from './command-batch.js';
 import { queuedRepliesPerKey, readsInFlightMax, type ConnectionLimits } from './limits.js';
 import type { PendingReply } from './reply-queue.js';
 import { Segment, type StartedCommand } from './segment.js';
@@ -45,6 +45,9 @@ interface QueuedCommands {
   readonly memoryBytes: number;
 }
 
+/** The error codes of commands that have found no leader, or have lost it. */
+const outageCodes: ReadonlySet<string> = new Set(['CLUSTERDOWN', 'TRYAGAIN', 'UNKNOWN']);
+
 export class Pipeline implements BatchOwner {
   readonly context: CommandContext;
   readonly flow: FlowControl;
@@ -53,12 +56,14 @@ export class Pipeline implements BatchOwner {
   private readonly order = new PerSlotCommandOrder();
   /** For each slot, the batch that has not started yet, and that later commands may join. */
   private readonly openBatches = new TransientMap<Slot, CommandBatch>();
-  /** The latest segment of the current turn, which admission control has not counted yet. */
+  /** The segment that the next command may share. Admission control counts it only once it is closed. */
   private openSegment: Segment | undefined;
   private keysInFlight = 0;
   private readsInFlight = 0;
   /** True once the commands in database 0 take effect in order across slots. */
   private isOrdered = false;
+  /** True once a command has failed for lack of a leader while the connection was closing. */
+  private hasGivenUp = false;
 
   constructor(
     connection: PipelineConnection,
@@ -72,8 +77,21 @@ export class Pipeline implements BatchOwner {
     this.limits = limits;
   }
 
+  private get keepsOrder(): boolean {
+    return this.isOrdered || this.context.client.database !== 0;
+  }
+
   get isIdle(): boolean {
     return this.keysInFlight === 0;
+  }
+
+  /**
+   * The commands that have not begun to execute are dropped if the client has left. An ordered connection
+   * that is closing also drops them once one has failed for lack of a leader (rule D827). Otherwise each
+   * batch would wait out its own timeout, and keep the client from moving to another node.
+   */
+  get dropsCommands(): boolean {
+    return this.hasGivenUp || this.context.client.socket.destroyed;
   }
 
   /** Returns whether the next command must wait for replies. */
@@ -87,15 +105,15 @@ export class Pipeline implements BatchOwner {
     );
   }
 
-  /** Starts a command. The connection must call `closeSegment` after the last command of its turn. */
+  /** Starts a command. The connection must call `closeSegment` once it has started all that it can. */
   start(command: Command, argv: Argv, keys: readonly Buffer[], queued?: QueuedCommands): void {
     const { context, flow } = this;
     const { client } = context;
     // After an upgrade, the first ordered command waits for all that were ordered only by slot (D178).
     const startsOrder = !this.isOrdered && keys.length > 0 && keepsConnectionOrder(context);
     this.isOrdered ||= startsOrder;
-    const isOrdered = this.isOrdered || client.database !== 0;
-    const slots = listOrderedSlots(keys, isOrdered, command.publishes);
+    const { keepsOrder } = this;
+    const slots = listOrderedSlots(keys, keepsOrder, command.publishes);
     const isBlocking =
       command.kind === 'node' ? command.blocks : findBlocking(command, argv) !== undefined;
     // Earlier commands of a pipeline must still run with the old user and protocol version.
@@ -103,16 +121,17 @@ export class Pipeline implements BatchOwner {
     const runsAlone = isBlocking || changesLogin || mustRunAlone(command, argv, keys);
     const slot =
       slots.length === 1 && command.kind === 'slot' && !isBlocking ? slots[0] : undefined;
+    const weight = weighCommand(command, argv, keys);
     let batch = slot === undefined ? undefined : this.openBatches.get(slot);
     let earlier: readonly Promise<void>[] | undefined;
-    if (batch?.reserve(argv, keys) !== true) {
+    if (batch?.reserve(argv, weight) !== true) {
       const followsAll = runsAlone || command.publishes || startsOrder;
       earlier = this.order.findPredecessors(followsAll ? undefined : slots);
-      const startsPipeline = isOrdered && flow.input.hasCommand && !runsAlone;
+      const startsPipeline = keepsOrder && flow.input.hasCommand && !runsAlone;
       const waits = earlier.length > 0 || startsPipeline;
       // A later command must not join an earlier batch of these slots, and so overtake this command.
       if (this.openBatches.size > 0) for (const each of slots) this.openBatches.delete(each);
-      batch = slot !== undefined && waits ? this.openBatch(slot, earlier, argv, keys) : undefined;
+      batch = slot !== undefined && waits ? this.openBatch(slot, earlier, argv, weight) : undefined;
     }
     const segment = this.findSegment(slots, batch);
     const values = countReplyValues(command, argv, keys.length);
@@ -121,11 +140,12 @@ export class Pipeline implements BatchOwner {
     trackCommand(client.tracking, command, argv, queued?.readKeys);
     segment.isBlocking = isBlocking;
     if (isBlocking) this.connection.markBlocked(command, argv, segment);
-    if (earlier !== undefined && values > 0) {
+    if (values > 0 && batch?.readsValues !== true) {
       segment.startsRead = true;
       this.readsInFlight++;
     }
-    this.charge(started, runsAlone, measureArgv(argv) + (queued?.memoryBytes ?? 0));
+    const argumentBytes = measureArgv(argv) + (queued?.memoryBytes ?? 0);
+    this.charge(started, runsAlone ? this.limits.keysInFlightMax : weight, argumentBytes);
     if (batch === undefined) this.executeAlone(started, earlier ?? []);
     else batch.add(started);
     // These are read after the dispatch, because HELLO and CLIENT REPLY affect their own replies.
@@ -139,10 +159,10 @@ export class Pipeline implements BatchOwner {
     slot: Slot,
     earlier: readonly Promise<void>[],
     argv: Argv,
-    keys: readonly Buffer[],
+    weight: number,
   ): CommandBatch | undefined {
     const batch = new CommandBatch(this);
-    if (!batch.reserve(argv, keys)) return undefined;
+    if (!batch.reserve(argv, weight)) return undefined;
     this.openBatches.set(slot, batch);
     void batch.executeAfter(earlier, () => {
       if (this.openBatches.get(slot) === batch) this.openBatches.delete(slot);
@@ -166,13 +186,11 @@ export class Pipeline implements BatchOwner {
     return this.openSegment;
   }
 
-  private charge(started: StartedCommand, runsAlone: boolean, argumentBytes: number): void {
+  private charge(started: StartedCommand, weight: number, argumentBytes: number): void {
     const { segment, keys, values } = started;
-    const keyCount = Math.max(1, keys.length);
-    const weight = runsAlone ? this.limits.keysInFlightMax : keyCount;
     this.keysInFlight += weight;
     segment.keys += weight;
-    segment.cost += estimateCost(keyCount, argumentBytes);
+    segment.cost += estimateCost(Math.max(1, keys.length), argumentBytes);
     segment.unanswered++;
     this.flow.reserve(segment, argumentBytes, values);
   }
@@ -186,16 +204,15 @@ export class Pipeline implements BatchOwner {
 
   private executeAlone(started: StartedCommand, earlier: readonly Promise<void>[]): void {
     const { command, argv, segment } = started;
-    const { socket } = this.context.client;
     const done = (reply: Reply): void => {
       started.reply = reply;
       this.answer(segment, [started]);
     };
-    if (earlier.length === 0 && !socket.destroyed)
+    if (earlier.length === 0 && !this.dropsCommands)
       dispatchCommand(command, argv, this.context, done);
     else
       void Promise.all(earlier).then(() => {
-        if (socket.destroyed) done(connectionClosedReply);
+        if (this.dropsCommands) done(connectionClosedReply);
         else dispatchCommand(command, argv, this.context, done);
       });
   }
@@ -203,17 +220,22 @@ export class Pipeline implements BatchOwner {
   /** Queues the replies of a segment's next commands, and ends the segment after its last one. */
   answer(segment: Segment, answered: readonly StartedCommand[]): void {
     const { flow, connection } = this;
+    const { client } = this.context;
     segment.record(answered);
     const bytes = segment.encode(answered);
     segment.unanswered -= answered.length;
-    // The first replies of a segment leave at once, because the later ones may wait for the client to read.
+    // If only some commands have replies, those get an entry of their own. The batch executes the others
+    // only when the client has read enough, so the first replies must not wait for them.
     const pending: PendingReply = segment.unanswered === 0 ? segment : { reply: undefined };
     if (pending !== segment) flow.replies.add(pending, segment);
     let values = 0;
-    for (const { command, reply, values: own } of answered) {
+    for (const { command, reply = noReply, values: own } of answered) {
       values += own;
-      if (command.publishes || reply?.kind === 'several')
+      if (command.publishes || reply.kind === 'several')
         this.holdForOtherNodes(pending, command.publishes);
+      if (reply === connectionClosedReply) pending.isFinal = true;
+      if (client.isClosing && this.keepsOrder && outageCodes.has(getErrorCode(reply)))
+        this.hasGivenUp = true;
     }
     flow.replies.finish(pending, bytes);
     if (pending === segment) this.endSegment(segment);
@@ -251,21 +273,6 @@ export class Pipeline implements BatchOwner {
       if (connection.messageDelivery === wait) connection.messageDelivery = undefined;
       connection.scheduleFlush();
     });
-  }
-
-  /** Resolves when the client has read most of its replies, or has disconnected. */
-  async waitForDrain(): Promise<void> {
-    const { socket } = this.context.client;
-    while (!socket.destroyed && socket.writableLength > this.limits.unreadBytesMax)
-      await new Promise<void>((resolve) => {
-        const resume = (): void => {
-          socket.off('drain', resume);
-          socket.off('close', resume);
-          resolve();
-        };
-        socket.on('drain', resume);
-        socket.on('close', resume);
-      });
   }
 }
 

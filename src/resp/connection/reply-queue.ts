@@ -14,6 +14,8 @@ export interface PendingReply {
   reply: Buffer | undefined;
   /** True while a finished reply must not be written yet. */
   isHeld?: boolean;
+  /** True if a command has been dropped here. A client would take any later reply for that command's. */
+  isFinal?: boolean;
   /** Called once this entry and all earlier ones have been written. */
   readonly onWritten?: (() => void) | undefined;
 }
@@ -28,6 +30,7 @@ export class ReplyQueue {
   private readonly sharedMessages: Buffer[] = [];
   private sharedBytes = 0;
   private waitingWrites = 0;
+  private hasWrittenFinal = false;
 
   constructor(socket: Socket, budget: BufferBudget) {
     this.socket = socket;
@@ -79,11 +82,12 @@ export class ReplyQueue {
   flush(): void {
     let count = 0;
     let small: Buffer[] = [];
-    for (const { reply, isHeld } of this.entries) {
+    for (const { reply, isHeld, isFinal } of this.entries) {
       if (reply === undefined || isHeld === true) break;
       count++;
       this.bytes -= reply.length;
-      if (this.socket.destroyed) continue;
+      if (this.socket.destroyed || this.hasWrittenFinal) continue;
+      this.hasWrittenFinal = isFinal === true;
       if (reply.length < largeReplyBytes) small.push(reply);
       else {
         this.writeTogether(small);

@@ -1,7 +1,7 @@
 /**
  * The bookkeeping of started commands, which is done once per segment.
  *
- * A segment is a series of commands that start in the same turn, execute in the same batch, and have
+ * A segment is a series of commands that start together, execute in the same batch, and have
  * adjacent replies. They share one entry in the reply queue, one memory reservation, one admission,
  * one timer and one output buffer. For example, a pipeline of 16 GETs is one segment, and so is a
  * single GET. Errors, statistics and the slow log still see each command (rule D825).
@@ -11,6 +11,7 @@ import type { Cohort } from '../../router/admission/concurrency-limit.js';
 import type { Command, CommandContext } from '../definition/command.js';
 import { isRedirectCode, sampleKeys } from '../definition/key-samples.js';
 import type { Argv } from '../protocol/arguments.js';
+import { connectionClosedReply } from '../protocol/errors.js';
 import {
   encodeReplies,
   getErrorCode,
@@ -19,7 +20,6 @@ import {
   type RespVersion,
 } from '../protocol/reply.js';
 import type { Reservation } from './buffers/flow-control.js';
-import type { CommandBatch } from './command-batch.js';
 import type { PendingReply } from './reply-queue.js';
 import type { InFlightCommand } from './slot-order.js';
 
@@ -39,6 +39,7 @@ export interface StartedCommand {
 export class Segment implements PendingReply, Reservation {
   reply: Buffer | undefined;
   isHeld = false;
+  isFinal = false;
   commands = 0;
   argumentBytes = 0;
   replyBytes = 0;
@@ -46,25 +47,26 @@ export class Segment implements PendingReply, Reservation {
   unanswered = 0;
   /** The segment's share of the connection's limit on keys in flight. */
   keys = 0;
-  /** The segment's cost for admission control, and the cohort in which that cost is counted. */
+  /** The work that admission control counts for the segment. */
   cost = 0;
+  /** The handle that admission control returns when the segment begins, and needs when it ends. */
   cohort: Cohort | undefined;
   /** True if the segment counts toward the connection's limit on concurrent reads. */
   startsRead = false;
   /** True if the segment consists of a blocking command. */
   isBlocking = false;
-  /** The protocol version of the replies. If it is undefined, the command itself chooses the version. */
+  /** The protocol version of the replies. It is undefined for HELLO and AUTH, which answer in the version that they leave. */
   version: RespVersion | undefined;
   /** True if CLIENT REPLY has turned the replies off. */
   isMuted = false;
-  /** The batch in which the commands execute, or undefined if the only command executes alone. */
-  readonly batch: CommandBatch | undefined;
+  /** Identifies the batch in which the commands execute. It is undefined if the only command executes alone. */
+  readonly batch: object | undefined;
   readonly inFlight: InFlightCommand;
   private readonly context: CommandContext;
   private readonly user: string | undefined;
   private readonly countCommands: CountCommands;
 
-  constructor(context: CommandContext, inFlight: InFlightCommand, batch: CommandBatch | undefined) {
+  constructor(context: CommandContext, inFlight: InFlightCommand, batch: object | undefined) {
     this.context = context;
     this.inFlight = inFlight;
     this.batch = batch;
@@ -101,9 +103,12 @@ export class Segment implements PendingReply, Reservation {
   /** Returns the bytes that the client gets for answered commands. */
   encode(answered: readonly StartedCommand[]): Buffer {
     const { client } = this.context;
-    const replies = client.socket.destroyed ? [] : answered.map(({ reply }) => reply ?? noReply);
-    // As in Redis, CLIENT REPLY does not silence the confirmations of subscriptions.
-    const sent = this.isMuted ? replies.filter(({ kind }) => kind === 'several') : replies;
+    const sent: Reply[] = [];
+    for (const { reply = noReply } of answered) {
+      if (reply === connectionClosedReply || client.socket.destroyed) break;
+      // As in Redis, CLIENT REPLY does not silence the confirmations of subscriptions.
+      if (!this.isMuted || reply.kind === 'several') sent.push(reply);
+    }
     return encodeReplies(sent, this.version ?? client.version);
   }
 }

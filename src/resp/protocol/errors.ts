@@ -11,7 +11,7 @@ export class CommandError extends Error {
   override readonly name = 'CommandError';
 }
 
-/** The placeholder reply for a command that was dropped because its client had disconnected. */
+/** The placeholder reply for a command that was dropped because its connection is closing. It is never sent. */
 export const connectionClosedReply = error('ERR the connection is closed');
 
 /**

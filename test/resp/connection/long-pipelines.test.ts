@@ -1,4 +1,6 @@
+import { connect } from 'node:net';
 import { expect } from 'chai';
+import { KvError } from '../../../src/runtime/errors.js';
 import { KiB, MiB } from '../../../src/runtime/bytes.js';
 import { BufferBudget } from '../../../src/resp/connection/buffers/buffer-budget.js';
 import { turnCommandsMax } from '../../../src/resp/connection/buffers/flow-control.js';
@@ -33,11 +35,12 @@ describe('a long Redis pipeline', () => {
   async function open(
     overrides: Partial<TestContext> = {},
     admission = new AdmissionQueue(new ManualClock(), () => 0),
+    bytesMax = 4096 * MiB,
   ): Promise<void> {
     store = new HeldStore();
     release = () => undefined;
     const clock = new ManualClock();
-    buffers = new BufferBudget({ bytesMax: 4096 * MiB, admission, clock, log: () => undefined });
+    buffers = new BufferBudget({ bytesMax, admission, clock, log: () => undefined });
     const context = createTestContext({ store, plainOrder: 'connection', ...overrides });
     const address = { host: '127.0.0.1', port: 0 };
     listener = await RespListener.open({ address, limits, buffers, context });
@@ -105,14 +108,14 @@ describe('a long Redis pipeline', () => {
     expect(store.runningMost).to.equal(readsInFlightMax);
   });
 
-  for (const [rule, command, bytesMax] of [
-    ['D826', 'GET', snapshotBytesMax],
-    ['D140', 'GETEX', receiptBytesMax],
+  for (const [rule, command, valueBytes, bytesMax] of [
+    ['D826', 'GET', 8 * KiB, snapshotBytesMax],
+    ['D140', 'GETEX', KiB, receiptBytesMax],
   ] as const)
     it(`${rule}: runs a waiting batch of ${command} in steps once the values have turned out to be large`, async () => {
       await open();
       await readSmallValues();
-      const value = 'v'.repeat(8 * KiB);
+      const value = 'v'.repeat(valueBytes);
       store.values.set('large', value);
       holdRequests();
       const first = client.ask('GET large');
@@ -125,6 +128,69 @@ describe('a long Redis pipeline', () => {
       const longest = Math.max(...takeKeyCounts());
       expect(longest * value.length).to.be.within(bytesMax / 2, bytesMax);
     });
+
+  for (const [when, valueBytes] of [
+    ['fit one job', 30_000],
+    ['exceed the limit of a job', 60_000],
+  ] as const)
+    it(`D826: holds few replies for a client that pauses while values turn out to be large, and ${when}`, async () => {
+      await open({}, undefined, 64 * MiB);
+      store.values.set('large', 'v'.repeat(valueBytes));
+      const reader = connect(listener.port, '127.0.0.1').pause();
+      try {
+        let [smallBytes, peakBytes] = [0, 0];
+        reader.write('GET small\r\n'.repeat(4000));
+        await waitUntil('the small replies', () => {
+          smallBytes += (reader.read() as Buffer | null)?.length ?? 0;
+          return smallBytes === 4000 * '$-1\r\n'.length;
+        });
+        const charge = buffers.charge.bind(buffers);
+        buffers.charge = (...amounts) => {
+          charge(...amounts);
+          peakBytes = Math.max(peakBytes, buffers.bytes);
+        };
+        reader.write('GET large\r\n'.repeat(750));
+        await waitUntil('replies pile up', () => !buffers.acceptsUnreadReplies);
+        await passTurns();
+        reader.resume();
+        const replyBytes = `$${valueBytes}\r\n\r\n`.length + valueBytes;
+        await waitUntil('all replies', () => reader.bytesRead === smallBytes + 750 * replyBytes);
+        expect(peakBytes).to.be.below(20 * MiB);
+      } finally {
+        reader.destroy();
+      }
+    });
+
+  it('keeps a batch of scripts or of writes to collections a light job', async () => {
+    await open();
+    await readSmallValues();
+    for (const [command, lengthMax] of [
+      ['ZADD z# 1 a 2 b', 250],
+      ['EVAL return 1 k#', 125],
+    ] as const) {
+      await client.askAll(times(600, (n) => command.replace('#', `${n}`)));
+      expect(Math.max(...takeKeyCounts())).to.equal(lengthMax);
+    }
+  });
+
+  it('D827: drops its waiting batches and all later replies if it loses its leader while it closes', async () => {
+    await open();
+    holdRequests();
+    store.fails = new KvError('lost', { code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown' });
+    let received = '';
+    client.socket.on('data', (data: Buffer) => (received += data.toString()));
+    client.socket.write('SET a 1\r\n');
+    await waitUntil('the first write', () => store.begun === 1);
+    client.socket.write(`${'SET b 1\r\n'.repeat(1500)}PING\r\nMULTI\r\nSET c 1\r\nEXEC\r\n`);
+    await passTurns();
+    const closing = listener.close();
+    await passTurns();
+    release();
+    await waitUntil('the end of the replies', () => client.socket.readableEnded);
+    await closing;
+    expect(received).to.match(/^-UNKNOWN [^\n]*\n$/);
+    expect(store.requests).to.deep.equal(['write a']);
+  });
 
   it('D179: needs few requests to find the one command that exceeds a limit', async () => {
     await open();

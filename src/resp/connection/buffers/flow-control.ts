@@ -79,11 +79,14 @@ export class FlowControl implements BudgetUser, AdmissionWaiter {
   private readonly socket: Socket;
   private readonly budget: BufferBudget;
   private readonly stallTimeoutMs: number;
+  private readonly unreadBytesMax: number;
   private readonly estimate = new ReplyEstimate();
   private readonly charged = { input: 0, running: 0, output: 0 };
   private readonly running = { commands: 0, argumentBytes: 0, replyBytes: 0, isOverdue: false };
   /** The size of the reservations that the budget does not know of yet. */
   private unchargedBytes = 0;
+  /** The number of batches that wait for the client to read. */
+  private readerWaits = 0;
   private lane: Lane = 'start';
   private answeredCount = 0;
   /** What the budget is granting during the current call. */
@@ -98,6 +101,7 @@ export class FlowControl implements BudgetUser, AdmissionWaiter {
     this.socket = socket;
     this.budget = budget;
     this.stallTimeoutMs = limits.stallTimeoutMs ?? stallTimeoutMs;
+    this.unreadBytesMax = limits.unreadBytesMax;
     this.input = new CommandInput(limits);
     this.replies = new ReplyQueue(socket, budget);
     this.queue = budget.options.admission && new ConnectionQueue(budget.options.admission);
@@ -165,6 +169,25 @@ export class FlowControl implements BudgetUser, AdmissionWaiter {
     if (bytes <= allowanceBytes && (isSingle || !budget.isFull)) return this.enterLane('exempt');
     const need = isSingle && bytes <= allowanceBytes + unknownValueBytes ? 'startOne' : 'start';
     return this.request(need) && this.enterLane(need);
+  }
+
+  /**
+   * Resolves when the client has read enough replies for a started batch to execute, or has disconnected.
+   * Meanwhile the connection gives up its reservation, so that it holds up no other client.
+   */
+  async waitForReader(): Promise<void> {
+    const { socket, budget } = this;
+    while (
+      !socket.destroyed &&
+      socket.writableNeedDrain &&
+      (!budget.acceptsUnreadReplies || socket.writableLength > this.unreadBytesMax)
+    ) {
+      this.readerWaits++;
+      this.updateCharges();
+      await waitForDrain(socket);
+      this.readerWaits--;
+      this.updateCharges();
+    }
   }
 
   /** Redis clients do not retry, so an overloaded node delays their commands and refuses none. */
@@ -270,7 +293,9 @@ export class FlowControl implements BudgetUser, AdmissionWaiter {
     const { charged, budget, socket } = this;
     this.unchargedBytes = 0;
     const isWaiting =
-      this.running.isOverdue || (this.connection.isBlocked && this.running.commands === 1);
+      this.running.isOverdue ||
+      this.readerWaits > 0 ||
+      (this.connection.isBlocked && this.running.commands === 1);
     // One connection never takes the whole share of running commands.
     const running = isWaiting ? 0 : Math.min(this.runningBytes, 0.75 * budget.runningBytesMax);
     const uncoveredArgumentBytes = Math.max(0, this.running.argumentBytes - running);
@@ -340,6 +365,17 @@ export class FlowControl implements BudgetUser, AdmissionWaiter {
     this.running.isOverdue = true;
     this.updateCharges();
   }
+}
+
+/** Resolves when the socket has written its buffer, or has closed. */
+function waitForDrain(socket: Socket): Promise<void> {
+  return new Promise((resolve) => {
+    const resume = (): void => {
+      socket.off('drain', resume).off('close', resume);
+      resolve();
+    };
+    socket.on('drain', resume).on('close', resume);
+  });
 }
 
 function addToReservation(

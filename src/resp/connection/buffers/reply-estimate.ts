@@ -12,7 +12,7 @@ import type { Argv } from '../../protocol/arguments.js';
 export const unknownValueBytes = 256 * KiB;
 /** A command with thousands of keys rarely reads large values. */
 const unknownReplyBytesMax = 8 * MiB;
-/** The estimate follows a larger reply at once, and falls by this factor with each smaller one. */
+/** The estimate rises at once to the average of replies that end together, and falls by this factor with each smaller reply. */
 const decayFactor = 7 / 8;
 
 /** Returns the number of values that a command's reply may hold, which is 0 for SET or PING. */
@@ -23,7 +23,7 @@ export function countReplyValues(command: Command, argv: Argv, keyCount: number)
 }
 
 export class ReplyEstimate {
-  /** The expected size of one value, if earlier replies can be trusted. */
+  /** The size of one value in the latest replies. */
   valueBytes = 0;
   private valuesInFlight = 0;
   private trustedValues = 0;
