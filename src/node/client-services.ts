@@ -161,7 +161,7 @@ export class ClientServices {
     this.unaryMethods = guardKeyMethods(unaryMethods, findRefusal);
     this.streamMethods = {
       scan: this.guardStream((request, sink) => scans.scan(request, sink)),
-      range: this.guardStream((request, sink) => streamRange(ranges, request, sink)),
+      range: this.guardStream((request, sink) => streamRange(ranges, request, sink, memory)),
       pipeline: (requests, sink) => batches.pipeline(requests, sink),
       watch: (request, sink) => topologies.watch(request, sink),
       watchKeys: this.guardStream((request, sink) => this.watches.open(request, sink)),

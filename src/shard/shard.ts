@@ -505,8 +505,8 @@ export class Shard {
     return beginKeyCheck(this.machine, this.clock, key);
   }
 
-  scan(request: ScanPageRequest, _call: Call, done: ScanCallback): void {
-    this.scans.scan(request, done);
+  scan(request: ScanPageRequest, call: Call, done: ScanCallback): void {
+    this.scans.scan(request, call, done);
   }
 
   countKeys(withExpiring = false): Promise<Required<ShardKeys>> {

@@ -22,6 +22,8 @@ const unusedViewsMax = 3;
 
 export interface ListingHost extends MergeHost {
   readonly starts: Pick<WatchStarts, 'list'>;
+  /** The listing's view calls this before it loads an expanded string. Throws KvError if there is no memory. */
+  readonly admitString: () => void;
 }
 
 /** The watcher that a listing belongs to. */
@@ -63,7 +65,12 @@ export class ResumableListing {
         throw unavailableError(
           'the existing keys cannot be read: resume the watch on another node',
         );
-      const view = await host.starts.list(owner.subscription, owner, this.lastKey);
+      const view = await host.starts.list(
+        owner.subscription,
+        owner,
+        this.lastKey,
+        host.admitString,
+      );
       try {
         isDone = (await this.replayUntil(view.position)) && (await this.sendView(view));
       } catch (error) {

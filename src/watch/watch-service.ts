@@ -71,6 +71,7 @@ export class WatchService {
         { clock, starts, reader: this.reader },
         options.limits.unreadWatchBytesMax,
       ),
+      admitString: () => this.requireRoom(),
       reader: this.reader,
       counts: this.counts,
       canResumeListings: () => options.features.has('resumableListings'),
@@ -190,6 +191,23 @@ export class WatchService {
       bytes += diskPages.bytes;
       if (bytes > this.options.limits.unreadWatchBytesMax) diskPages.dropPages();
     }
+  }
+
+  /**
+   * Throws KvError if the unread replies exceed their limit. `limitUnreadBytes` frees them only after
+   * seconds, in which listings could load gigabytes of expanded strings (D824).
+   */
+  private requireRoom(): void {
+    const { unreadWatchBytesMax } = this.options.limits;
+    let bytes = 0;
+    for (const { stalledSinceMs, lastReplyBytes } of this.watchers.keys())
+      if (stalledSinceMs !== undefined) bytes += lastReplyBytes;
+    if (bytes <= unreadWatchBytesMax) return;
+    throw overloadedError(
+      `the unread replies of this node's watches exceed ${unreadWatchBytesMax / MiB} MiB: ` +
+        'resume the watch later, or on another node',
+      { retryAfterMs: 1000 },
+    );
   }
 
   /** Ends the watchers that have been stalled longest, if their replies hold too much memory. */

@@ -61,8 +61,13 @@ export class WatchStarts {
     return this.nextSearch;
   }
 
-  /** Opens a view of the keys after `lastKey`, or of all. `hasKeysAfter` must hold. */
-  async list(keys: WatchedKeys, call: EndSignal, lastKey?: Uint8Array): Promise<Listing> {
+  /** Opens a view of the keys after `lastKey`, or of all. `hasKeysAfter` must hold. `RangeQuery` explains `admitString`. */
+  async list(
+    keys: WatchedKeys,
+    call: EndSignal,
+    lastKey?: Uint8Array,
+    admitString?: () => void,
+  ): Promise<Listing> {
     const { keysOnly } = keys;
     const query = {
       range: toInterval(keys, lastKey),
@@ -72,6 +77,7 @@ export class WatchStarts {
       // The keys that are created after the position reach the watch as events.
       shardSnapshots: true,
       acceptsContinuation: true,
+      admitString,
     };
     const view = await this.views.open(query, call);
     return {

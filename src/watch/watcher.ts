@@ -14,7 +14,7 @@ import type { Slot } from '../slots/slot.js';
 import { toKvError } from '../wire/status.js';
 import { DiskPages } from './disk-pages.js';
 import { measureEvent, lacksValue } from './key-events.js';
-import { ResumableListing, type ListingOwner } from './resumable-listing.js';
+import { ResumableListing, type ListingHost, type ListingOwner } from './resumable-listing.js';
 import type { DecodedToken, ListingCursor, TokenCodec, WatchPosition } from './resume-token.js';
 import type { Subscriber, Track } from './track.js';
 import { ShardMerge, type MergeHost } from './shard-merge.js';
@@ -28,6 +28,7 @@ export interface WatcherHost extends MergeHost {
   readonly clock: Clock;
   readonly starts: Pick<WatchStarts, 'locate' | 'list' | 'readWithMetadata'>;
   readonly strings: StringVersions;
+  readonly admitString: ListingHost['admitString'];
   readonly counts: { events: number; resets: number };
   /** Lists the shards of the topology. The same array is returned until they change. */
   listShards(): readonly { readonly id: number }[];

@@ -201,6 +201,8 @@ export class RecordingSink implements WatchSink {
 }
 
 export class FakeCluster {
+  /** If true, each listing asks for the memory of an expanded string. */
+  hasExpandedString = false;
   readonly clock = new ManualClock();
   readonly limits = { ...defaultLimits };
   topology: Topology = { ...emptyTopology, version: 1, level: 5 };
@@ -337,7 +339,10 @@ export class FakeCluster {
       starts: {
         readWithMetadata: () => Promise.resolve(undefined),
         locate: (keys) => Promise.resolve(this.locate(keys)),
-        list: (keys, _call, lastKey) => Promise.resolve(this.list(this.locate(keys), lastKey)),
+        list: async (keys, _call, lastKey, admitString) => {
+          if (this.hasExpandedString) admitString?.();
+          return this.list(this.locate(keys), lastKey);
+        },
       },
       forwarder: {
         forward: ({ node: to, request, call }, done) => {

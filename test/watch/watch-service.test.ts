@@ -437,6 +437,21 @@ describe('the watches of a node', () => {
     expect(sinks.filter(({ error }) => error?.code === 'KV_SLOW_CLIENT')).to.have.length(72);
   });
 
+  it('D824: list no expanded string while the unread replies exceed their limit', async () => {
+    const sinks = Array.from({ length: 129 }, () => cluster.open(1));
+    await cluster.run();
+    for (const sink of sinks) sink.room = 1;
+    shard.commit(large('k', 1023));
+    await cluster.run();
+    cluster.hasExpandedString = true;
+    const refused = cluster.open(1, { current: true });
+    await cluster.run();
+    sinks[0]?.watch?.cancel();
+    const admitted = cluster.open(1, { current: true });
+    await cluster.run();
+    expect([refused.error?.code, admitted.error]).to.deep.equal(['KV_OVERLOADED', undefined]);
+  });
+
   it('need cluster level 5', () => {
     cluster.topology = { ...cluster.topology, level: 4 };
     expect(() => cluster.open(1))

@@ -1,6 +1,7 @@
 /** Clients that ask a node for far more than its memory at once, and may never read the replies. */
 import { connect as connectHttp2 } from 'node:http2';
 import { connect as connectTcp, type Socket } from 'node:net';
+import { slotOf } from '../../../src/slots/slot.js';
 import { frameMessage } from '../../../src/wire/grpc-frame.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import type { LocalNode } from '../../../src/testing/local-cluster.js';
@@ -112,6 +113,8 @@ export function createHugeReplyClients(): Readonly<Record<string, GreedyClient>>
   const get = rpc.get.request.encode({ key });
   const txn = rpc.txn.request.encode({ header: { mapVersion: 1 }, then: [{ get: { key } }] });
   const range = rpc.range.request.encode({ prefix: key });
+  const scan = rpc.scanPage.request.encode({ prefix: key, slot: slotOf(key) });
+  const watch = rpc.watch.request.encode({ key, current: true });
   const readList = ['LRANGE', list, '0', '-1'];
   return {
     'huge-list': createRedisClient([readList], 'reads'),
@@ -129,6 +132,10 @@ export function createHugeReplyClients(): Readonly<Record<string, GreedyClient>>
     'huge-rpc-get-unread': createGrpcClient(rpc.get.path, [[get]], 'never reads'),
     'huge-rpc-txn-unread': createGrpcClient(rpc.txn.path, [[txn]], 'never reads'),
     'huge-rpc-range-unread': createGrpcClient(rpc.range.path, [[range]], 'never reads'),
+    'huge-rpc-range-page-unread': createGrpcClient(rpc.rangePage.path, [[range]], 'never reads'),
+    'huge-rpc-scan-unread': createGrpcClient(rpc.scan.path, [[scan]], 'never reads'),
+    'huge-rpc-scan-page-unread': createGrpcClient(rpc.scanPage.path, [[scan]], 'never reads'),
+    'huge-rpc-watch-unread': createGrpcClient(rpc.watch.path, [[watch]], 'never reads'),
   };
 }
 

@@ -35,7 +35,7 @@ import { deadlineError } from '../grpc/unary-call.js';
 import { decodeRequest } from '../../wire/decode-request.js';
 import { catchErrors } from './kv-service.js';
 import { RangeDeletion, type RangeVisitor } from './range-deletion.js';
-import { streamRange, type RangeServiceOptions } from './range-service.js';
+import { streamRange, type RangeServiceOptions, type RangeSink } from './range-service.js';
 
 export const rangePageBytesMax = MiB;
 /** The estimated size of a key's metadata, which counts toward the size of a page. */
@@ -199,7 +199,7 @@ async function visitKeys(
 ): Promise<boolean> {
   const pause = timeSlice(options.clock);
   let isStopped = false;
-  await streamRange(options, request, {
+  const sink: RangeSink = {
     onNewViews,
     access: call.reauthorize ?? (() => call.access),
     onEnded: (listener) => call.onEnded(listener),
@@ -216,7 +216,8 @@ async function visitKeys(
     async onPageEnd(passedKey) {
       isStopped = !(await onPageEnd(passedKey));
     },
-  });
+  };
+  await streamRange(options, request, sink, call.reservation);
   if (call.ended) throw deadlineError(call.mayHaveApplied);
   return isStopped;
 }

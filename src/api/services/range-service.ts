@@ -5,9 +5,10 @@
 import type { RangeReply, RangeRequest } from '../../../proto/messages.js';
 import type { ClusterFeatures } from '../../config/level.js';
 import type { ApiLimits } from '../../config/limits.js';
-import { invalid, KvError } from '../../runtime/errors.js';
+import { callEndedError, invalid, KvError } from '../../runtime/errors.js';
 import type { RangeViews } from '../../router/views/range-views.js';
 import type { EndSignal } from '../../runtime/lifetime.js';
+import type { MemoryReservation } from '../../shard/base/reply-budget.js';
 import {
   findCommonPrefix,
   isEmptyInterval,
@@ -26,7 +27,7 @@ export interface RangeServiceOptions {
   readonly mapVersion: () => number;
 }
 
-interface RangeSink extends ReplySink<RangeReply>, EndSignal {
+export interface RangeSink extends ReplySink<RangeReply>, EndSignal {
   /**
    * `streamRange` calls this before the first page of each set of views. A sink that merges pages into one
    * reply must end the reply here, because the new views may show keys that the earlier pages lack (D550).
@@ -36,11 +37,15 @@ interface RangeSink extends ReplySink<RangeReply>, EndSignal {
   readonly onPageEnd?: (passedKey: Uint8Array | undefined) => Promise<void>;
 }
 
-/** Streams pages until the keys or the limit are exhausted, or the call ends. Rejects with KvError. */
+/**
+ * Streams pages until the keys or the limit are exhausted, or the call ends. Rejects with KvError, for
+ * example if the next value is an expanded string and `memory` is full.
+ */
 export async function streamRange(
   options: RangeServiceOptions,
   request: RangeRequest,
   sink: RangeSink,
+  memory: Pick<MemoryReservation, 'requireRoom'> | undefined,
 ): Promise<void> {
   checkRequest(options, request);
   const {
@@ -54,9 +59,13 @@ export async function streamRange(
   let range = toKeyInterval(request);
   let limit = request.limit || Infinity;
   const prefix = findCommonPrefix(range);
+  const admitString = (): void => {
+    if (sink.ended) throw callEndedError();
+    memory?.requireRoom();
+  };
   for (let lostViews = 0; !sink.ended && !isEmptyInterval(range);) {
     sink.access()?.requireKey('read', prefix);
-    const view = await options.views.open({ range, limit, ...flags }, sink);
+    const view = await options.views.open({ range, limit, admitString, ...flags }, sink);
     try {
       sink.onNewViews?.();
       while (!sink.ended) {

@@ -10,6 +10,7 @@ import type { ScanReply, ScanRequest } from '../../../proto/messages.js';
 import type { KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
 import type { Call } from '../../shard/base/call.js';
+import { countPageBytes } from '../../shard/reads/views/shard-view.js';
 import { findOnlySlot } from '../../slots/scan-slot.js';
 import { slot, slotCount, type Slot } from '../../slots/slot.js';
 import { checkKey } from '../../router/messages/convert.js';
@@ -24,7 +25,7 @@ import {
 } from '../../router/messages/session-token.js';
 import { toKvError } from '../../wire/status.js';
 import { deadlineError } from '../grpc/unary-call.js';
-import type { CallMemory } from '../../router/memory/call-memory.js';
+import type { CallMemory, CallReservation } from '../../router/memory/call-memory.js';
 import type { UnaryMethod } from '../../router/calls/unary.js';
 import { rpc } from '../../wire/rpc.js';
 import { readRequestOptions } from './request-header.js';
@@ -34,6 +35,8 @@ const { reply: replyCodec } = rpc.scanPage;
 
 const pageBytesDefault = 256 * 1024;
 export const pageBytesMax = 1024 * 1024;
+/** A page ends with the value that fills it, so only a large value takes it beyond this size. */
+const usualPageBytesMax = 2 * pageBytesMax;
 export const keysPerPageMax = 10_000;
 
 export interface ScanServiceOptions {
@@ -118,13 +121,19 @@ export class ScanService {
     while (!sink.ended) {
       checkReadPermission(request, sink.access());
       const lengthMax = left === 0 ? keysPerPageMax : Math.min(left, keysPerPageMax);
-      const found = await this.readPage({ ...page, lengthMax }, request);
-      const { kvs, cursor, done } = found;
-      const limited = left > 0 && kvs.length >= left;
-      left = Math.max(0, left - kvs.length);
-      await sink.send(this.buildReply({ ...found, done: done || limited }, request));
-      if (done || limited) return;
-      page = { ...page, cursor, afterKey: undefined };
+      // This reservation covers a large value until the page is sent (D824).
+      const reservation = this.options.memory?.reserve(0);
+      try {
+        const found = await this.readPage({ ...page, lengthMax }, request, reservation);
+        const { kvs, cursor, done } = found;
+        const limited = left > 0 && kvs.length >= left;
+        left = Math.max(0, left - kvs.length);
+        await sink.send(this.buildReply({ ...found, done: done || limited }, request));
+        if (done || limited) return;
+        page = { ...page, cursor, afterKey: undefined };
+      } finally {
+        reservation?.release();
+      }
     }
   }
 
@@ -161,12 +170,24 @@ export class ScanService {
     };
   }
 
-  private readPage(page: ScanPageRequest, request: ScanRequest): Promise<ScanPage> {
+  private async readPage(
+    page: ScanPageRequest,
+    request: ScanRequest,
+    reservation: CallReservation | undefined,
+  ): Promise<ScanPage> {
     const { clock, limits } = this.options;
     const timeout = { timeoutMs: limits.timeoutMsDefault, createError: () => deadlineError(false) };
-    return runTimedCall(clock, timeout, (call, done) =>
-      this.dispatchPageRead(page, request, call, done),
-    );
+    const found = await runTimedCall<ScanPage>(clock, timeout, (call, done) => {
+      call.reservation = reservation;
+      this.dispatchPageRead(page, request, call, done);
+    });
+    // If another node has read the page, this node learns its size only now.
+    const bytes = found.kvs.reduce((sum, kv) => sum + countPageBytes(kv), 0);
+    if (bytes > usualPageBytesMax) {
+      reservation?.requireRoom();
+      reservation?.grow(bytes - reservation.bytes);
+    }
+    return found;
   }
 
   private dispatchPageRead(

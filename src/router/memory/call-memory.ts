@@ -64,6 +64,17 @@ export class CallMemory {
     return reservation;
   }
 
+  /** Throws KvError if the memory is full, apart from the caller's `ownBytes`. */
+  requireRoom(ownBytes = 0): void {
+    if (this.bytes - ownBytes >= this.bytesMax) throw this.createError();
+  }
+
+  createError(): KvError {
+    return overloadedError(`${this.describeShortage()}: try again later, or request less at once`, {
+      retryAfterMs: 100,
+    });
+  }
+
   describeShortage(): string {
     return (
       `gRPC requests and unread replies hold ${Math.round(this.bytes / MiB)} MiB on this node, and ` +
@@ -118,14 +129,11 @@ export class CallReservation implements MemoryReservation {
 
   /** Throws KvError if the memory is full. Called before work whose reply may be large. */
   requireRoom(): void {
-    if (this.memory.bytes - this.bytes >= this.memory.bytesMax) throw this.createError();
+    this.memory.requireRoom(this.bytes);
   }
 
   createError(): KvError {
-    return overloadedError(
-      `${this.memory.describeShortage()}: try again later, or request less at once`,
-      { retryAfterMs: 100 },
-    );
+    return this.memory.createError();
   }
 
   grow(bytes: number): void {

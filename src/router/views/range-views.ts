@@ -34,6 +34,7 @@ import type { NodeLink } from '../forwarding/node-link.js';
 import { PageGuard, type ViewOpener } from './page-guard.js';
 import { RangeView } from './range-view.js';
 import { openRemoteView, servedViewsMax, ViewServer } from './remote-views.js';
+import { StringReads } from './string-reads.js';
 import { permitsMax, waitingCallsMax, ViewPermits } from './view-permits.js';
 
 /** An interval within one hash tag, such as the queue of a lock, needs no permit up to this size. */
@@ -51,6 +52,8 @@ export interface RangeQuery extends ViewQuery {
    * A page may then contain a key but miss an older key of another shard.
    */
   readonly shardSnapshots?: boolean;
+  /** The view calls this just before it loads an expanded string. If it throws KvError, the read fails. */
+  readonly admitString?: (() => void) | undefined;
 }
 
 export interface RangeViewsOptions {
@@ -76,6 +79,7 @@ export class RangeViews {
   private readonly permits: ViewPermits;
   /** Limits the first pages that are read without a permit, since each may turn out to be large. */
   private readonly probes: ViewPermits;
+  private readonly stringReads = new StringReads();
   readonly server: ViewServer;
   private readonly options: RangeViewsOptions;
 
@@ -241,7 +245,11 @@ export class RangeViews {
     return [...ids].flatMap((id) => (id === undefined ? [] : (findShard(topology, id) ?? [])));
   }
 
-  private async openShard(shard: ShardRecord, query: ViewQuery, hints: Hints): Promise<ShardView> {
+  private async openShard(
+    shard: ShardRecord,
+    { admitString, ...query }: RangeQuery,
+    hints: Hints,
+  ): Promise<ShardView> {
     const { cluster, findLocal, findAddress, link, clock } = this.options;
     const replicas = cluster.getRemoteReplicas(shard);
     const node = replicas.bestNode;
@@ -250,9 +258,10 @@ export class RangeViews {
     const isRemote = !isLocal && node !== undefined && address !== undefined;
     const readsAhead = query.keysOnly === true && findIntervalSlot(query.range) !== undefined;
     try {
-      return await (isRemote
+      const view = await (isRemote
         ? openRemoteView({ link, clock, node, address, shard: shard.id }, query, readsAhead)
         : this.openLocal(shard.id, query));
+      return this.stringReads.limit(view, admitString);
     } catch (error) {
       if (!isRemote) hints.failedLocally.add(shard.id);
       else if (toKvError(error).code !== 'KV_OVERLOADED') replicas.avoid(node);

@@ -15,6 +15,7 @@ import { toKvError } from '../../wire/status.js';
 import { KiB, pickHigherKey, pickLowerKey } from '../../runtime/bytes.js';
 import { asError, KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
+import { Semaphore } from '../../runtime/semaphore.js';
 import { timeSlice, type Pause } from '../../runtime/time-slice.js';
 import { isPin, keySuccessor, prefixSuccessor, type HashSlotSegment } from '../../slots/pins.js';
 import { slotCount, type Slot } from '../../slots/slot.js';
@@ -24,7 +25,9 @@ import type { KeyValue } from '../apply/command.js';
 import { findSlotsOfPrefix } from './index-reader.js';
 import { decodeVisibleValue, type ReadLease, type ReadGate, type ReadLevel } from './read-gate.js';
 import { encodeCursor, findScanStart, type ScanPosition } from './scan-cursor.js';
+import type { Call } from '../base/call.js';
 import {
+  abandonedError,
   keyMovedError,
   notBootstrappedError,
   notServedError,
@@ -34,6 +37,7 @@ import type { ShardMachine } from '../apply/shard-machine.js';
 import type { ReadDependencies } from './shard-reads.js';
 import type { SlotPosition } from './slot-position.js';
 import { isServing } from '../migration/slot-state.js';
+import { readStringLength } from '../values/string/chunk-codec.js';
 import { readJoinedValue } from './joined-reads.js';
 
 /**
@@ -118,6 +122,8 @@ export class ShardScans {
    * event-loop tick.
    */
   private readonly pause: Pause;
+  /** Scans read one expanded string at a time, because each may be far larger than a page. */
+  private readonly joinMutex = new Semaphore(1);
 
   constructor(sources: ReadDependencies, clock: Clock) {
     this.clock = clock;
@@ -127,7 +133,7 @@ export class ShardScans {
     this.gate = sources.gate;
   }
 
-  scan(request: ScanPageRequest, done: ScanCallback): void {
+  scan(request: ScanPageRequest, call: Call, done: ScanCallback): void {
     let position: ScanPosition;
     try {
       position = findScanStart(request);
@@ -140,7 +146,7 @@ export class ShardScans {
         done(error, undefined);
         return;
       }
-      this.readValidPage(request, position, lease).then(
+      this.readValidPage(request, position, lease, call).then(
         (page) => {
           if (page instanceof KvError) done(page, undefined);
           else done(undefined, page);
@@ -159,10 +165,11 @@ export class ShardScans {
     request: ScanPageRequest,
     start: ScanPosition,
     lease: ReadLease,
+    call: Call,
   ): Promise<ScanPage | KvError> {
     const { loadCount } = this.machine;
     if (this.canUseIndex(request)) await this.narrowByIndex(request.prefix);
-    const page = await this.readPage(request, start);
+    const page = await this.readPage(request, start, call);
     if (page instanceof KvError) return page;
     if (this.gate.wasStateReplacedSince(loadCount)) return readError('restoring');
     if (lease?.isLeaseValid() === false) return readError('leaseLost');
@@ -172,6 +179,7 @@ export class ShardScans {
   private async readPage(
     request: ScanPageRequest,
     start: ScanPosition,
+    call: Call,
   ): Promise<Omit<ScanPage, 'logTimeMs'> | KvError> {
     const kvs: KeyValue[] = [];
     const positions: SlotPosition[] = [];
@@ -204,7 +212,8 @@ export class ShardScans {
       const { lastPin } = this.machine.slotState(home);
       // Skip an empty slot by its key count, because an engine read costs about 30 us.
       const isRead = state.keys > 0 && filter.mayMatch(slot);
-      const found = isRead ? await this.scanSegment(request, segment, from, room) : emptyPage;
+      const found = isRead ? await this.scanSegment(request, segment, from, room, call) : emptyPage;
+      if (found instanceof KvError) return found;
       // The slot may have migrated during the read (D23), or keys may have been pinned or unpinned.
       const now = this.machine.slotState(slot);
       if (!isServing(now) || now.epoch !== state.epoch) return notServedError(now, slot);
@@ -300,7 +309,8 @@ export class ShardScans {
     { slot, end: upperBound }: HashSlotSegment,
     from: Uint8Array,
     { bytesMax, lengthMax }: { bytesMax: number; lengthMax: number },
-  ): Promise<SlotPage> {
+    call: Call,
+  ): Promise<SlotPage | KvError> {
     // Writes are applied between the slots of a page, so each slot uses the log time of its own
     // engine snapshot.
     const { logTimeMs } = this.machine;
@@ -338,7 +348,10 @@ export class ShardScans {
             // An expanded string gets a page of its own, because its chunks are read from a newer
             // snapshot than the keys before it.
             if (last !== undefined) return { kvs, leftOut, bytes, done: false, last, expiredAtMs };
-            return await this.readExpandedString(slotInstance, userKey);
+            const length = readStringLength(kv.unjoined);
+            return await this.joinMutex.run(() =>
+              this.readExpandedString(slotInstance, userKey, length, call),
+            );
           }
           last = userKey;
           bytes += key.length + stored.length;
@@ -358,7 +371,13 @@ export class ShardScans {
   private async readExpandedString(
     slotInstance: { readonly slot: Slot; readonly instance: number },
     key: Uint8Array,
-  ): Promise<SlotPage> {
+    length: number,
+    call: Call,
+  ): Promise<SlotPage | KvError> {
+    if (call.ended) return abandonedError();
+    // Many scans start before the size of any value is known, so the memory is checked again (D824).
+    call.reservation?.grow(length);
+    if (call.reservation?.isRefused === true) return call.reservation.createError();
     const unfinished = { ...emptyPage, done: false };
     if (this.gate.isLocked(slotInstance.slot)) return unfinished;
     const { kv } = await readJoinedValue(this.machine, slotInstance, key, this.pause);

@@ -4,6 +4,7 @@ import { MiB } from '../../../src/runtime/bytes.js';
 import type { KeyValue, Write } from '../../../src/shard/apply/command.js';
 import { decodeValue, type StoredValue } from '../../../src/shard/apply/codecs/value-codec.js';
 import { Call } from '../../../src/shard/base/call.js';
+import type { ScanPage } from '../../../src/shard/reads/shard-scans.js';
 import type { ViewQuery } from '../../../src/shard/reads/views/shard-view.js';
 import { writeInRound } from '../../../src/shard/transactions/grpc/txn-executor.js';
 import { chunkBytes } from '../../../src/shard/values/string/chunk-codec.js';
@@ -26,7 +27,7 @@ import {
   transaction,
   write,
 } from '../../shard/support/command-texts.js';
-import type { ServedShard } from '../../shard/support/served-shard.js';
+import { RecordedCall, type ServedShard } from '../../shard/support/served-shard.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { isInstalled, RealRedis } from '../support/real-redis.js';
 import { ShardRedis } from '../support/shard-redis.js';
@@ -191,6 +192,21 @@ const randomCommand = fc
       `LLEN ${key}`,
     ),
   );
+
+describe('concurrent scans of an expanded string', () => {
+  useExpandedString();
+
+  it("D824: read only as many copies as the node's memory holds", async () => {
+    const memory = new CallMemory(3 * initial.length, served.clock, () => undefined);
+    const calls = Array.from({ length: 10 }, () => {
+      const call = Object.assign(new RecordedCall<ScanPage>(), { reservation: memory.reserve(0) });
+      return served.scan({ slot: slotOf(bytes('k')) }, call);
+    });
+    await served.until('the pages', () => calls.every(({ answers }) => answers.length > 0));
+    const outcomes = calls.map(({ answer }) => answer.error?.code ?? answer.result?.kvs.length);
+    expect(outcomes).to.eql([1, 1, 1, ...Array<string>(7).fill('KV_OVERLOADED')]);
+  });
+});
 
 describe('gRPC calls on an expanded string', () => {
   useExpandedString();

@@ -9,6 +9,7 @@ import { ClusterView } from '../../../src/cluster/cluster-view.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { emptyTopology, type ShardRecord } from '../../../src/meta/topology/topology.js';
 import { NodeLink } from '../../../src/router/forwarding/node-link.js';
+import { CallMemory } from '../../../src/router/memory/call-memory.js';
 import { RangeViews } from '../../../src/router/views/range-views.js';
 import { Lifetime } from '../../../src/runtime/lifetime.js';
 import { HistoryRing } from '../../../src/shard/history/history-ring.js';
@@ -51,6 +52,7 @@ export class TwoNodes {
   readonly remote: ServedShard;
   readonly entry: RangeViews;
   readonly peer: RangeViews;
+  readonly memory = new CallMemory(MiB, this.clock, () => undefined);
   level = 5;
 
   constructor(historyBytes = MiB) {
@@ -63,20 +65,25 @@ export class TwoNodes {
 
   async range(request: RangeRequest, reader = new Reader()): Promise<readonly string[]> {
     const node = { features: new ClusterFeatures(() => this.level), mapVersion: () => 1 };
-    await streamRange({ ...node, views: this.entry, limits: defaultLimits }, request, {
-      send: async ({ kvs = [], passedKey }) => {
-        if (passedKey) reader.passedKeys.push(text(passedKey));
-        reader.keys.push(...kvs.map(({ key }) => text(key)));
-        reader.values.push(...kvs.map(({ value }) => text(value)));
-        await reader.onReply();
+    await streamRange(
+      { ...node, views: this.entry, limits: defaultLimits },
+      request,
+      {
+        send: async ({ kvs = [], passedKey }) => {
+          if (passedKey) reader.passedKeys.push(text(passedKey));
+          reader.keys.push(...kvs.map(({ key }) => text(key)));
+          reader.values.push(...kvs.map(({ value }) => text(value)));
+          await reader.onReply();
+        },
+        onNewViews: () => void reader.viewStarts.push(reader.keys.length),
+        access: () => reader.permissions,
+        onEnded: (listener) => reader.onEnded(listener),
+        get ended(): boolean {
+          return reader.ended;
+        },
       },
-      onNewViews: () => void reader.viewStarts.push(reader.keys.length),
-      access: () => reader.permissions,
-      onEnded: (listener) => reader.onEnded(listener),
-      get ended(): boolean {
-        return reader.ended;
-      },
-    });
+      this.memory,
+    );
     return reader.keys;
   }
 

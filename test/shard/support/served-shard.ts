@@ -130,8 +130,10 @@ export class ServedShard {
     return call.result.values.map((kv) => (kv === undefined ? undefined : text(kv.value)));
   }
 
-  scan(request: Partial<ScanPageRequest> = {}): RecordedCall<ScanPage> {
-    const call = new RecordedCall<ScanPage>();
+  scan(
+    request: Partial<ScanPageRequest> = {},
+    call = new RecordedCall<ScanPage>(),
+  ): RecordedCall<ScanPage> {
     const page: ScanPageRequest = {
       prefix: bytes(''),
       slot: undefined,
