@@ -44,6 +44,7 @@ const manyKeys = [
     'SCAN 0 COUNT #keys',
     'MULTI; each SET keys v; EXEC',
     'each SET keys v',
+    'each GET keys',
     'EVAL_RO <read-keys> #keys keys',
     'EVAL <write-undeclared> 0 keys',
     'DEL drop:keys',
