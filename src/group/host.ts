@@ -104,7 +104,10 @@ export class Host {
   getKnownGeneration: (group: GroupId) => Generation = () => 0;
   /** Returns true if the disk is nearly full. The node sets this once it monitors its disk. */
   isNearDiskReserve: () => boolean = () => false;
-  /** Returns true if a node's disk is too full for a copy of the group. The node sets this too. */
+  /**
+   * Returns true if the given node's disk is too full to receive a copy of the group. This node sets
+   * the function once it monitors its disk.
+   */
   refusesBulkData: DriverDependencies['refusesBulkData'] = () => false;
   /** Called at a replica's first failed read. `group` is undefined if the damage belongs to no single replica. */
   onDamage: (group: GroupId | undefined) => void = () => undefined;

@@ -51,7 +51,10 @@ export interface MergeOwner extends Subscriber {
 
 interface MergeLimit {
   readonly shards: ReadonlyMap<number, ShardPosition>;
-  /** A limit cannot be reached if it includes a slot's activation but not its handover. */
+  /**
+   * Called when the merge stops. `isReached` is false if a slot's activation lies within the limit and
+   * its handover beyond it, because the merge must deliver the handover first.
+   */
   readonly onEnd: (isReached: boolean) => void;
 }
 
@@ -184,7 +187,10 @@ export class ShardMerge {
     return (track.page?.entries[track.page.delivered]?.index ?? 0) > this.findLastIndex(track);
   }
 
-  /** Sends at most one reply from a page. Returns the track that must advance first, if any. */
+  /**
+   * Sends the next events of a page, in at most one reply. If they must wait for a slot's handover in
+   * another shard, it returns the track of that shard.
+   */
   private deliver(track: Track, page: TrackPage): 'progress' | 'wait' | Track {
     const first = page.entries[page.delivered];
     const lastIndex = this.findLastIndex(track);

@@ -291,7 +291,8 @@ export class PubSubRelay {
         cancel();
         if (error === undefined && clock.monotonicMs() - startMs <= promptMsMax)
           queue.isLate = false;
-        // A probe without a number is an invalid request, whose rejection is answer enough.
+        // Without numbered messages, a probe is an empty request, which the node rejects as invalid.
+        // That rejection still shows that the node answers.
         resolve(error === undefined || (batch.length === 0 && error.code === 'KV_INVALID'));
       });
     });

@@ -145,7 +145,8 @@ function markFlush(state: WorkingState, flushed: ReadonlySet<Slot>, database: nu
 
 /**
  * Returns the slot of a numbered database, if it is among `spans` and holds no other keys. A range
- * delete cannot spare some keys of a slot, because elements are not stored in key order.
+ * delete would also remove the elements of such other keys, because a slot stores the elements of all
+ * its collections together, and not in the order of their keys.
  */
 async function findDatabaseSpans(
   { engine, state }: FlushContext,

@@ -242,7 +242,8 @@ export class Round {
     if (parts !== first.parts) await staging.requireLocked(partsByShard);
     await staging.storePieces(partsByShard, this.batch.executor.needsWholeChanges === true);
     if (!parts.some(isWritten)) {
-      // The votes prove that all locks were held at once, which validates the reads.
+      // Every shard has voted while it held its locks, so all reads were current at the same time.
+      // There is nothing to write, so an abort releases the locks without a decision record.
       this.releaseExcept([], 'aborted');
       return { kind: 'validated', finished, position: undefined };
     }
