@@ -12,6 +12,7 @@ import { Unhealthy, UsageError } from '../../runtime/command-errors.js';
 import { messageOf } from '../../runtime/errors.js';
 import type { Configuration } from '../format/configuration.js';
 import { reportChoice } from '../points/choose-state.js';
+import { describeKeyDrop } from '../points/key-drop.js';
 import { describeLogTimeSpreads } from '../restoring/log-times.js';
 import { Approach, nameLimit } from './approach.js';
 import { decodeDetails, unknownDetails, type PointDetails } from './point-details.js';
@@ -108,6 +109,9 @@ export class Promotion {
     await this.rejectHalfway(record, goal);
     if (goal.choice === undefined) notify(`using the applied ${describeState(goal.state)}`);
     else reportChoice({ warn: notify }, goal.choice, request.at);
+    const drop =
+      source && goal.choice && (await describeKeyDrop(source.repository.store, goal.choice));
+    if (drop !== undefined) notify(drop);
     this.checkReplacement(record, goal);
     if (source !== undefined) await rejectLiveSource(source, goal, record, request);
     if (approach !== undefined) await approach.verify();

@@ -6,6 +6,7 @@ import {
   reportChoice,
   type StateRequest as ParsedRequest,
 } from '../../backup/points/choose-state.js';
+import { describeKeyDrop } from '../../backup/points/key-drop.js';
 import {
   materializePoint,
   parsePointName,
@@ -56,6 +57,8 @@ export async function withChosenState<T>(
   const parsed = await parseRequest(repository, request);
   const choice = await chooseState(repository, parsed);
   const gap = reportChoice(repository, choice, parsed.at);
+  const drop = await describeKeyDrop(repository.store, choice);
+  if (drop !== undefined) repository.warn(drop);
   if (choice.kind === 'backup') return use({ repository, manifest: choice.manifest, ...gap });
   const { number, base } = choice.point;
   const backup = await repository.readListedManifest(base.name);

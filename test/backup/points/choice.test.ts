@@ -72,6 +72,27 @@ describe('choosing a restore point', () => {
     );
   });
 
+  it('warns of a recent drop in the number of keys, and names the point before it', async () => {
+    const keys = Array.from({ length: 60 }, (_, n) => `{a}${n}`);
+    for (const key of keys) model.put(key, 'value');
+    await take('B.');
+    for (const key of keys.slice(0, 20)) model.delete(key);
+    await take('.');
+    expect(await choose()).to.equal('3');
+    expect(model.warnings.join()).not.to.include('warning');
+    model.flush();
+    await take('.B.');
+    for (const request of [{}, { point: '4' }, at('12:00:45')]) {
+      await choose(request);
+      expect(model.warnings.at(-1)).to.equal(
+        'warning: the number of keys fell from 63 at point 2 to 2 at point 4: to get the state before that drop, use --point 2',
+      );
+    }
+    removePoints(1, 2, 3);
+    expect(await choose()).to.equal('6');
+    expect(model.warnings.at(-1)).to.match(/^using point 6 /);
+  });
+
   it('names the available range for a time or a number outside it', async () => {
     await take('.B..');
     const message = /restorable points are 2 \(2026-05-04T12:00:20.020Z\) to 4 /;

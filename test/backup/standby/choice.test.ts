@@ -197,6 +197,13 @@ describe('the state of a promotion', () => {
       expect(standby.lines[0]).to.match(/^using point 2 of /);
     });
 
+    it('comes with a warning if it follows a drop in the number of keys', async () => {
+      for (let n = 0; n < 20; n++) site.put(`{a}${n}`, 'value');
+      await followFlush();
+      await standby.promote({ dryRun: true });
+      expect(standby.lines[1]).to.match(/^warning: the number of keys fell .* use --point 2$/);
+    });
+
     it('does not lead to --planned while the source runs', async () => {
       const refusal = standby.refuse({ point: 1, force: false });
       while (!site.warnings.join().includes('watching')) await site.clock.settle();
