@@ -64,11 +64,18 @@ async function previewState(
     return;
   }
   console.log(
-    `would restore ${nameState(backup, choice)} of cluster '${manifest.clusterId}', taken at ${taken}: ` +
-      `${formatCount(keys)} keys, ${formatBytes(bytes)}\n` +
+    `would restore ${describeState(manifest, choice)}\n` +
       `would ${continues ? 'continue the restore of' : 'create'} cluster '${clusterId}' with --shards ${shards} ` +
       `--replicas ${replicas}; nothing was changed`,
   );
+}
+
+/** Describes a state for a dry run. A point has the end of its cut as its time, because `--at` selects it by that. */
+export function describeState(manifest: Manifest, choice: Pick<ChosenState, 'point'>): string {
+  const { backup, keys, bytes } = summarizeBackup(manifest);
+  const { clusterId, takenMs, cutEndMs = takenMs } = manifest;
+  const time = new Date(choice.point === undefined ? takenMs : cutEndMs).toISOString();
+  return `${nameState(backup, choice)} of cluster '${clusterId}', taken at ${time}: ${formatCount(keys)} keys, ${formatBytes(bytes)}`;
 }
 
 function nameState(backup: string, { point }: Pick<ChosenState, 'point'>): string {

@@ -4,6 +4,7 @@ import { rejects } from 'node:assert/strict';
 import { parseLogFileName, pointPath } from '../../../src/backup/format/point-file.js';
 import { readCatalog, surveyPoints } from '../../../src/backup/points/survey.js';
 import { withChosenState, type StateRequest } from '../../../src/cli/backup/choose-state.js';
+import { describeState } from '../../../src/cli/backup/restore-command.js';
 import { Unhealthy, UsageError } from '../../../src/runtime/command-errors.js';
 import { cases, hasAllCases } from '../../support/cases.js';
 import { MemoryStore } from '../support/memory-store.js';
@@ -91,6 +92,18 @@ describe('choosing a restore point', () => {
     removePoints(1, 2, 3);
     expect(await choose()).to.equal('6');
     expect(model.warnings.at(-1)).to.match(/^using point 6 /);
+  });
+
+  it('shows a point in a dry run with a time that selects it', async () => {
+    await take('B..');
+    for (const point of ['1', '2']) {
+      const text = await withChosenState(model.repository, { point }, (state) =>
+        Promise.resolve(describeState(state.manifest, state)),
+      );
+      const time = /taken at (\S+Z)/.exec(text)?.[1] ?? '';
+      expect(model.warnings.at(-1)).to.equal(`using point ${point} of ${time}`);
+      expect(await choose({ at: time })).to.equal(point);
+    }
   });
 
   it('names the available range for a time or a number outside it', async () => {
