@@ -10,10 +10,14 @@ import { noClusterMessage } from '../../runtime/errors.js';
 const statusTimeoutMs = 3000;
 
 /** Fetches the topology. Rejects with Unhealthy if the cluster has not been initialized. */
-export async function fetchTopology(client: QuorateClient): Promise<TopologyReply> {
+export async function fetchTopology(
+  client: Pick<QuorateClient, 'topology'>,
+): Promise<TopologyReply> {
   const topology = await client.topology();
   if (topology.version > 0) return topology;
-  throw new Unhealthy(noClusterMessage);
+  throw new Unhealthy(
+    `${noClusterMessage}; if these nodes are for a standby, run only \`quorate standby follow\``,
+  );
 }
 
 /**
