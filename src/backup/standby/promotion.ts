@@ -273,10 +273,7 @@ function createUnmetError(
   const since = new Date(record.sinceMs).toISOString();
   const [what, remedy] =
     record.state === 'promoted'
-      ? [
-          'this cluster was already promoted',
-          'check --endpoints, or restore that state into new nodes',
-        ]
+      ? ['this cluster was already promoted', adviseAfterPromotion(fixed, goal, request)]
       : ['the promotion of this cluster began', `finish it with ${askForApplied(fixed, request)}`];
   const wanted =
     request.planned === true
@@ -284,5 +281,19 @@ function createUnmetError(
       : describeState(goal.state);
   return new UsageError(
     `${what} on ${since} at ${describeState(fixed)}, which cannot be changed to ${wanted}: ${remedy}`,
+  );
+}
+
+/** Later points belong to an abandoned history, so only an operator who has selected one is told to restore it. */
+function adviseAfterPromotion(
+  fixed: StandbyTarget,
+  { state }: Goal,
+  request: PromotionRequest,
+): string {
+  if (state.point <= fixed.point || isExact(request))
+    return 'check --endpoints, or restore that state into new nodes';
+  return (
+    'the location has points after the promoted one, so the old primary may be running again. ' +
+    'If it is, stop its nodes and its quorate backup run'
   );
 }

@@ -238,6 +238,13 @@ describe('the state of a promotion', () => {
       await standby.expectPoint(1);
     });
 
+    it('suspects the old primary if the location gets points after the promotion', async () => {
+      await standby.promote({});
+      await site.put('{a}1', 'later').point();
+      expect(await standby.refuse({ force: false })).to.match(/old primary may be running.* stop/);
+      expect(await standby.refuse({ point: 2 })).to.include('restore that state into new nodes');
+    });
+
     it('gets the settings that --data-only has skipped, once', async () => {
       for (const dataOnly of [true, false, false]) await standby.promote({ dataOnly });
       expect(standby.configured).to.deep.equal([site.configuration]);
