@@ -90,7 +90,9 @@ export function listVerificationProblems(
   const problems = overview.groups.flatMap((group) => {
     const findings = status?.findings.filter(({ groupId }) => groupId === group.id) ?? [];
     return [
-      ...findings.map((finding) => convertFinding(overview, group, finding)),
+      ...findings
+        .filter((finding) => !isObsolete(overview, finding))
+        .map((finding) => convertFinding(overview, group, finding)),
       ...listUnexplainedQuarantines(overview, group, findings),
     ];
   });
@@ -107,6 +109,12 @@ export function listVerificationProblems(
         : `Checks are delayed because ${status.obstacle}. They continue once that is solved.`,
   };
   return [...problems, overdue];
+}
+
+/** Returns true for a finished repair whose nodes have all left the cluster, so that no disk remains to be checked. */
+function isObsolete({ nodes }: ClusterOverview, { state, damagedNodes }: CheckFinding): boolean {
+  if (state !== 'resolved' || damagedNodes.length === 0) return false;
+  return !nodes.some(({ node }) => damagedNodes.includes(node.nodeId));
 }
 
 function listRenewals({ nodes }: ClusterOverview): readonly VerificationProblem[] {

@@ -89,7 +89,7 @@ export class FakeCluster {
     return problems.map(({ kind, text, remedy }) => `${kind}: ${text}. ${remedy}`).join('\n');
   }
 
-  private fetchOverview(): Promise<ClusterOverview> {
+  fetchOverview(): Promise<ClusterOverview> {
     this.overviewsFetched++;
     return gatherOverview(buildOperatorReply(this.machine.topology), async ({ nodeId }) => {
       if (this.stoppedNodes.has(nodeId)) throw new Error('the node is stopped');

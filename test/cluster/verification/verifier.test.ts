@@ -3,6 +3,7 @@ import { RepairAction, type RepairReplicaRequest } from '../../../proto/messages
 import { invalid, messageOf } from '../../../src/runtime/errors.js';
 import { firstNodes, initOf, joinOf } from '../../meta/clusters.js';
 import { replace, setting } from '../controller/decision-cases.js';
+import { listVerificationProblems } from '../../../src/overview/verification.js';
 import { FakeCluster } from './fake-cluster.js';
 
 const minuteMs = 60_000;
@@ -79,6 +80,21 @@ describe('the schedule of verification', () => {
     cluster.beforeCall = () => undefined;
     await cluster.pass(minuteMs);
     expect(cluster.checks).to.include({ checks: 3, differences: 0 });
+  });
+
+  it('stops warning of a repair once its node has left the cluster', async () => {
+    await cluster.run(setting('checkEveryMs', minuteMs));
+    await damage('1@3');
+    cluster.differing.clear();
+    cluster.quarantines.clear();
+    await cluster.pass();
+    const overview = await cluster.fetchOverview();
+    const listKindsWithout = (id: number): readonly string[] => {
+      const nodes = overview.nodes.filter(({ node }) => node.nodeId !== id);
+      return listVerificationProblems({ ...overview, nodes }).map(({ kind }) => kind);
+    };
+    expect(listKindsWithout(2)).to.deep.equal(['replica_repaired']);
+    expect(listKindsWithout(3)).to.deep.equal([]);
   });
 
   it('repairs a replica and verifies it, but not twice in a day', async () => {
