@@ -143,7 +143,10 @@ function addRepositoryCommands(backup: Command): void {
     .description(
       'read and verify a whole backup and the restore points; exit code 3 if something is missing or damaged',
     )
-    .option('--at <time>', 'verify only what a restore with this option reads')
+    .option(
+      '--at <time>',
+      'verify only what a restore at this time reads; the time needs a zone, e.g. 2026-05-04T13:30Z',
+    )
     .option('--point <n>', 'verify only what a restore of this point reads')
     .action(async (location: string, name: string | undefined, flags: VerifyFlags) =>
       (await import('./verify-command.js')).runVerify(location, name, flags),

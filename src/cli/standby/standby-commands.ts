@@ -80,7 +80,7 @@ function addPromoteCommand(standby: Command): void {
     .addOption(
       new Option(
         '--at <time>',
-        'use the last point before this time, e.g. 2026-05-04T13:30Z',
+        'use the last point before this time, which needs a zone, e.g. 2026-05-04T13:30Z',
       ).conflicts('point'),
     )
     .option('--point <n>', 'use the point with this number')

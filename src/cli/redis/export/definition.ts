@@ -31,7 +31,7 @@ export function exportCommand(): Command {
     .option('--backup <name>', 'with --from, use this backup')
     .option(
       '--at <time>',
-      'with --from, use the newest restore point or consistent backup from before this time, e.g. 2026-05-04T13:30Z',
+      'with --from, use the newest restore point or consistent backup from before this time, which needs a zone, e.g. 2026-05-04T13:30Z',
     )
     .option('--point <n>', 'with --from, use the restore point with this number')
     .action(runExportCommand);
