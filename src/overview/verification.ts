@@ -111,9 +111,13 @@ export function listVerificationProblems(
   return [...problems, overdue];
 }
 
-/** Returns true for a finished repair whose nodes have all left the cluster, so that no disk remains to be checked. */
-function isObsolete({ nodes }: ClusterOverview, { state, damagedNodes }: CheckFinding): boolean {
-  if (state !== 'resolved' || damagedNodes.length === 0) return false;
+/**
+ * Returns true for a repaired bad block whose nodes have all left the cluster, so that no disk remains to
+ * be checked. Other damage stays reported, because it may have caused wrong writes.
+ */
+function isObsolete({ nodes }: ClusterOverview, finding: CheckFinding): boolean {
+  const { state, reason, damagedNodes } = finding;
+  if (state !== 'resolved' || reason !== badBlockReason || damagedNodes.length === 0) return false;
   return !nodes.some(({ node }) => damagedNodes.includes(node.nodeId));
 }
 

@@ -3,6 +3,7 @@
  * compares the key counts in the headers of consecutive points, and reads no data files.
  */
 import { formatCount } from '../../overview/format.js';
+import { messageOf } from '../../runtime/errors.js';
 import { UnreadablePoint, type PointHeader } from '../format/point-file.js';
 import type { BackupStore } from '../stores/store.js';
 import type { Choice } from './choose-point.js';
@@ -23,7 +24,13 @@ export async function describeKeyDrop(
   choice: Choice,
 ): Promise<string | undefined> {
   if (choice.kind !== 'point' || choice.point.header === undefined) return undefined;
-  const headers = await readRecentHeaders(store, choice.point.header);
+  let headers: readonly PointHeader[];
+  try {
+    headers = await readRecentHeaders(store, choice.point.header);
+  } catch (cause) {
+    // A recovery must not fail because of a file that only this warning needs.
+    return `warning: cannot tell whether a mass deletion precedes this point: ${messageOf(cause)}`;
+  }
   const keepsLessThan = (share: number, index: number): boolean => {
     const [keys, keysBefore] = [headers[index]?.keys ?? 0, headers[index + 1]?.keys ?? 0];
     return keys < keysBefore * share && keysBefore - keys >= droppedKeysMin;
@@ -46,13 +53,9 @@ async function readRecentHeaders(
   const length = Math.min(earlierPointsMax, newest.number - 1);
   const numbers = Array.from({ length }, (_, index) => newest.number - 1 - index);
   const headers = [newest];
-  try {
-    for await (const header of new PointLog(store).readHeaders(numbers)) {
-      if (header instanceof UnreadablePoint) break;
-      headers.push(header);
-    }
-  } catch {
-    // A recovery must not fail because of a file that only this warning needs.
+  for await (const header of new PointLog(store).readHeaders(numbers)) {
+    if (header instanceof UnreadablePoint) break;
+    headers.push(header);
   }
   return headers;
 }

@@ -3,7 +3,11 @@ import { RepairAction, type RepairReplicaRequest } from '../../../proto/messages
 import { invalid, messageOf } from '../../../src/runtime/errors.js';
 import { firstNodes, initOf, joinOf } from '../../meta/clusters.js';
 import { replace, setting } from '../controller/decision-cases.js';
-import { listVerificationProblems } from '../../../src/overview/verification.js';
+import { badBlockReason } from '../../../src/overview/replica-comparison.js';
+import {
+  findVerificationStatus,
+  listVerificationProblems,
+} from '../../../src/overview/verification.js';
 import { FakeCluster } from './fake-cluster.js';
 
 const minuteMs = 60_000;
@@ -82,7 +86,7 @@ describe('the schedule of verification', () => {
     expect(cluster.checks).to.include({ checks: 3, differences: 0 });
   });
 
-  it('stops warning of a repair once its node has left the cluster', async () => {
+  it('stops warning of a bad block once its node has left the cluster, but not of wrong records', async () => {
     await cluster.run(setting('checkEveryMs', minuteMs));
     await damage('1@3');
     cluster.differing.clear();
@@ -93,6 +97,9 @@ describe('the schedule of verification', () => {
       const nodes = overview.nodes.filter(({ node }) => node.nodeId !== id);
       return listVerificationProblems({ ...overview, nodes }).map(({ kind }) => kind);
     };
+    expect(listKindsWithout(3)).to.deep.equal(['replica_repaired']);
+    for (const finding of findVerificationStatus(overview)?.findings ?? [])
+      Object.assign(finding, { reason: badBlockReason });
     expect(listKindsWithout(2)).to.deep.equal(['replica_repaired']);
     expect(listKindsWithout(3)).to.deep.equal([]);
   });
