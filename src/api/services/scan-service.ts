@@ -35,7 +35,7 @@ const { reply: replyCodec } = rpc.scanPage;
 
 const pageBytesDefault = 256 * 1024;
 export const pageBytesMax = 1024 * 1024;
-/** A page ends with the value that fills it, so only a large value takes it beyond this size. */
+/** A page may exceed its size limit by its last value. It exceeds this size only if that value is large. */
 const usualPageBytesMax = 2 * pageBytesMax;
 export const keysPerPageMax = 10_000;
 

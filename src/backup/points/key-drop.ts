@@ -11,7 +11,7 @@ import { PointLog } from './point-log.js';
 
 /** The search goes back this many points, which is an hour if a point is taken every 10 s. */
 const earlierPointsMax = 360;
-/** A smaller loss of keys is ordinary in a cluster that is nearly empty. */
+/** A loss of fewer keys than this gets no warning, because it is ordinary in a nearly empty cluster. */
 const droppedKeysMin = 10;
 /** A point is a drop if it keeps less than this share of the keys. */
 const dropShare = 0.5;

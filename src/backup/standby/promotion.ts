@@ -284,7 +284,10 @@ function createUnmetError(
   );
 }
 
-/** Later points belong to an abandoned history, so only an operator who has selected one is told to restore it. */
+/**
+ * Returns the remedy for a promotion that asks for another state than the one already promoted. Points
+ * after the promoted one come from the old primary, so it suggests a restore of one only if the operator has named it.
+ */
 function adviseAfterPromotion(
   fixed: StandbyTarget,
   { state }: Goal,

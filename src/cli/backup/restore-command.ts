@@ -70,7 +70,7 @@ async function previewState(
   );
 }
 
-/** Describes a state for a dry run. A point has the end of its cut as its time, because `--at` selects it by that. */
+/** Describes a state for a dry run. For a restore point, it shows the time that selects this point with `--at`. */
 export function describeState(manifest: Manifest, choice: Pick<ChosenState, 'point'>): string {
   const { backup, keys, bytes } = summarizeBackup(manifest);
   const { clusterId, takenMs, cutEndMs = takenMs } = manifest;

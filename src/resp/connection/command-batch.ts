@@ -35,11 +35,14 @@ export interface BatchOwner {
 
 /** The size limit of a batch. Batching more bytes than this gains no throughput. */
 const batchBytesMax = 256 * KiB;
-/** The expected replies of a step must fit a snapshot read, with a margin. */
+/** The limit on the expected replies of a step. It keeps GETs on the fast path, whose size is limited. */
 const stepBytesMax = 0.75 * snapshotBytesMax;
 /** A step with more commands than this is *long*. A long step must have small replies. */
 const shortStepLengthMax = 128;
-/** The expected replies of a long step that writes must fit a receipt, or a lost leader would make them unknown (rule D140). */
+/**
+ * The limit on the expected replies of a long step that writes. They must fit the job's receipt, from
+ * which a node recovers them if the leader fails before it has answered (rule D140).
+ */
 const writeStepBytesMax = 0.75 * receiptBytesMax;
 /** A script is assumed to use this many keys or elements for each key that it names. */
 const weightPerKeyMax = 8;
@@ -94,7 +97,8 @@ export class CommandBatch {
     for (let lengthMax = Infinity; !owner.dropsCommands; await owner.flow.waitForReader()) {
       const step = takeStep(waiting, lengthMax, owner.flow.expectedValueBytes);
       await executeStep(step, owner.context);
-      // After a failure, the steps begin with one command and double, which soon isolates its cause.
+      // After a failed step, the next one has a single command, and each success doubles the length.
+      // That isolates the command that caused the failure in few steps.
       lengthMax = step.some(lacksReply) ? 1 : 2 * step.length;
       if (step.length > shortStepLengthMax) discardExcessReads(step);
       waiting = waiting.filter(lacksReply);
@@ -150,7 +154,7 @@ function discardExcessReads(step: readonly StartedCommand[]): void {
   const end = step.findIndex(
     ({ reply = noReply }) => (bytes += estimateReplyBytes(reply)) > snapshotBytesMax,
   );
-  // A script that only reads may still publish.
+  // A script must not run twice, because even a read-only one may have published a message.
   if (end >= 0 && step.every((entry) => isRead(entry) && entry.command.group !== 'scripting'))
     for (const entry of step.slice(end + 1)) entry.reply = undefined;
 }

@@ -148,7 +148,7 @@ export class Pipeline implements BatchOwner {
     this.charge(started, runsAlone ? this.limits.keysInFlightMax : weight, argumentBytes);
     if (batch === undefined) this.executeAlone(started, earlier ?? []);
     else batch.add(started);
-    // These are read after the dispatch, because HELLO and CLIENT REPLY affect their own replies.
+    // The version and the reply mode are read after the dispatch, because HELLO and CLIENT REPLY affect their own replies.
     segment.version = changesLogin ? undefined : client.version;
     segment.isMuted = client.replyMode.isMuted;
     if (batch === undefined || segment.commands === turnCommandsMax) this.closeSegment();

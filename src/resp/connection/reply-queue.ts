@@ -14,7 +14,10 @@ export interface PendingReply {
   reply: Buffer | undefined;
   /** True while a finished reply must not be written yet. */
   isHeld?: boolean;
-  /** True if a command has been dropped here. A client would take any later reply for that command's. */
+  /**
+   * True if the next command was dropped without a reply. No later reply is written, because the client
+   * would mistake it for the missing one.
+   */
   isFinal?: boolean;
   /** Called once this entry and all earlier ones have been written. */
   readonly onWritten?: (() => void) | undefined;
