@@ -12,12 +12,16 @@ import { S3Server } from '../support/s3-server.js';
 
 const cachedKeys = Array.from({ length: 50 }, (_, n) => `cached:${n}`);
 
-async function killLeader({ cluster }: Site, group: number): Promise<void> {
+async function killLeader({ cluster, client }: Site, group: number): Promise<void> {
   const leader = await leaderOf(cluster, group);
   await cluster.kill(leader);
   await leaderOf(cluster, group);
   cluster.startNode(leader);
   await cluster.waitUntilReady(120_000);
+  // A restarted node serves before the controller records it as up, and until then it gets no new replica.
+  await cluster.waitFor('all nodes are up', 120_000, async () =>
+    (await client.topology()).nodes.every(({ state }) => state === 'up'),
+  );
 }
 
 async function askDatabase3({ cluster }: Site, commands: readonly string[]): Promise<void> {
@@ -66,9 +70,9 @@ describe('restore points of a changing cluster', function () {
           primary,
           cachedKeys.map((key) => `SET ${key} x`),
         );
-        await killLeader(primary, 1);
         // Shard 3 gets only busy slots, so that its split and the merge move no thousands of empty ones.
         await quorate.expect('shard create --replicas 3 --timeout 45s', 0, /shard 3/);
+        await killLeader(primary, 1);
         await change(
           `migration start --slots ${ledgerSlots.filter((_, n) => n % 2 === 0).join()} --to 3`,
         );
