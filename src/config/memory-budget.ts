@@ -9,6 +9,10 @@ import { recordValueBytesMax } from './limits.js';
 
 /** The memory of a busy node's code, JavaScript heap and worker threads. */
 const processMib = 288;
+/** From version 24, Node.js needs this much more, mostly for its larger young generation. */
+const newRuntimeMib = 192;
+/** From this limit, the part that is left for garbage also covers `newRuntimeMib`. */
+const roomyMibMin = 2048;
 const shareCount = 14;
 /** The least memory that all shares together need. */
 const sharedMibMin = 64;
@@ -57,9 +61,15 @@ export interface MemoryBudget {
   readonly peerOutputBytes: number;
 }
 
+/** Returns the part of a memory limit that is divided, which is less for a small node on Node.js 24. */
+export function findUsableMib(memoryMib: number, nodeVersion = process.versions.node): number {
+  const needsMore = Number.parseInt(nodeVersion, 10) >= 24 && memoryMib < roomyMibMin;
+  return needsMore ? memoryMib - newRuntimeMib : memoryMib;
+}
+
 /** Returns the default cache sizes, which grow with every 512 MiB of memory. */
 export function chooseCacheSizes(memoryMib: number): CacheSizes {
-  const steps = Math.floor(memoryMib / 512);
+  const steps = Math.floor(findUsableMib(memoryMib) / 512);
   return {
     // 768 MiB give memtables of 64 MiB. Larger ones would make a restart replay more of RocksDB's WAL.
     engineMemoryMib: clamp(128 * steps, 128, 768),
@@ -87,7 +97,7 @@ function sumFixedMib({ engineMemoryMib, watchHistoryMib, redisTrackingMib }: Cac
 }
 
 export function divideMemory(options: MemoryOptions): MemoryBudget {
-  const sharedMib = Math.max(sharedMibMin, options.memoryMib - sumFixedMib(options));
+  const sharedMib = Math.max(sharedMibMin, findUsableMib(options.memoryMib) - sumFixedMib(options));
   // Every buffer holds several gRPC requests of the maximum size. A larger Redis request may overdraw it.
   const take = (shares: number): number =>
     Math.max(

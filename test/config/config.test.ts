@@ -101,8 +101,8 @@ describe('the server configuration', () => {
     });
 
     it('divides the machine among its instances', () => {
-      expect(size(16, 8192, { instances: '4' })).to.deep.equal([256, 4, 256]);
-      expect(size(16, 32_768, { instances: 'auto' })).to.deep.equal([256, 2, 256]);
+      expect(size(16, 10_240, { instances: '4' })).to.deep.equal([256, 4, 256]);
+      expect(size(16, 40_960, { instances: 'auto' })).to.deep.equal([256, 2, 256]);
     });
 
     it('keeps the options that the user gave', () => {

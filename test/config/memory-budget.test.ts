@@ -1,7 +1,11 @@
 import { expect } from 'chai';
 import { MiB } from '../../src/runtime/bytes.js';
 import { loadConfig, type Config } from '../../src/config/config.js';
-import { computeMemoryMibMin, divideMemory } from '../../src/config/memory-budget.js';
+import {
+  computeMemoryMibMin,
+  divideMemory,
+  findUsableMib,
+} from '../../src/config/memory-budget.js';
 import {
   listMemoryWarnings,
   resolveInstanceCount,
@@ -34,8 +38,14 @@ describe('--memory-mib', () => {
 
   it('sizes the caches, unless their own options are given', () => {
     const caches = { engineMemoryMib: 256, watchHistoryMib: 16, redisTrackingMib: 32 };
-    expect(load(machine, { memoryMib: 1024 })).to.include(caches);
+    expect(load(machine, { memoryMib: 1280 })).to.include(caches);
     expect(load(machine, { memoryMib: 4096, ...caches })).to.include(caches);
+  });
+
+  it('leaves more to Node.js 24 than to Node.js 20, unless the node has 2 GiB', () => {
+    expect(findUsableMib(1024, '20.19.0')).to.equal(1024);
+    expect(findUsableMib(1024, '24.16.0')).to.equal(832);
+    expect(findUsableMib(2048, '24.16.0')).to.equal(2048);
   });
 
   it('has room for all caches and buffers at once, from 1 GiB', () => {
