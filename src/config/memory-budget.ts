@@ -9,9 +9,9 @@ import { recordValueBytesMax } from './limits.js';
 
 /** The memory of a busy node's code, JavaScript heap and worker threads. */
 const processMib = 288;
-/** From version 24, Node.js needs this much more, mostly for its larger young generation. */
+/** Node.js 24 needs this much more memory than Node.js 20, mostly because V8's young generation is larger. */
 const newRuntimeMib = 192;
-/** From this limit, the part that is left for garbage also covers `newRuntimeMib`. */
+/** A node whose `--memory-mib` is at least this has enough spare memory for Node.js 24, and sets none aside. */
 const roomyMibMin = 2048;
 const shareCount = 14;
 /** The least memory that all shares together need. */
@@ -61,7 +61,7 @@ export interface MemoryBudget {
   readonly peerOutputBytes: number;
 }
 
-/** Returns the part of a memory limit that is divided, which is less for a small node on Node.js 24. */
+/** Returns `--memory-mib` minus the memory that a small node sets aside when it runs on Node.js 24 or later. */
 export function findUsableMib(memoryMib: number, nodeVersion = process.versions.node): number {
   const needsMore = Number.parseInt(nodeVersion, 10) >= 24 && memoryMib < roomyMibMin;
   return needsMore ? memoryMib - newRuntimeMib : memoryMib;

@@ -27,7 +27,7 @@ export interface Refusal {
   readonly isUrgent: boolean;
 }
 
-/** The operations that skipped streams need from their connection. */
+/** The methods of the HTTP/2 connection with which `SkippedStreams` answers refused requests. */
 export interface SkippedStreamsOwner {
   /** Schedules a write, which includes the held responses. */
   flushSoon(): void;
@@ -40,7 +40,7 @@ export interface SkippedStreamsOwner {
 const noResponse = new Uint8Array();
 
 export class SkippedStreams {
-  /** The header block that answers every skipped stream. */
+  /** The encoded response headers that every refused request gets. */
   response: Uint8Array = noResponse;
   /**
    * The ids of the streams whose requests are still arriving. This is an array, because it usually
@@ -57,7 +57,7 @@ export class SkippedStreams {
    * costs at most an early write and saves a flag for each stream.
    */
   private newestUrgentId = 0;
-  /** The value of `newestId` when the timer last looked for requests that take too long to end. */
+  /** The highest stream id at the previous timeout check. A request up to this id that is still arriving at the next check is overdue. */
   private checkedId = 0;
   private msSinceCheck = 0;
   private readonly timer: PeriodicTask;

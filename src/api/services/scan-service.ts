@@ -35,7 +35,7 @@ const { reply: replyCodec } = rpc.scanPage;
 
 const pageBytesDefault = 256 * 1024;
 export const pageBytesMax = 1024 * 1024;
-/** A page may exceed its size limit by its last value. It exceeds this size only if that value is large. */
+/** A scan page that is larger than this holds a large value, and counts toward the memory limit of gRPC calls. */
 const usualPageBytesMax = 2 * pageBytesMax;
 export const keysPerPageMax = 10_000;
 

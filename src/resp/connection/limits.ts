@@ -2,7 +2,10 @@
 import type { ReaderLimits } from '../protocol/command-reader.js';
 
 export interface ConnectionLimits extends ReaderLimits {
-  /** No further command starts while the commands in flight have this many keys. */
+  /**
+   * The pipelining window: no further command starts while the unanswered ones have this many keys.
+   * Scripts and writes of several elements count as more than their keys (see `weighCommand`).
+   */
   readonly keysInFlightMax: number;
   /** No further command starts while the client has more than this many bytes of unread replies. */
   readonly unreadBytesMax: number;

@@ -51,7 +51,7 @@ export class Segment implements PendingReply, Reservation {
   cost = 0;
   /** The handle that admission control returns when the segment begins, and needs when it ends. */
   cohort: Cohort | undefined;
-  /** True if the segment counts toward the connection's limit on concurrent reads. */
+  /** True if these commands begin a read, and so take one of the connection's `readsInFlightMax` places until they end. */
   startsRead = false;
   /** True if the segment consists of a blocking command. */
   isBlocking = false;

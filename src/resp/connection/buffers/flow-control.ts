@@ -83,7 +83,7 @@ export class FlowControl implements BudgetUser, AdmissionWaiter {
   private readonly estimate = new ReplyEstimate();
   private readonly charged = { input: 0, running: 0, output: 0 };
   private readonly running = { commands: 0, argumentBytes: 0, replyBytes: 0, isOverdue: false };
-  /** The size of the reservations that the budget does not know of yet. */
+  /** The bytes that commands have reserved since this connection last reported its usage to the node's budget. */
   private unchargedBytes = 0;
   /** The number of batches that wait for the client to read. */
   private readerWaits = 0;

@@ -18,7 +18,10 @@ import { Obstacles, type Obstacle, type ObstaclesOptions } from './obstacles.js'
 import { keysPerCallMax, type Blockage } from './round-calls.js';
 import { endedBeforeCommitError } from './round-errors.js';
 
-/** A job has been refused these slots. Later jobs of its queue may not ask for them before the monotonic time `untilMs`. */
+/**
+ * The slots that a queued transaction failed to lock. Until the monotonic time `untilMs`, the transactions
+ * behind it may not try to lock them, so that they cannot starve it.
+ */
 interface AwaitedSlots {
   readonly slots: ReadonlySet<Slot>;
   readonly untilMs: number;
