@@ -146,6 +146,15 @@ export const rangeMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [indexTests],
   },
   {
+    name: 'build-restores-deleted-entry',
+    breaks:
+      'Every read of a queue passes the jobs that were finished during a build of the index (D828)',
+    file: 'src/shard/apply/state/key-index.ts',
+    find: 'this.removedEntries?.push(entry);',
+    replace: '',
+    checks: [indexTests],
+  },
+  {
     name: 'index-survives-snapshot',
     breaks: 'A range misses the keys of an installed snapshot (D376)',
     file: 'src/shard/apply/shard-machine.ts',

@@ -6,12 +6,19 @@
  * Invariant: a sweep deletes an entry only between two apply batches, and only if its slot instance
  * has no keys then (D375). For example, a slot that arrives during a sweep keeps its entries,
  * although the worker thread does not know of it and lists them as candidates.
+ *
+ * Invariant: a build leaves no entry for a key that is deleted meanwhile (D828). The worker thread
+ * may read a key just before `apply` deletes it, and write its entry just after. No sweep would find
+ * that entry, so each step of a build removes such entries itself.
  */
 import {
   decodeIndexEntry,
   keyIndexRange,
+  KeyKind,
+  slotKey,
   slotRange,
   type EngineBatch,
+  type KeyRange,
   type SlotInstance,
 } from '../../../storage/index.js';
 import type { Group } from '../../group/group.js';
@@ -28,7 +35,7 @@ export interface StepLimits {
   /** One engine task indexes at most this many keys, or lists this many entries for a sweep. */
   readonly keysPerTask: number;
   /**
-   * A sweep checks and deletes at most this many entries at a time, because the apply loop waits
+   * A job checks and deletes at most this many entries at a time, because the apply loop waits
    * meanwhile.
    */
   readonly deletesPerStep: number;
@@ -45,7 +52,7 @@ export class IndexJob {
   private readonly group: IndexedReplica['group'];
   private readonly machine: ShardMachine;
   private readonly limits: StepLimits;
-  private readonly generation: number;
+  private generation: number;
   private readonly steps: Steps;
 
   /** Starts a build if the replica's index is incomplete, and otherwise a sweep. */
@@ -77,6 +84,9 @@ export class IndexJob {
     const { engine, keyIndex } = this.machine;
     let slots: SlotInstance[] = [];
     await this.writeBetweenBatches(async (batch) => {
+      // An interrupted build may have left entries of deleted keys, so its generation is abandoned.
+      if (keyIndex.phase === 'building') keyIndex.restart(batch, 'building');
+      this.generation = keyIndex.generation;
       // The last task of an obsolete build may have added entries after their generation was deleted.
       if (this.generation > 0) await engine.clear({ ...keyIndex.range, end: keyIndex.prefix });
       // From here on `apply` indexes new keys, so the build needs only the slots that have keys now.
@@ -112,9 +122,39 @@ export class IndexJob {
       // `writtenRanges` is empty because no reader uses the index during a build, so open engine
       // snapshots need no protection from these writes.
       const options = { range: { start, end }, writtenRanges: [], bytes };
-      const progress: TaskProgress = await engine.runTask(addIndexEntries, request, options);
-      start = progress.next;
+      const removedEntries: Uint8Array[] = [];
+      await this.writeBetweenBatches(() => {
+        keyIndex.removedEntries = removedEntries;
+      });
+      const progress: TaskProgress = await engine
+        .runTask(addIndexEntries, request, options)
+        .finally(() => (keyIndex.removedEntries = undefined));
       yield progress.bytesRead;
+      yield* this.deleteRestoredEntries(removedEntries, { start, end: progress.next ?? end });
+      start = progress.next;
+    }
+  }
+
+  /** Deletes again the entries that `apply` has removed while a task read the values of this range. */
+  private async *deleteRestoredEntries(
+    entries: readonly Uint8Array[],
+    { start, end }: KeyRange,
+  ): Steps {
+    const { engine, prefix } = this.machine;
+    const candidates = entries.flatMap((entry) => {
+      const { userKey, ...slotInstance } = decodeIndexEntry(entry);
+      const valueKey = slotKey(prefix, slotInstance, KeyKind.value, userKey);
+      const wasRead = Buffer.compare(start, valueKey) <= 0 && Buffer.compare(valueKey, end) < 0;
+      return wasRead ? [{ entry, valueKey }] : [];
+    });
+    while (candidates.length > 0) {
+      const part = candidates.splice(0, this.limits.deletesPerStep);
+      yield this.writeBetweenBatches(async (batch) => {
+        // A key that has been written again since its deletion keeps its entry.
+        const values = await engine.getMany(part.map(({ valueKey }) => valueKey));
+        for (const [n, { entry }] of part.entries())
+          if (values[n] === undefined) batch.delete(entry);
+      });
     }
   }
 

@@ -12,7 +12,7 @@ import { getDatabaseSlot } from '../../../src/slots/databases.js';
 import { prefixInterval } from '../../../src/slots/key-interval.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { slotsToSpans } from '../../../src/slots/slot-spans.js';
-import type { EngineSnapshot, KeyRange } from '../../../storage/index.js';
+import type { EngineSnapshot, EngineTask, KeyRange, TaskOptions } from '../../../storage/index.js';
 import { itWithAllCases } from '../../support/cases.js';
 import { ManualClock } from '../../support/manual-clock.js';
 import { bytes, put, remove, text, write } from '../support/command-texts.js';
@@ -21,10 +21,25 @@ import { packScanParts } from '../support/pack-scan-parts.js';
 import { sourceShard, TwoShards } from '../support/two-shards.js';
 import { IndexedShard, readView } from './indexed-shard.js';
 
-/** An engine that counts the reads of its snapshots. */
+/** An engine that counts the reads of its snapshots, and lets a test act in the middle of a task. */
 class CountingEngine extends HookedEngine {
   reads = 0;
   onRead = (): void => undefined;
+  /** This runs once, between the reads and the writes of a task, as `apply` can beside a worker thread. */
+  duringNextTask: (() => Promise<unknown>) | undefined;
+
+  override async runTask<I, O>(task: EngineTask<I, O>, input: I, options: TaskOptions): Promise<O> {
+    const { duringNextTask } = this;
+    if (duringNextTask === undefined) return super.runTask(task, input, options);
+    this.duringNextTask = undefined;
+    const batch = this.batch();
+    const run: typeof task.run = (store, request) =>
+      task.run({ ...store, put: (key, value) => batch.put(key, value) }, request);
+    const result = await super.runTask({ ...task, run }, input, options);
+    await duringNextTask();
+    await this.write(batch, { sync: false });
+    return result;
+  }
 
   override openSnapshot(range: KeyRange): EngineSnapshot {
     const snapshot = super.openSnapshot(range);
@@ -147,6 +162,22 @@ describe('the key index', () => {
     await shard.runIndexSteps();
     expect(await shard.listKeys()).to.eql(['a', '{t}', ...nameKeys('{t}', 9).slice(1)]);
   });
+
+  for (const isInterrupted of [false, true])
+    it(`D828: has no entry of a key that is deleted during ${isInterrupted ? 'an interrupted' : 'a'} build`, async () => {
+      await shard.put(nameKeys('{t}', 5));
+      engine.duringNextTask = async () => {
+        await shard.replica.write(nameKeys('{t}', 4).map((key) => write(remove(key))));
+        await shard.put(['{t}1']);
+      };
+      if (isInterrupted) {
+        await shard.runIndexSteps(2);
+        expect(await shard.listEntries()).to.include('{t}0@15891/0');
+        await shard.crash(0);
+      }
+      await shard.runIndexSteps();
+      expect(await shard.listEntries()).to.eql(['{t}1@15891/0', '{t}4@15891/0']);
+    });
 
   it('D374: is built again for a migrating slot, which a flush spares', async () => {
     await shard.runIndexSteps();

@@ -43,6 +43,8 @@ export class KeyIndex {
   prefix: Uint8Array;
   /** This range contains the entries of all generations. */
   readonly range: KeyRange;
+  /** While a step of the build runs, `apply` adds each entry that it removes to this list. */
+  removedEntries: Uint8Array[] | undefined;
   /**
    * Tracks the removal of stale entries. If a slot is dropped while a sweep is `running`, the state
    * returns to `due`, because the sweep may have passed that slot's entries.
@@ -80,7 +82,10 @@ export class KeyIndex {
   }
 
   removeEntry(batch: EngineBatch, slot: SlotInstance, key: Uint8Array): void {
-    if (this.phase !== 'absent') batch.delete(encodeIndexEntry(this.prefix, slot, key));
+    if (this.phase === 'absent') return;
+    const entry = encodeIndexEntry(this.prefix, slot, key);
+    batch.delete(entry);
+    this.removedEntries?.push(entry);
   }
 
   /** Called when a batch drops a slot instance, which removes its values but not their entries. */
