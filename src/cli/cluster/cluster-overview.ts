@@ -52,6 +52,23 @@ function fetchStatuses(
   );
 }
 
+/** Asks each endpoint for the identity of its cluster. It leaves out those that are silent or have none. */
+export async function fetchClusterIdentities(
+  client: QuorateClient,
+  endpoints: readonly string[],
+): Promise<readonly { readonly endpoint: string; readonly identity: string }[]> {
+  const replies = await Promise.allSettled(
+    endpoints.map(async (endpoint) => {
+      const options = { timeoutMs: statusTimeoutMs };
+      const { identity = '' } = await client.at(endpoint, rpc.getTopology, {}, options);
+      return { endpoint, identity };
+    }),
+  );
+  return replies.flatMap((reply) =>
+    reply.status === 'fulfilled' && reply.value.identity !== '' ? [reply.value] : [],
+  );
+}
+
 /** Formats the slot ranges of a shard, such as '0-4095 8192'. */
 export function formatShardSlots({ slots }: TopologyReply, shard: number): string {
   return slots

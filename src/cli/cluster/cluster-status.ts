@@ -4,7 +4,11 @@
  */
 import type { QuorateClient } from '../../client/index.js';
 import { decodeClusterLevel } from '../../config/level.js';
-import { formatShardSlots, fetchClusterOverview } from './cluster-overview.js';
+import {
+  formatShardSlots,
+  fetchClusterIdentities,
+  fetchClusterOverview,
+} from './cluster-overview.js';
 import { describePlan, summarizeAutopilot } from '../../overview/autopilot.js';
 import { describeBackups, summarizeBackups } from '../../overview/backups.js';
 import { describeVerification, summarizeVerification } from '../../overview/verification.js';
@@ -23,7 +27,7 @@ import { describeStandby, summarizeStandby } from '../../overview/standby.js';
 import { findDiskPercent, findShardBytes } from '../../overview/sizes.js';
 import { isUnfinished } from '../../overview/slot-moves.js';
 import { formatMovedSlots, sumProgress } from '../resharding/migration-progress.js';
-import type { ClientFlags } from '../options.js';
+import { parseEndpoints, type ClientFlags } from '../options.js';
 import {
   ExitCode,
   formatDuration,
@@ -38,10 +42,19 @@ import { escapeControls, paint } from '../terminal.js';
 const shardsShownMax = 32;
 
 export async function runClusterStatus(client: QuorateClient, flags: ClientFlags): Promise<void> {
-  const overview = await fetchClusterOverview(client);
+  const [overview, identities] = await Promise.all([
+    fetchClusterOverview(client),
+    fetchClusterIdentities(client, parseEndpoints(flags.endpoints)),
+  ]);
   const problems = listProblems(overview);
   if (flags.output === 'json') printJson(formatStatusJson(overview, problems));
   else printStatus(overview, problems);
+  const foreign = identities.filter(({ identity }) => identity !== overview.topology.identity);
+  if (foreign.length > 0)
+    console.error(
+      `warning: the endpoints belong to more than one cluster, and this status leaves out ${foreign.map(({ endpoint }) => endpoint).join(', ')}. ` +
+        'A client with these endpoints uses whichever cluster answers first, so give it those of only one.',
+    );
   if (problems.some(makesUnhealthy)) process.exitCode = ExitCode.unhealthy;
 }
 

@@ -3,22 +3,28 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { Command } from 'commander';
 import type { QuorateClient } from '../../client/index.js';
 import { ClusterFeatures, decodeClusterLevel } from '../../config/level.js';
+import type { ClusterOverview } from '../../overview/overview.js';
 import { describeRenewal } from '../../overview/verification.js';
 import { unavailableError } from '../../runtime/errors.js';
 import { rpc } from '../../wire/rpc.js';
 import { parseInteger, withClient, withClientFlags, type ClientFlags } from '../options.js';
-import { ExitCode, printJson } from '../output.js';
+import { ExitCode, printJson, UsageError } from '../output.js';
 import { fetchClusterOverview, requireNode } from './cluster-overview.js';
 
 const pollIntervalMs = 500;
 /** The command stops waiting once some voting node has been silent for this long. */
 const outageMsMax = 60_000;
 
+interface RenewFlags extends ClientFlags {
+  readonly force?: boolean;
+}
+
 export function registerRenewCommand(node: Command): void {
   withClientFlags(
     node
       .command('renew <node>')
-      .description('set its damaged files aside, and rebuild its replicas'),
+      .description('set its damaged files aside, and rebuild its replicas')
+      .option('--force', 'also renew a node that has found no damaged file'),
   )
     .addHelpText(
       'after',
@@ -26,19 +32,20 @@ export function registerRenewCommand(node: Command): void {
 The node restarts in its process, and keeps its votes. The command is refused unless each of its groups
 has all other voters running, and one intact. The former files stay until a check has passed.`,
     )
-    .action((id: string, flags: ClientFlags) =>
+    .action((id: string, flags: RenewFlags) =>
       withClient(flags, (client) =>
         renewNode(client, parseInteger('node', id, 1, 0xffff_ffff), flags),
       ),
     );
 }
 
-async function renewNode(client: QuorateClient, id: number, flags: ClientFlags): Promise<void> {
+async function renewNode(client: QuorateClient, id: number, flags: RenewFlags): Promise<void> {
   const before = await fetchClusterOverview(client);
   ClusterFeatures.at(decodeClusterLevel(before.topology.level)).require(
     'renewal',
     'quorate node renew',
   );
+  if (flags.force !== true) requireDamage(before, id);
   for (let shown = ''; ; await sleep(pollIntervalMs)) {
     const target = { topology: before.topology, node: requireNode(before, id) };
     const { waitingFor } = await client.atNode(target, rpc.renewState, {});
@@ -72,4 +79,13 @@ async function renewNode(client: QuorateClient, id: number, flags: ClientFlags):
         `node ${silent.node.nodeId} ${silent.error}: the renewal continues later; see quorate cluster status`,
       );
   }
+}
+
+/** Throws if the node reports no damage, because a mistyped id would then rebuild a healthy node. */
+function requireDamage({ nodes }: ClusterOverview, id: number): void {
+  const reply = nodes.find(({ node }) => node.nodeId === id)?.reply;
+  if (reply === undefined || (reply.renewal && reply.renewal.phase !== 'done')) return;
+  throw new UsageError(
+    `node ${id} has found no damaged file: check its id with quorate cluster status, or add --force`,
+  );
 }

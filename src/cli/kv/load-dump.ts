@@ -451,7 +451,9 @@ interface DumpFlags extends ClientFlags {
 
 export function addLoadAndDumpCommands(kv: Command): void {
   withClientFlags(
-    kv.command('load [file]').description('write JSON lines from a file or standard input (-)'),
+    kv
+      .command('load [file]')
+      .description('write JSON lines from a file or standard input (-), overwriting existing keys'),
   )
     .option('--after <key>', 'start after the line with this key')
     .action((file: string | undefined, flags: LoadFlags) =>

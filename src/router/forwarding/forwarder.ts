@@ -286,11 +286,11 @@ const certificateRejectedText =
   'it does not accept the certificate of the node that asks it: see whether that has expired (quorate cluster status)';
 
 export function connectionLostError(address: string, cause: Error): KvError {
-  const text = `connection to the leader at ${address} broke while a request was under way`;
+  const text = `connection to the node at ${address} broke while a request was under way`;
   return unknownOutcomeError(`${text}: ${cause.message}`, { cause });
 }
 
 export function unreachableError(address: string, cause: unknown): KvError {
   const detail = messageOf(cause);
-  return unavailableError(`cannot reach the leader at ${address}: ${detail}`, { cause });
+  return unavailableError(`cannot reach the node at ${address}: ${detail}`, { cause });
 }

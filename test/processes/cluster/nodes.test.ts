@@ -2,6 +2,7 @@ import { expect } from 'chai';
 import { KvError, QuorateClient } from '../../../src/client/index.js';
 import type { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { bytes, text, withCluster } from '../support/fixture.js';
+import { QuorateCommand } from '../support/quorate-command.js';
 
 /** Waits until the node at this address reports its id. */
 async function idOf(cluster: LocalCluster, address: string): Promise<number> {
@@ -61,6 +62,21 @@ describe('a node of a running cluster', function () {
       await cluster.kill(added.node);
       expect(await client.topology()).to.deep.equal(before);
     }));
+
+  it('is named by the status if it is an endpoint, but belongs to another cluster', () =>
+    withCluster({ nodes: 1 }, ({ cluster: first }) =>
+      withCluster({ nodes: 1 }, async ({ cluster: second }) => {
+        // Nothing listens on port 1. A silent endpoint says nothing about its cluster.
+        const own = [...first.endpoints, '127.0.0.1:1'];
+        const alone = await new QuorateCommand(own).expect('cluster status', 0, /; healthy/);
+        expect(alone.err).to.equal('');
+        const mixed = new QuorateCommand([...own, ...second.endpoints]);
+        const { out, err } = await mixed.expect('cluster status', 0, /more than one cluster/);
+        const omitted = /leaves out (\S+)\. /.exec(err)?.[1];
+        expect(omitted).to.be.oneOf([...first.endpoints, ...second.endpoints]);
+        expect(out).not.to.include(omitted);
+      }),
+    ));
 
   it('rejects invalid cluster changes with the reason', () =>
     withCluster({ nodes: 3, shards: 2 }, async ({ cluster, client }) => {

@@ -65,8 +65,9 @@ describe('a bad block', function () {
         3,
         /shard 1 on node 3 is DAMAGED: a file has a bad block/,
       );
+      await quorate.expect('node renew 1', 2, /node 1 has found no damaged file: .*--force/);
       await quorate.expect(
-        'node renew 1',
+        'node renew 1 --force',
         1,
         /waits for an intact replica of shard 1. This node has the only one/,
       );
@@ -192,7 +193,7 @@ describe('a bad block', function () {
       await flipBitInValue(fixture, 1, values.get('{a}1'));
       const quorate = new QuorateCommand(fixture.cluster.endpoints);
       await quorate.expect(
-        'node renew 1',
+        'node renew 1 --force',
         1,
         /intact replica of shard 1. This node has the only one/,
       );
