@@ -101,8 +101,9 @@ describe('the Raft log', () => {
     const kept = new Set(entries.map(({ data }) => data.buffer));
     const keptBytes = [...kept].reduce((sum, buffer) => sum + buffer.byteLength, 0);
     // Small copies share the blocks of Node.js' buffer pool; the span that was read is 100 KiB.
-    expect(keptBytes).to.be.at.most(3 * Buffer.poolSize);
-    for (const { byteLength } of kept) expect(byteLength).to.be.at.most(Buffer.poolSize);
+    const blockBytes = Buffer.allocUnsafe(1).buffer.byteLength;
+    expect(keptBytes).to.be.at.most(3 * blockBytes);
+    for (const { byteLength } of kept) expect(byteLength).to.be.at.most(blockBytes);
   });
 
   it('drops its in-memory copy of the state recovered at startup when the caller releases it', async () => {

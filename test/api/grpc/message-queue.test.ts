@@ -42,7 +42,7 @@ describe('the queue that splits the body of a streaming gRPC request into messag
       const taken = results.filter((message) => message !== undefined);
       expect(taken).to.deep.equal(messages);
       // Small buffers share the pool of Node.js, whose size depends on the version.
-      const spareBytesMax = Math.max(16 * KiB, Buffer.poolSize);
+      const spareBytesMax = Math.max(16 * KiB, Buffer.allocUnsafe(1).buffer.byteLength);
       for (const bytes of [...taken, queue.takeAll()])
         expect(bytes.buffer.byteLength - bytes.length).to.be.at.most(spareBytesMax);
     });
