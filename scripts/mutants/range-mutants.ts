@@ -155,6 +155,14 @@ export const rangeMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [indexTests],
   },
   {
+    name: 'build-resumes-after-quarantine',
+    breaks: 'A build that has skipped its first step completes an empty index (D374)',
+    file: 'src/shard/indexing/index-job.ts',
+    find: 'this.wasObsolete ||=',
+    replace: 'this.wasObsolete =',
+    checks: [indexTests],
+  },
+  {
     name: 'index-survives-snapshot',
     breaks: 'A range misses the keys of an installed snapshot (D376)',
     file: 'src/shard/apply/shard-machine.ts',

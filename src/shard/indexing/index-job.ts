@@ -9,7 +9,8 @@
  *
  * Invariant: a build leaves no entry for a key that is deleted meanwhile (D828). The worker thread
  * may read a key just before `apply` deletes it, and write its entry just after. No sweep would find
- * that entry, so each step of a build removes such entries itself.
+ * that entry, so each step of a build removes such entries itself. Only the flush of a numbered
+ * database can leave the entries of one step behind, and its next flush removes them.
  */
 import {
   decodeIndexEntry,
@@ -53,6 +54,7 @@ export class IndexJob {
   private readonly machine: ShardMachine;
   private readonly limits: StepLimits;
   private generation: number;
+  private wasObsolete = false;
   private readonly steps: Steps;
 
   /** Starts a build if the replica's index is incomplete, and otherwise a sweep. */
@@ -74,10 +76,13 @@ export class IndexJob {
 
   /**
    * A job is obsolete once a snapshot install or a flush has deleted the index that it works on
-   * (D376).
+   * (D376). It stays obsolete if a quarantine ends without a snapshot, because it may have skipped a
+   * step meanwhile.
    */
   private get isObsolete(): boolean {
-    return this.group.isRestoring || this.machine.keyIndex.generation !== this.generation;
+    this.wasObsolete ||=
+      this.group.isRestoring || this.machine.keyIndex.generation !== this.generation;
+    return this.wasObsolete;
   }
 
   private async *build(): Steps {

@@ -179,6 +179,17 @@ describe('the key index', () => {
       expect(await shard.listEntries()).to.eql(['{t}1@15891/0', '{t}4@15891/0']);
     });
 
+  it('D374: has all keys after a quarantine that has begun and ended during its build', async () => {
+    await shard.put(['a', 'b']);
+    // The first step has passed its check, and waits for the end of an apply batch.
+    const firstStep = shard.runIndexSteps(1);
+    shard.group.isRestoring = true;
+    await firstStep;
+    shard.group.isRestoring = false;
+    await shard.runIndexSteps();
+    expect([shard.machine.keyIndex.phase, await shard.listKeys()]).to.eql(['complete', ['a', 'b']]);
+  });
+
   it('D374: is built again for a migrating slot, which a flush spares', async () => {
     await shard.runIndexSteps();
     await shard.put(['{t}', 'other']);
