@@ -6,6 +6,7 @@
 import { mkdtempSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect } from 'chai';
+import { Redis } from 'ioredis';
 import { sumMetric } from '../../../scripts/bench/node-metrics.js';
 import { getDatabaseSlot } from '../../../src/slots/databases.js';
 import { slotCount, slotOf } from '../../../src/slots/slot.js';
@@ -49,6 +50,11 @@ interface Scenario {
   /** The nodes behind the load balancer. */
   readonly nodes: readonly number[];
   readonly faults: readonly Fault[];
+}
+
+interface Outcome extends JobLedger {
+  /** What the producer and the workers have logged, including the errors of their commands. */
+  readonly logs: string;
 }
 
 /** Disturbs a queue whose waiting jobs are in `slot`. */
@@ -134,17 +140,32 @@ const hiddenFaults: readonly Fault[] = chooseSize({
   full: [...round, moveSlots(slotCount), ...round],
 });
 
+/**
+ * An earlier test may have killed a worker that had performed its job but not yet reported that. The
+ * queue would retry that job in the next test, where its number looks like a duplicate or hides a loss.
+ */
+async function emptyDatabase(url: string): Promise<void> {
+  const redis = new Redis(url);
+  try {
+    await redis.flushdb();
+  } finally {
+    redis.disconnect();
+  }
+}
+
 /** Causes the faults in turn. The queue is busy throughout, and must progress after each. */
 function runWithFaults(
   fixture: Fixture,
   { name, file, key }: Queue,
   { database, nodes, faults }: Scenario,
-): Promise<JobLedger> {
+): Promise<Outcome> {
   const jobsPerFault = Math.ceil(jobCount / (faults.length + 1));
   const slot = database === 0 ? slotOf(bytes(key)) : getDatabaseSlot(database);
   const doneFile = join(mkdtempSync(join(fixture.directory, name)), 'done');
   return withLoadBalancer(fixture.cluster, nodes, async ({ address }) => {
-    const run = new QueueRun(file, `redis://${address}/${database}`, doneFile);
+    const url = `redis://${address}/${database}`;
+    await emptyDatabase(url);
+    const run = new QueueRun(file, url, doneFile);
     try {
       await run.performJobs(jobsPerFault);
       for (const [n, fault] of faults.entries()) {
@@ -158,7 +179,7 @@ function runWithFaults(
       );
       expect(missing, `lost jobs\n${run.describe()}`).to.deep.equal([]);
       expect(acknowledged).to.be.at.least(jobCount);
-      return ledger;
+      return { ...ledger, logs: run.describe() };
     } finally {
       run.stop();
     }
@@ -169,7 +190,11 @@ function runWithFaults(
 export function describeJobQueues(queues: readonly Queue[]): void {
   describe(`a job queue with ${workerCount} workers`, function () {
     this.timeout(isFullSize ? 1_800_000 : 400_000);
-    const withSharedCluster = shareCluster({ shards: shardCount, redis: true });
+    const withSharedCluster = shareCluster({
+      shards: shardCount,
+      redis: true,
+      flags: { 'redis-flush': 'true' },
+    });
 
     before(function () {
       if (!areProgramsInstalled()) this.skip();
@@ -180,8 +205,8 @@ export function describeJobQueues(queues: readonly Queue[]): void {
       queue: Queue,
       scenario: Scenario,
     ): Promise<void> => {
-      const { failures, duplicates } = await runWithFaults(fixture, queue, scenario);
-      expect({ failures, duplicates }).to.deep.equal({ failures: [], duplicates: 0 });
+      const { failures, duplicates, logs } = await runWithFaults(fixture, queue, scenario);
+      expect({ failures, duplicates }, logs).to.deep.equal({ failures: [], duplicates: 0 });
     };
 
     for (const queue of queues.filter(({ hasUndeclaredKeys }) => hasUndeclaredKeys))
