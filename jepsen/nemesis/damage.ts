@@ -20,6 +20,7 @@ import {
   readAllReplicas,
   releaseNodes,
   reserveNodes,
+  tryRequest,
   type Fault,
   type NemesisContext,
   type Nemesis,
@@ -35,6 +36,14 @@ type CorruptionKind = (typeof corruptionKinds)[number];
  */
 const leaderFailoverWaitMs = 3000;
 const nodeStartTimeoutMs = 20_000;
+const leaderTimeoutMs = 30_000;
+
+interface Damage {
+  readonly node: number;
+  readonly kind: CorruptionKind;
+  /** The copy of the node's directory from before the damage. */
+  readonly kept: string;
+}
 
 export const corruptionNemesis: Nemesis = {
   name: 'damage',
@@ -82,31 +91,60 @@ async function injectCorruption(
  * node that still runs with damaged engine files is restored too, because a compaction would hit
  * the damage minutes later.
  */
-async function recoverNode(
-  context: NemesisContext,
-  {
-    node,
-    kind,
-    kept,
-  }: { readonly node: number; readonly kind: CorruptionKind; readonly kept: string },
-): Promise<void> {
+async function recoverNode(context: NemesisContext, damage: Damage): Promise<void> {
   const { cluster, violations } = context;
+  const { node, kind, kept } = damage;
   if (cluster.isRunning(node) && kind.startsWith('state')) await cluster.kill(node);
+  const wanted = await readCommitIndexes(context);
+  const waitUntilLevelOrStopped = (): Promise<boolean> =>
+    pollUntil(
+      60_000,
+      async () => !cluster.isRunning(node) || (await hasCaughtUp(context, node, wanted)),
+      250,
+    );
+  // A node may notice that its log is too short only when a leader's next message arrives.
+  let isLevel = await waitUntilLevelOrStopped();
   if (!cluster.isRunning(node)) {
-    // Restore only the damaged part. Newer log entries must be kept, and the engine state is
-    // rebuilt from the log.
-    const part = kind.startsWith('log') ? 'raft-log' : 'state';
-    const place = join(cluster.node(node).directory, part);
-    rmSync(place, { recursive: true, force: true });
-    cpSync(join(kept, part), place, { recursive: true });
-    // The node may have changed its identity file after it found its log truncated.
-    cpSync(join(kept, 'identity.json'), join(cluster.node(node).directory, 'identity.json'));
+    await restoreFiles(context, damage);
     cluster.startNode(node);
+    isLevel = await waitUntilLevelOrStopped();
   }
   rmSync(kept, { recursive: true, force: true });
-  const wanted = await readCommitIndexes(context);
-  const isLevel = await pollUntil(60_000, () => hasCaughtUp(context, node, wanted), 250);
-  if (!isLevel) violations.push(`node ${node} did not catch up with the others after ${kind}`);
+  if (!isLevel || !cluster.isRunning(node))
+    violations.push(`node ${node} did not catch up with the others after ${kind}`);
+}
+
+/**
+ * If the engine's files were damaged, the log keeps its newer entries and the state is rebuilt from
+ * it. If the log was damaged, the node may have acknowledged and applied further entries before it
+ * stopped. The undamaged log lacks them, so the state must go back with it, and the leaders that
+ * remember those acknowledgements must be replaced.
+ */
+async function restoreFiles(context: NemesisContext, { node, kind, kept }: Damage): Promise<void> {
+  const isLogDamaged = kind.startsWith('log');
+  if (isLogDamaged) await replaceAllLeaders(context);
+  // The node may have changed its identity file after it found the damage.
+  for (const part of ['state', 'identity.json', ...(isLogDamaged ? ['raft-log'] : [])]) {
+    const place = join(context.cluster.node(node).directory, part);
+    rmSync(place, { recursive: true, force: true });
+    cpSync(join(kept, part), place, { recursive: true });
+  }
+}
+
+/** A new leader needs a majority of the running nodes, and knows nothing of what a stopped one has acknowledged. */
+async function replaceAllLeaders({ cluster, violations }: NemesisContext): Promise<void> {
+  const listReplicas = async () => (await cluster.statuses()).flatMap(({ groups }) => groups);
+  const rising = (await listReplicas()).toSorted((a, b) => a.term - b.term);
+  for (const [groupId, oldTerm] of new Map(rising.map((r) => [r.groupId, r.term]))) {
+    const tryToReplace = async (): Promise<boolean> => {
+      const replicas = (await listReplicas()).filter((replica) => replica.groupId === groupId);
+      if (replicas.some(({ role, term }) => role === 'leader' && term > oldTerm)) return true;
+      await tryRequest(() => cluster.admin.transferLeader({ groupId }, { timeoutMs: 5000 }));
+      return false;
+    };
+    if (!(await pollUntil(leaderTimeoutMs, tryToReplace, 250)))
+      violations.push(`group ${groupId} got no new leader while a damaged node was stopped`);
+  }
 }
 
 /**
