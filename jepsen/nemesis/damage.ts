@@ -95,30 +95,32 @@ async function recoverNode(context: NemesisContext, damage: Damage): Promise<voi
   const { cluster, violations } = context;
   const { node, kind, kept } = damage;
   if (cluster.isRunning(node) && kind.startsWith('state')) await cluster.kill(node);
-  const wanted = await readCommitIndexes(context);
-  const waitUntilLevelOrStopped = (): Promise<boolean> =>
-    pollUntil(
-      60_000,
-      async () => !cluster.isRunning(node) || (await hasCaughtUp(context, node, wanted)),
-      250,
-    );
   // A node may notice that its log is too short only when a leader's next message arrives.
-  let isLevel = await waitUntilLevelOrStopped();
+  let hasSettled = await waitUntilCaughtUpOrStopped(context, node);
   if (!cluster.isRunning(node)) {
     await restoreFiles(context, damage);
     cluster.startNode(node);
-    isLevel = await waitUntilLevelOrStopped();
+    hasSettled = await waitUntilCaughtUpOrStopped(context, node);
   }
   rmSync(kept, { recursive: true, force: true });
-  if (!isLevel || !cluster.isRunning(node))
+  if (!hasSettled || !cluster.isRunning(node))
     violations.push(`node ${node} did not catch up with the others after ${kind}`);
 }
 
+async function waitUntilCaughtUpOrStopped(context: NemesisContext, node: number): Promise<boolean> {
+  const wanted = await readCommitIndexes(context);
+  return pollUntil(
+    60_000,
+    async () => !context.cluster.isRunning(node) || (await hasCaughtUp(context, node, wanted)),
+    250,
+  );
+}
+
 /**
- * If the engine's files were damaged, the log keeps its newer entries and the state is rebuilt from
- * it. If the log was damaged, the node may have acknowledged and applied further entries before it
- * stopped. The undamaged log lacks them, so the state must go back with it, and the leaders that
- * remember those acknowledgements must be replaced.
+ * Puts back the files from before the damage. If only the engine's files were damaged, the log keeps
+ * its newer entries, and the state is rebuilt from it. If the log was damaged, the node may have
+ * acknowledged and applied further entries before it stopped. The old log lacks them, so the state
+ * is restored too, and the leaders that remember those acknowledgements are replaced.
  */
 async function restoreFiles(context: NemesisContext, { node, kind, kept }: Damage): Promise<void> {
   const isLogDamaged = kind.startsWith('log');
@@ -131,11 +133,15 @@ async function restoreFiles(context: NemesisContext, { node, kind, kept }: Damag
   }
 }
 
-/** A new leader needs a majority of the running nodes, and knows nothing of what a stopped one has acknowledged. */
+/**
+ * Makes every group elect a leader in a higher term. Unlike the old leader, the new one does not
+ * assume that the stopped node still has the entries that it has acknowledged.
+ */
 async function replaceAllLeaders({ cluster, violations }: NemesisContext): Promise<void> {
   const listReplicas = async () => (await cluster.statuses()).flatMap(({ groups }) => groups);
   const rising = (await listReplicas()).toSorted((a, b) => a.term - b.term);
-  for (const [groupId, oldTerm] of new Map(rising.map((r) => [r.groupId, r.term]))) {
+  const highestTerms = new Map(rising.map(({ groupId, term }) => [groupId, term]));
+  for (const [groupId, oldTerm] of highestTerms) {
     const tryToReplace = async (): Promise<boolean> => {
       const replicas = (await listReplicas()).filter((replica) => replica.groupId === groupId);
       if (replicas.some(({ role, term }) => role === 'leader' && term > oldTerm)) return true;
@@ -159,6 +165,7 @@ async function readCommitIndexes({
   return new Map(rising.map(({ groupId, commitIndex }) => [groupId, commitIndex]));
 }
 
+/** The node must also know each leader, because only a leader's message reveals a log that is too short. */
 async function hasCaughtUp(
   { cluster }: NemesisContext,
   node: number,
@@ -167,7 +174,10 @@ async function hasCaughtUp(
   const own = (await cluster.status(node))?.groups ?? [];
   return (
     own.length > 0 &&
-    own.every(({ groupId, appliedIndex }) => appliedIndex >= (wanted.get(groupId) ?? Infinity))
+    own.every(
+      ({ groupId, appliedIndex, leaderNode }) =>
+        leaderNode !== 0 && appliedIndex >= (wanted.get(groupId) ?? Infinity),
+    )
   );
 }
 

@@ -141,8 +141,8 @@ const hiddenFaults: readonly Fault[] = chooseSize({
 });
 
 /**
- * An earlier test may have killed a worker that had performed its job but not yet reported that. The
- * queue would retry that job in the next test, where its number looks like a duplicate or hides a loss.
+ * Removes the jobs of earlier tests, whose workers were killed before they had reported them all as done.
+ * Every test numbers its jobs from 0, so a retried old job would look like a duplicate, or hide a lost job.
  */
 async function emptyDatabase(url: string): Promise<void> {
   const redis = new Redis(url);
