@@ -29,6 +29,16 @@ describe('the cases of the differential test', () => {
     expect(steps.map(({ path }) => path)).to.include.members([...paths]);
   });
 
+  it('follow each approximate trim, whose result is left open, with an exact trim of the same key', () => {
+    const trims = [1, 2, 3]
+      .flatMap((seed) => [...generateCases(seed)])
+      .flatMap(({ steps }) => steps.flatMap(({ operations }) => operations))
+      .filter(([first]) => first?.includes('~'));
+    expect(trims).not.to.have.length(0);
+    for (const [approximate = [], exact] of trims)
+      expect(exact).to.deep.equal(approximate.map((word) => (word === '~' ? '=' : word)));
+  });
+
   it('depend only on the seed', () => {
     const generateFirst = (seed: number): string => {
       const [first, second, third] = generateCases(seed);

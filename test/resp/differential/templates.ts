@@ -1,6 +1,7 @@
 /**
  * The command templates of the differential test. Words in lower case are the placeholders of
- * `words.ts`, and commands that are joined by `&` stay together.
+ * `words.ts`, and commands that are joined by `&` stay together. Each of them draws its own words, so
+ * commands that must name the same key use `main`, which has only one choice.
  */
 import type { Command } from '../../../src/resp/definition/command.js';
 import type { Kind } from './shapes.js';
@@ -108,7 +109,7 @@ export const templatesByKind: Readonly<Record<Kind, readonly string[]>> = {
   `),
   stream: split(`
     XADD key newId f value; XADD key trim newId f value g value; XADD other NOMKSTREAM newId f value; XTRIM key trim
-    XTRIM key MAXLEN count; XTRIM key MINID id; XTRIM key MAXLEN ~ 100 & XTRIM key MAXLEN = 100; XDEL key id id*
+    XTRIM key MAXLEN count; XTRIM key MINID id; XTRIM main MAXLEN ~ 100 & XTRIM main MAXLEN = 100; XDEL key id id*
     XDEL key ids; XDELEX key policy? IDS 2 id id; XACKDEL key group policy? IDS 2 id id; XSETID key newLastId; XLEN key
     XRANGE key minId maxId popCount?; XREVRANGE key maxId minId popCount?; XREAD readCount block? STREAMS key id
     XREAD COUNT 2 STREAMS key other id 0; XREADGROUP GROUP group consumer readCount block? noAck? STREAMS key >
