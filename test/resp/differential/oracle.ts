@@ -58,6 +58,8 @@ function chooseCheck(argv: Argv, ours: Reply): Check {
       return checkSample(argv, ours, ['ZRANGE', key, '0', '-1', ...argv.slice(3)]);
     case 'RANDOMKEY':
       return checkSample(argv, ours, ['KEYS', '*']);
+    case 'DBSIZE':
+      return checkKeyCount(ours);
     case 'SCAN':
     case 'HSCAN':
     case 'SSCAN':
@@ -148,6 +150,14 @@ function checkSample(argv: Argv, ours: Reply, listing: Argv): Check {
       );
       return [formatTypes(ours) + wrong.join(''), formatTypes(theirs)];
     },
+  };
+}
+
+/** Redis' DBSIZE also counts the expired keys that it has not yet removed, but its KEYS omits them. */
+function checkKeyCount(ours: Reply): Check {
+  return {
+    commands: [['KEYS', '*']],
+    compare: ([keys = missingReply]) => [encodeReply(ours), `:${keys.items.length}\r\n`],
   };
 }
 

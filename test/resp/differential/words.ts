@@ -302,7 +302,9 @@ const options: Words = {
   area: ['BYRADIUS radius', 'BYBOX 900 radius'],
   geoOrder: ['ASC popCount?', 'DESC popCount?'],
   geoField: ['WITHDIST', 'WITHHASH', 'WITHCOORD'],
-  trim: ['MAXLEN count policy?', 'MINID id policy?'],
+  // With ACKED, the boundaries of its blocks decide whether Redis reaches a MAXLEN above 0.
+  trim: ['MAXLEN count deletingPolicy?', 'MAXLEN 0 ACKED', 'MINID id policy?'],
+  deletingPolicy: ['KEEPREF', 'DELREF'],
   policy: ['KEEPREF', 'DELREF', 'ACKED'],
   group: ['g1', 'g1', 'g1', 'g1', 'g2'],
   consumer: ['ann', 'bob', 'cy'],
