@@ -21,6 +21,14 @@ describe('the consumer groups of a stream', () => {
     expect(await ask('XRANGE s - +')).to.equal('4-0,f,v,5-0,f,v');
   });
 
+  it('let a trim with ACKED reach its length, however far behind pending entries it must look', async () => {
+    for (let id = 6; id <= 300; id++) await ask(`XADD s ${id} f v`);
+    await ask('XREADGROUP GROUP g ann STREAMS s >');
+    await ask('XACK s g 50 150 250 260');
+    expect(await ask('XTRIM s MAXLEN 297 ACKED')).to.equal('3');
+    expect(await ask('XDELEX s IDS 4 50 150 250 260')).to.equal('-1,-1,-1,1');
+  });
+
   it('never have a negative lag, although XSETID lowers the number of added entries', async () => {
     await ask('XGROUP CREATE s behind 1 ENTRIESREAD 1');
     await ask('XTRIM s MAXLEN 2');

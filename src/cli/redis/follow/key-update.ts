@@ -40,7 +40,7 @@ export class KeyUpdate {
 
   /** Adds a change to the key. Returns false if only a new copy of the whole value can reflect it. */
   add({ name, args, isAbridged }: Change, key: Buffer): boolean {
-    if (isAbridged) return false;
+    if (isAbridged || dependsOnBlocks(name, args)) return false;
     if (/^(p?expire(at)?|persist)$/.test(name)) return (this.hasNewExpiry = true);
     if (this.type === 'hash') {
       const fields = listChangedFields(name, args.slice(1));
@@ -53,6 +53,25 @@ export class KeyUpdate {
     if (command !== undefined) this.commands.push(command);
     return command !== undefined;
   }
+}
+
+/** Matches the options that follow the key of XADD or XTRIM, if each word ends with a space. */
+const trimOptionsPattern = /^((NOMKSTREAM|KEEPREF|DELREF|ACKED|(MAXLEN|MINID|LIMIT)( =)? \S+) )*/i;
+const trimOptionWordsMax = 7;
+const trimOptionBytesMax = 64;
+
+/**
+ * Returns true for a trim whose effect depends on how the source has divided the stream into blocks
+ * (rule D829). That happens only with the policy ACKED: Redis can then stop short of a MAXLEN above 0,
+ * and it replicates `MINID ~` as a `MINID =` that omits the deletions after the first pending entry.
+ */
+function dependsOnBlocks(name: string, args: readonly Buffer[]): boolean {
+  if (name !== 'xadd' && name !== 'xtrim') return false;
+  const words = args
+    .slice(1, 1 + trimOptionWordsMax)
+    .map((word) => `${word.toString('latin1', 0, trimOptionBytesMax)} `);
+  const [options = ''] = trimOptionsPattern.exec(words.join('')) ?? [];
+  return /ACKED/i.test(options) && /MAXLEN (= )?[1-9]|MINID =/i.test(options);
 }
 
 function removeKey(name: string, args: readonly Buffer[]): ReplayedCommand {

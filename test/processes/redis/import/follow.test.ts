@@ -293,6 +293,27 @@ describe('quorate redis import --follow', function () {
     await finishAndVerify(running, url);
   });
 
+  it(`copies a stream again if a trim of ${describeServer('redis-8')} cannot be replayed (D829)`, async function () {
+    const { run, url } = await startServer(this, 'redis-8');
+    // Each of the stream's three blocks in Redis has one acknowledged entry.
+    await run(
+      repeatCall(300, `'xadd','X',i,'f',i`),
+      'XGROUP CREATE X g 0',
+      'XREADGROUP GROUP g c STREAMS X >',
+      'XACK X g 50 150 250',
+      ...['added', 'approximate', 'exact', 'emptied'].map((key) => `COPY X ${key}`),
+    );
+    const running = await startImport(url);
+    await run(
+      'XTRIM X MAXLEN 290 ACKED',
+      'XADD added acked maxlen 290 * f v',
+      'XTRIM approximate MINID ~ 290 ACKED',
+      'XTRIM exact MINID 200 ACKED',
+      'XTRIM emptied MAXLEN 0 ACKED',
+    );
+    await finishAndVerify(running, url);
+  });
+
   it("follows over mutual TLS, as the guide's ACL user", async function () {
     const { run, url, tlsAddress, certificates } = await enableTls(await startServer(this));
     await run(readAclUsers()[0] ?? 'missing', ...listLargeValues(200));
