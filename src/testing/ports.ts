@@ -7,9 +7,10 @@ import { randomInt } from 'node:crypto';
 import { createServer } from 'node:net';
 
 export const host = '127.0.0.1';
+/** `fetch` and browsers refuse to connect to some ports, of which 10080 is the highest. */
+export const portMin = 10_100;
 /** The range lies below the ephemeral ports that the kernel assigns to outgoing connections. */
-const portMin = 10_000;
-const portMax = 32_000;
+export const portMax = 32_000;
 const portSearchAttemptsMax = 1000;
 
 /** Returns free ports, and reserves them against other processes that use this allocator. */

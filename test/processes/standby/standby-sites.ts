@@ -1,4 +1,5 @@
 /** The steps that the tests of standby clusters share. */
+import { inspect } from 'node:util';
 import { Client, credentials } from '@grpc/grpc-js';
 import { service as healthService } from 'grpc-health-check';
 import { RedisClient, type RedisValue } from '../../support/redis-client.js';
@@ -70,13 +71,17 @@ export async function moveLeader(
     await client.transferLeader({ groupId: shard, toReplica: own.replicaId });
 }
 
-export function waitUntilReady({ cluster }: Site, node: number): Promise<void> {
-  return cluster.waitFor(`node ${node} is ready`, waitMs, () =>
-    fetch(`http://${cluster.node(node).httpAddress}/readyz`).then(
-      ({ ok }) => ok,
-      () => false,
-    ),
-  );
+export async function waitUntilReady({ cluster }: Site, node: number): Promise<void> {
+  const url = `http://${cluster.node(node).httpAddress}/readyz`;
+  let answer = '';
+  try {
+    await cluster.waitFor(`node ${node} is ready`, waitMs, async () => {
+      answer = await fetch(url).then((reply) => reply.text(), inspect);
+      return answer.trim() === 'ready';
+    });
+  } catch (cause) {
+    throw new Error(`the last answer of ${url} was: ${answer}`, { cause });
+  }
 }
 
 /** Returns the status that grpc.health.v1 reports for a service of the first node. */
