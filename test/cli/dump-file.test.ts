@@ -12,22 +12,14 @@ import {
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { DumpFile } from '../../src/cli/kv/dump-file.js';
+import { runWithoutRoot } from '../support/users.js';
 
-const nobodyUid = 65_534;
-
-/** Writes a dump without the privileges of root, who may write to every directory. */
 async function writeDump(path: string, text: string, resume = false): Promise<void> {
-  const isRoot = process.geteuid?.() === 0;
-  if (isRoot) process.seteuid?.(nobodyUid);
-  try {
-    const file = new DumpFile(path);
-    const interrupted = resume ? file.findInterruptedDump() : undefined;
-    await file.write({ interrupted, describeIncomplete: String }, (output) =>
-      output.appendFile(text),
-    );
-  } finally {
-    if (isRoot) process.seteuid?.(0);
-  }
+  const file = new DumpFile(path);
+  const interrupted = resume ? file.findInterruptedDump() : undefined;
+  await file.write({ interrupted, describeIncomplete: String }, (output) =>
+    output.appendFile(text),
+  );
 }
 
 describe('a dump that fails', () => {
@@ -69,14 +61,18 @@ describe('writing a dump file in a read-only directory', () => {
     rmSync(directory, { recursive: true });
   });
 
-  it('overwrites a writable file in place, and can be resumed', async () => {
-    await writeDump(path, 'one\n');
-    await writeDump(path, 'two\n', true);
+  it('overwrites a writable file in place, and can be resumed', async function () {
+    await runWithoutRoot(this, async () => {
+      await writeDump(path, 'one\n');
+      await writeDump(path, 'two\n', true);
+    });
     expect(readFileSync(path, 'utf8')).to.equal('one\ntwo\n');
     expect(readdirSync(directory)).to.deep.equal(['dump.jsonl']);
   });
 
-  it('fails if the file does not exist', async () => {
-    await rejects(writeDump(join(directory, 'new.jsonl'), 'one\n'), { code: 'EACCES' });
+  it('fails if the file does not exist', async function () {
+    await runWithoutRoot(this, () =>
+      rejects(writeDump(join(directory, 'new.jsonl'), 'one\n'), { code: 'EACCES' }),
+    );
   });
 });

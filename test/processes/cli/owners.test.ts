@@ -1,9 +1,10 @@
-/** Runs commands as root on directories of other users. Each test is skipped unless it runs as root. */
+/** Runs commands as root on directories of other users. Each test is skipped unless it can change its user. */
 import { deepEqual, equal, match } from 'node:assert/strict';
 import { spawnSync, type SpawnSyncReturns } from 'node:child_process';
 import fs from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { canChangeUser } from '../../support/users.js';
 
 /** These users have no passwd entry, like those of systemd's DynamicUser. */
 const [owner, colleague] = [61_234, 61_235];
@@ -34,12 +35,12 @@ describe('commands that root runs in the directory of another user', () => {
   let base: string;
 
   beforeEach(function () {
-    if (process.getuid?.() !== 0) this.skip();
+    if (!canChangeUser()) this.skip();
     base = fs.mkdtempSync(join(tmpdir(), 'quorate-owners-'));
     fs.chmodSync(base, 0o755);
   });
   afterEach(() => {
-    if (process.getuid?.() === 0) fs.rmSync(base, { recursive: true });
+    if (canChangeUser()) fs.rmSync(base, { recursive: true });
   });
 
   /** Creates a directory, or a file if the name has a dot. */
@@ -95,6 +96,15 @@ describe('commands that root runs in the directory of another user', () => {
     create('worker.js', 0, 0o600);
     const { stderr } = run(`becomeOwner({ directory: 'node', programFiles: ['worker.js'] });`);
     match(stderr, /who cannot read worker\.js\. Nothing was changed/);
+  });
+
+  it("refuse to write beside the owner's data if Node.js cannot change its user", () => {
+    const disable = `process.seteuid = () => { throw new Error('seteuid() disabled'); };`;
+    create('volume', owner, 0o700);
+    create('volume/backups', owner, 0o700);
+    const { stderr } = run(`${disable} await write('volume');`);
+    match(stderr, /\(seteuid\(\) disabled\)\. Nothing was changed: run the command as user 61234/);
+    deepEqual(fs.readdirSync(join(base, 'volume')), ['backups']);
   });
 
   it("leave the files of a group's member usable by the group", () => {

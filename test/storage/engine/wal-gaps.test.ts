@@ -12,6 +12,7 @@ import { toBindingOptions } from '../../../storage/rocks-options.js';
 import { markWalGaps } from '../../../storage/wal-gaps.js';
 import { waitUntil } from '../../api/client-port.js';
 import { bytes, everything, list, put } from './engine-contract.js';
+import { runWithoutRoot } from '../../support/users.js';
 
 const blockBytes = 32 * 1024;
 /** The bytes that a batch of this test takes in the WAL, besides its value. */
@@ -231,19 +232,14 @@ describe('RocksDB after a power failure', function () {
     await expectPrefix(directory, 2);
   });
 
-  it('needs no permission to write the only WAL file, which a command with sudo leaves to root', async () => {
+  it('needs no permission to write the only WAL file, which a command with sudo leaves to root', async function () {
     const directory = crash(synced, keepAll(synced));
     await (await open(directory)).close();
     const [name = '', ...others] = listWals(directory);
     expect(others).to.deep.equal([]);
     chmodSync(base, 0o755);
     chmodSync(join(directory, name), 0o444);
-    // Root may write any file, so the test then acts as the user nobody.
-    const isRoot = process.geteuid?.() === 0;
-    if (isRoot) process.seteuid?.(65_534);
-    await markWalGaps(directory, () => Promise.resolve()).finally(() => {
-      if (isRoot) process.seteuid?.(0);
-    });
+    await runWithoutRoot(this, () => markWalGaps(directory, () => Promise.resolve()));
     await expectPrefix(directory, countAll(synced));
   });
 
