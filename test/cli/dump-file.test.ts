@@ -45,7 +45,7 @@ describe('a dump that fails', () => {
   });
 });
 
-describe('writing a dump file in a read-only directory', () => {
+describe('writing a dump file in a read-only directory, as a user who is not root', () => {
   let directory = '';
   let path = '';
 

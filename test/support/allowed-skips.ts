@@ -27,6 +27,10 @@ const allowedSkips: readonly { readonly title: string; readonly reason: string }
     title: 'the image of the Dockerfile',
     reason: 'buildah needs the right to mount, which root lacks in an unprivileged container.',
   },
+  {
+    title: 'as a user who is not root',
+    reason: "Debian 13's Node.js 20, which the arm64 tests use, does not let root change its user.",
+  },
 ];
 
 export function isAllowedSkip(fullTitle: string): boolean {

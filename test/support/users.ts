@@ -16,7 +16,10 @@ export function canChangeUser(): boolean {
   }
 }
 
-/** Runs `action` without root's privileges. Skips the test if the process cannot give them up. */
+/**
+ * Runs `action` without root's privileges. Skips the test if the process cannot give them up, which CI
+ * allows if the title contains "as a user who is not root".
+ */
 export async function runWithoutRoot<T>(test: Mocha.Context, action: () => Promise<T>): Promise<T> {
   if (process.geteuid?.() !== 0) return action();
   if (!canChangeUser()) test.skip();

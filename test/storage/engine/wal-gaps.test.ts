@@ -232,7 +232,7 @@ describe('RocksDB after a power failure', function () {
     await expectPrefix(directory, 2);
   });
 
-  it('needs no permission to write the only WAL file, which a command with sudo leaves to root', async function () {
+  it('only reads the sole WAL file, as a user who is not root must after a command with sudo', async function () {
     const directory = crash(synced, keepAll(synced));
     await (await open(directory)).close();
     const [name = '', ...others] = listWals(directory);
