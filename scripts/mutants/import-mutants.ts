@@ -31,6 +31,14 @@ export const importMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests(roundTests, 'D462')],
   },
   {
+    name: 'import-keeps-inexact-stream',
+    breaks: 'A following import ends with a stream that a replayed trim has left different (D829)',
+    file: 'src/cli/redis/follow/replicated-server.ts',
+    find: 'await this.mirror.copyInexactKeys();',
+    replace: '',
+    checks: [tests(followTests, 'D829')],
+  },
+  {
     name: 'import-follows-across-failover',
     breaks: 'A following import continues under a new replication id (D463)',
     file: 'src/cli/redis/follow/replica-link.ts',

@@ -21,7 +21,7 @@ describe('the consumer groups of a stream', () => {
     expect(await ask('XRANGE s - +')).to.equal('4-0,f,v,5-0,f,v');
   });
 
-  it('let a trim with ACKED reach its length, however far behind pending entries it must look', async () => {
+  it('let a trim with ACKED skip any number of pending entries to reach its length', async () => {
     for (let id = 6; id <= 300; id++) await ask(`XADD s ${id} f v`);
     await ask('XREADGROUP GROUP g ann STREAMS s >');
     await ask('XACK s g 50 150 250 260');

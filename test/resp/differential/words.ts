@@ -302,7 +302,7 @@ const options: Words = {
   area: ['BYRADIUS radius', 'BYBOX 900 radius'],
   geoOrder: ['ASC popCount?', 'DESC popCount?'],
   geoField: ['WITHDIST', 'WITHHASH', 'WITHCOORD'],
-  // With ACKED, the boundaries of its blocks decide whether Redis reaches a MAXLEN above 0.
+  // With ACKED, Redis may stop at the end of a block of entries before it reaches a MAXLEN above 0.
   trim: ['MAXLEN count deletingPolicy?', 'MAXLEN 0 ACKED', 'MINID id policy?'],
   deletingPolicy: ['KEEPREF', 'DELREF'],
   policy: ['KEEPREF', 'DELREF', 'ACKED'],

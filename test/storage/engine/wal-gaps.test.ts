@@ -232,7 +232,7 @@ describe('RocksDB after a power failure', function () {
     await expectPrefix(directory, 2);
   });
 
-  it('only reads the sole WAL file, as a user who is not root must after a command with sudo', async function () {
+  it('accepts a read-only WAL file that sudo has left behind, as a user who is not root', async function () {
     const directory = crash(synced, keepAll(synced));
     await (await open(directory)).close();
     const [name = '', ...others] = listWals(directory);

@@ -96,7 +96,7 @@ async function* listSteps(update: KeyUpdate, pair: KeyPair): AsyncGenerator<read
  * Reads a stream's GROUP and CONSUMER rows from the source, because some versions of Redis replicate
  * neither a group's read counter nor its new consumers. A group is skipped until its last delivered id
  * is the same on both servers. Otherwise that id could pass entries that are not yet pending in
- * Quorate, and a replayed XTRIM with ACKED would delete them as acknowledged.
+ * Quorate, and a replayed command with ACKED would delete them as acknowledged.
  */
 async function listUnreplicatedRows({ source, key, target, stored }: KeyPair): Promise<Element[]> {
   const rows = await readGroupRows(source.server, key);

@@ -33,6 +33,8 @@ export class KeyUpdate {
   /** The changed fields of a hash, as latin1 strings. */
   readonly fields = new Set<string>();
   hasNewExpiry = false;
+  /** True if replaying the commands may leave other entries in a stream than the source has. */
+  isInexact = false;
 
   constructor(type: ValueType) {
     this.type = type;
@@ -40,7 +42,7 @@ export class KeyUpdate {
 
   /** Adds a change to the key. Returns false if only a new copy of the whole value can reflect it. */
   add({ name, args, isAbridged }: Change, key: Buffer): boolean {
-    if (isAbridged || dependsOnBlocks(name, args)) return false;
+    if (isAbridged) return false;
     if (/^(p?expire(at)?|persist)$/.test(name)) return (this.hasNewExpiry = true);
     if (this.type === 'hash') {
       const fields = listChangedFields(name, args.slice(1));
@@ -51,27 +53,20 @@ export class KeyUpdate {
       ? removeKey(name, args)
       : findEffectOfMove(name, args, key);
     if (command !== undefined) this.commands.push(command);
+    this.isInexact ||= mayTrimAcknowledged(name, args);
     return command !== undefined;
   }
 }
 
-/** Matches the options that follow the key of XADD or XTRIM, if each word ends with a space. */
-const trimOptionsPattern = /^((NOMKSTREAM|KEEPREF|DELREF|ACKED|(MAXLEN|MINID|LIMIT)( =)? \S+) )*/i;
-const trimOptionWordsMax = 7;
-const trimOptionBytesMax = 64;
-
 /**
- * Returns true for a trim whose effect depends on how the source has divided the stream into blocks
- * (rule D829). That happens only with the policy ACKED: Redis can then stop short of a MAXLEN above 0,
- * and it replicates `MINID ~` as a `MINID =` that omits the deletions after the first pending entry.
+ * Returns true if a command may trim a stream with the policy ACKED. Redis stores a stream in blocks, and
+ * such a trim can stop at the end of one. With `MINID ~`, Redis also replicates only some of the deletions.
+ * A field or value that reads "acked" is mistaken for the policy, which only causes one unnecessary copy.
  */
-function dependsOnBlocks(name: string, args: readonly Buffer[]): boolean {
-  if (name !== 'xadd' && name !== 'xtrim') return false;
-  const words = args
-    .slice(1, 1 + trimOptionWordsMax)
-    .map((word) => `${word.toString('latin1', 0, trimOptionBytesMax)} `);
-  const [options = ''] = trimOptionsPattern.exec(words.join('')) ?? [];
-  return /ACKED/i.test(options) && /MAXLEN (= )?[1-9]|MINID =/i.test(options);
+function mayTrimAcknowledged(name: string, args: readonly Buffer[]): boolean {
+  const isPolicy = (word: Buffer): boolean =>
+    word.length === 'acked'.length && /acked/i.test(String(word));
+  return (name === 'xadd' || name === 'xtrim') && args.some(isPolicy);
 }
 
 function removeKey(name: string, args: readonly Buffer[]): ReplayedCommand {

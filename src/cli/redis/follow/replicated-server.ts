@@ -33,6 +33,10 @@ export class ReplicatedServer implements FollowedServer {
   private readonly snapshot: SnapshotFile;
   /** The replication offset and the selected database at which the replication stream starts. */
   private readonly start = { offset: 0, database: 0 };
+  /** The offset that `catchUp` waits for. Once the rounds have reached it, the inexact keys are copied. */
+  private wantedOffset = -1;
+  /** The latest wanted offset for which that has happened. */
+  private exactOffset = -1;
 
   constructor(
     server: ServerOptions,
@@ -81,10 +85,18 @@ export class ReplicatedServer implements FollowedServer {
       link.appliedOffset = changes.offset;
       await setTimeout(roundPauseMs);
       link.stream.requireOpen();
-      await this.mirror.runRound(changes, link.receivedOffset).catch((error: unknown) => {
+      await this.applyChanges(changes).catch((error: unknown) => {
         throw explainSourceError(link.name, error);
       });
     }
+  }
+
+  private async applyChanges(changes: ChangeReader): Promise<void> {
+    await this.mirror.runRound(changes, this.link.receivedOffset);
+    const { wantedOffset } = this;
+    if (wantedOffset === this.exactOffset || changes.offset < wantedOffset) return;
+    await this.mirror.copyInexactKeys();
+    this.exactOffset = wantedOffset;
   }
 
   async catchUp(): Promise<number> {
@@ -94,7 +106,8 @@ export class ReplicatedServer implements FollowedServer {
     const offset = Number(/^master_repl_offset:(\d+)/m.exec(info)?.[1]);
     if (!info.includes(`master_replid:${link.replicationId}`) || Number.isNaN(offset))
       throw new HistoryLost(link.name, failoverCause);
-    while (link.appliedOffset < offset) {
+    this.wantedOffset = offset;
+    while (this.exactOffset < offset) {
       link.stream.requireOpen();
       await setTimeout(roundPauseMs);
     }

@@ -39,6 +39,8 @@ export class ServerMirror {
   /** The latest client write to an imported key. Its position is a replication offset. */
   lastWrite: ClientWrite | undefined;
   private readonly options: MirrorOptions;
+  /** The streams that may differ from the source after an inexact replay, by their names in Quorate. */
+  private readonly inexactKeys = new Map<string, SourceKey>();
 
   constructor(options: MirrorOptions) {
     this.options = options;
@@ -66,9 +68,19 @@ export class ServerMirror {
           }));
         if (isApplied) this.updateCount++;
         else keysToCopy.push(entry);
+        if (isApplied && update.isInexact) this.inexactKeys.set(name, { database, key, name });
       }
     });
     await this.copier.copy(keysToCopy, () => this.updateCount++);
+  }
+
+  /**
+   * Copies the streams again that may differ from the source (rule D829). It must not run during a round.
+   * Rounds do not copy them, because a client may trim with every write, and each DUMP blocks the source.
+   */
+  async copyInexactKeys(): Promise<void> {
+    await this.copier.copy([...this.inexactKeys.values()], () => this.updateCount++);
+    this.inexactKeys.clear();
   }
 
   private noteChange(change: Change, changed: Map<string, ChangedKey>): void {

@@ -93,9 +93,13 @@ describe('quorate redis import --follow', function () {
   }
 
   async function finishAndVerify(running: RunningImport, url: string): Promise<void> {
-    const { quorate, to } = getTarget();
     running.pressEnter();
     await running.expectEnd(0, /lag \d+\.\d s.* updates? since the snapshot\n/s);
+    await verify(url);
+  }
+
+  async function verify(url: string): Promise<void> {
+    const { quorate, to } = getTarget();
     await quorate.expect(
       argv`redis import ${url} ${to} --verify-only`,
       0,
@@ -276,24 +280,24 @@ describe('quorate redis import --follow', function () {
     await again.expectEnd(1, /has moved slots or failed over/);
   });
 
-  it(`keeps pending entries when it lags behind a trim of ${describeServer('redis-8')}`, async function () {
+  it(`keeps pending entries when it lags behind a deletion of ${describeServer('redis-8')}`, async function () {
     const { run, url } = await startServer(this, 'redis-8');
-    await run(...listLargeValues(200), 'XGROUP CREATE X g 0');
+    await run(...listLargeValues(200), 'XGROUP CREATE X g 1');
     const running = await startImport(url);
-    // The message is larger than a round, so the first round ends before the trim.
+    // The message is larger than a round, so the first round ends before the deletion.
     const filler = repeatCall(1, `'publish','c',string.rep('x',17e6)`);
     await run(
       'MULTI',
       'XADD X * f v',
       filler,
-      'XTRIM X MAXLEN 0 ACKED',
+      'XDELEX X ACKED IDS 2 1 2',
       'XREADGROUP GROUP g c STREAMS X >',
       'EXEC',
     );
     await finishAndVerify(running, url);
   });
 
-  it(`copies a stream again if a trim of ${describeServer('redis-8')} cannot be replayed (D829)`, async function () {
+  it(`copies a stream once at the end if ${describeServer('redis-8')} has trimmed it with ACKED (D829)`, async function () {
     const { run, url } = await startServer(this, 'redis-8');
     // Each of the stream's three blocks in Redis has one acknowledged entry.
     await run(
@@ -301,17 +305,23 @@ describe('quorate redis import --follow', function () {
       'XGROUP CREATE X g 0',
       'XREADGROUP GROUP g c STREAMS X >',
       'XACK X g 50 150 250',
-      ...['added', 'approximate', 'exact', 'emptied'].map((key) => `COPY X ${key}`),
+      ...['added', 'approximate', 'bystander'].map((key) => `COPY X ${key}`),
     );
     const running = await startImport(url);
     await run(
       'XTRIM X MAXLEN 290 ACKED',
       'XADD added acked maxlen 290 * f v',
       'XTRIM approximate MINID ~ 290 ACKED',
-      'XTRIM exact MINID 200 ACKED',
-      'XTRIM emptied MAXLEN 0 ACKED',
+      'XTRIM bystander MAXLEN 290',
     );
-    await finishAndVerify(running, url);
+    const countDumps = async (): Promise<number> =>
+      Number(/cmdstat_dump:calls=(\d+)/.exec(String(await run('INFO commandstats')))?.[1] ?? 0);
+    await running.waitFor(/, 4 updates/);
+    expect(await countDumps()).to.equal(0);
+    running.pressEnter();
+    await running.expectEnd(0, /7 updates since the snapshot/);
+    expect(await countDumps()).to.equal(3);
+    await verify(url);
   });
 
   it("follows over mutual TLS, as the guide's ACL user", async function () {
