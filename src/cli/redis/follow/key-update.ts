@@ -33,7 +33,7 @@ export class KeyUpdate {
   /** The changed fields of a hash, as latin1 strings. */
   readonly fields = new Set<string>();
   hasNewExpiry = false;
-  /** True if replaying the commands may leave other entries in a stream than the source has. */
+  /** True if the commands include a trim that may delete different stream entries in Quorate than it did in Redis. */
   isInexact = false;
 
   constructor(type: ValueType) {

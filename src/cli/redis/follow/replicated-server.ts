@@ -33,9 +33,9 @@ export class ReplicatedServer implements FollowedServer {
   private readonly snapshot: SnapshotFile;
   /** The replication offset and the selected database at which the replication stream starts. */
   private readonly start = { offset: 0, database: 0 };
-  /** The offset that `catchUp` waits for. Once the rounds have reached it, the inexact keys are copied. */
+  /** The source's replication offset at the latest call of `catchUp`, which waits until Quorate has reached it. */
   private wantedOffset = -1;
-  /** The latest wanted offset for which that has happened. */
+  /** Quorate has all writes up to this offset, and has copied each stream again that was trimmed with ACKED. */
   private exactOffset = -1;
 
   constructor(

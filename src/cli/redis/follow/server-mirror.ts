@@ -39,7 +39,7 @@ export class ServerMirror {
   /** The latest client write to an imported key. Its position is a replication offset. */
   lastWrite: ClientWrite | undefined;
   private readonly options: MirrorOptions;
-  /** The streams that may differ from the source after an inexact replay, by their names in Quorate. */
+  /** The streams on which a trim with ACKED was replayed, so they may differ from the source. The map's keys are their names in Quorate. */
   private readonly inexactKeys = new Map<string, SourceKey>();
 
   constructor(options: MirrorOptions) {
