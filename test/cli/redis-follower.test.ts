@@ -103,6 +103,20 @@ describe('the rounds of a following import, from one redis-server to another', f
     expect(Number(/cmdstat_exec:calls=(\d+)/.exec(stats)?.[1])).to.be.within(100, 105);
   });
 
+  it('copies values one at a time that have become huge since their last copy', async () => {
+    const keys = ['A', 'B', 'C', 'D'];
+    const push = (count: number, element: string): Promise<void> =>
+      applyAndCompare(...keys.map((key) => repeatCall(count, `'rpush','${key}',${element}`)));
+    await push(200, 'i');
+    // Each list exceeds 1 MiB only with the second of these rounds.
+    await push(60, `string.rep('x',1e4)`);
+    await push(60, `string.rep('y',1e4)`);
+    await from.run('CONFIG RESETSTAT');
+    await applyAndCompare(...keys.map((key) => `SORT ${key} ALPHA STORE ${key}`));
+    expect(await countCopies()).to.equal(4);
+    expect(await from.run('INFO commandstats')).to.include('cmdstat_exec:calls=4,');
+  });
+
   it('drops the expiry of a large hash that was emptied and filled again within a round', async () => {
     await applyAndCompare(repeatCall(200, `'hset','H',i,i`), 'EXPIRE H 9000');
     await applyAndCompare(repeatCall(200, `'hdel','H',i`), 'HSET H 1 again');

@@ -47,14 +47,16 @@ export interface LargeValue {
   readonly type: ValueType;
   /** The replication offset at which the value was copied, or -1 if that is unknown. */
   readonly offset: number;
-  /** True if the value needed several transactions or over 1 MiB. To limit memory, such values are copied one at a time. */
-  readonly isHuge: boolean;
+  /** The estimated size, with the updates since the copy. It is Infinity if the copy needed several transactions. */
+  bytes: number;
 }
 
 /** A value with more elements is *large*, and too costly to be copied after each change. */
 const smallElementsMax = 128;
 /** A value with more bytes is large too. */
 const smallBytesMax = 16 * KiB;
+/** A value with more bytes is *huge*. To limit memory and the source's pauses, such values are copied one at a time. */
+const largeBytesMax = MiB;
 /** The memory limit of the `largeValues` cache. An evicted key counts as small until its next copy. */
 const largeValuesBytesMax = 64 * MiB;
 const rejectedKeysMax = 100_000;
@@ -91,11 +93,16 @@ export class KeyCopier {
       if (this.rejected.set(name, result).size > rejectedKeysMax)
         throw new Error(`more than ${rejectedKeysMax} keys cannot be copied: ${result.message}`);
     } else if (result !== undefined) {
-      const bytes = measureBatch(result.firstBatch);
-      const isHuge = result.laterBatches !== undefined || bytes > MiB;
-      if (isHuge || bytes > smallBytesMax || result.firstBatch.length > smallElementsMax)
-        this.largeValues.set(name, { type: result.type, offset, isHuge });
+      const bytes = result.laterBatches === undefined ? measureBatch(result.firstBatch) : Infinity;
+      if (bytes > smallBytesMax || result.firstBatch.length > smallElementsMax)
+        this.largeValues.set(name, { type: result.type, offset, bytes });
     }
+  }
+
+  /** Records that an update in place may have added `bytes` to a large value. */
+  recordGrowth(name: string, bytes: number): void {
+    const large = this.largeValues.peek(name);
+    if (large !== undefined) large.bytes += bytes;
   }
 
   /** Copies distinct keys. Calls must not overlap, or an older copy of a key could overwrite a newer one. */
@@ -106,7 +113,8 @@ export class KeyCopier {
     const hugeKeys: Key[] = [];
     const otherKeys: Key[] = [];
     for (const key of keys) {
-      const isHuge = this.largeValues.get(key.name)?.isHuge ?? this.rejected.has(key.name);
+      const bytes = this.largeValues.get(key.name)?.bytes ?? 0;
+      const isHuge = bytes > largeBytesMax || this.rejected.has(key.name);
       (isHuge ? hugeKeys : otherKeys).push(key);
     }
     // The keys of a slot are put next to each other, so that one transaction or MSET can cover them.

@@ -7,6 +7,7 @@
  */
 import { noBytes } from '../../../runtime/bytes.js';
 import type { ValueType } from '../../../rdb/format.js';
+import { sumByteLengths } from '../../kv/collection-steps.js';
 import type { Change } from './change-reader.js';
 
 /**
@@ -33,6 +34,8 @@ export class KeyUpdate {
   /** The changed fields of a hash, as latin1 strings. */
   readonly fields = new Set<string>();
   hasNewExpiry = false;
+  /** The size of the commands' arguments, which serves as an estimate of how much the value has grown. */
+  bytes = 0;
   /** True if the commands include a trim that may delete different stream entries in Quorate than it did in Redis. */
   isInexact = false;
 
@@ -44,6 +47,7 @@ export class KeyUpdate {
   add({ name, args, isAbridged }: Change, key: Buffer): boolean {
     if (isAbridged) return false;
     if (/^(p?expire(at)?|persist)$/.test(name)) return (this.hasNewExpiry = true);
+    this.bytes += sumByteLengths(args) - key.length;
     if (this.type === 'hash') {
       const fields = listChangedFields(name, args.slice(1));
       for (const field of fields) this.fields.add(field.toString('latin1'));
@@ -61,12 +65,18 @@ export class KeyUpdate {
 /**
  * Returns true if a command may trim a stream with the policy ACKED. Redis stores a stream in blocks, and
  * such a trim can stop at the end of one. With `MINID ~`, Redis also replicates only some of the deletions.
- * A field or value that reads "acked" is mistaken for the policy, which only causes one unnecessary copy.
  */
 function mayTrimAcknowledged(name: string, args: readonly Buffer[]): boolean {
-  const isPolicy = (word: Buffer): boolean =>
-    word.length === 'acked'.length && /acked/i.test(String(word));
-  return (name === 'xadd' || name === 'xtrim') && args.some(isPolicy);
+  if (name !== 'xadd' && name !== 'xtrim') return false;
+  let previous = '';
+  for (const arg of args.slice(1)) {
+    const word = String(arg).toUpperCase();
+    if (word === 'ACKED') return true;
+    // The options of XADD end at the entry's id, which is the first number that belongs to no option.
+    if (/^\d/.test(word) && !/^(MAXLEN|MINID|LIMIT|=|~)$/.test(previous)) break;
+    previous = word;
+  }
+  return false;
 }
 
 function removeKey(name: string, args: readonly Buffer[]): ReplayedCommand {

@@ -7,7 +7,7 @@
  * turns many writes into one. Only large values are updated in place (`key-update.ts`). The offset at which
  * such a value was copied is recorded, so that earlier commands are not applied to it again (rule D461).
  */
-import { MiB } from '../../../runtime/bytes.js';
+import { copyBytes, MiB } from '../../../runtime/bytes.js';
 import { runWorkers } from '../../../runtime/parallel.js';
 import type { KeySelection } from '../key-selection.js';
 import { applyUpdate } from './apply-update.js';
@@ -39,7 +39,7 @@ export class ServerMirror {
   /** The latest client write to an imported key. Its position is a replication offset. */
   lastWrite: ClientWrite | undefined;
   private readonly options: MirrorOptions;
-  /** The streams on which a trim with ACKED was replayed, so they may differ from the source. The map's keys are their names in Quorate. */
+  /** The streams on which a trim with ACKED was replayed since their last copy, so they may differ from the source. The map's keys are their names in Quorate. */
   private readonly inexactKeys = new Map<string, SourceKey>();
 
   constructor(options: MirrorOptions) {
@@ -66,21 +66,33 @@ export class ServerMirror {
             target,
             stored: Buffer.from(name, 'latin1'),
           }));
-        if (isApplied) this.updateCount++;
+        if (isApplied) this.recordUpdate(entry, update);
         else keysToCopy.push(entry);
-        if (isApplied && update.isInexact) this.inexactKeys.set(name, { database, key, name });
       }
     });
-    await this.copier.copy(keysToCopy, () => this.updateCount++);
+    await this.copy(keysToCopy);
   }
 
   /**
    * Copies the streams again that may differ from the source (rule D829). It must not run during a round.
    * Rounds do not copy them, because a client may trim with every write, and each DUMP blocks the source.
    */
-  async copyInexactKeys(): Promise<void> {
-    await this.copier.copy([...this.inexactKeys.values()], () => this.updateCount++);
-    this.inexactKeys.clear();
+  copyInexactKeys(): Promise<void> {
+    return this.copy([...this.inexactKeys.values()]);
+  }
+
+  private copy(keys: readonly SourceKey[]): Promise<void> {
+    return this.copier.copy(keys, ({ name }) => {
+      this.updateCount++;
+      this.inexactKeys.delete(name);
+    });
+  }
+
+  private recordUpdate({ database, key, name }: SourceKey, update: KeyUpdate): void {
+    this.updateCount++;
+    this.copier.recordGrowth(name, update.bytes);
+    // The key is copied, because it is a view that keeps a whole chunk of the replication stream alive.
+    if (update.isInexact) this.inexactKeys.set(name, { database, key: copyBytes(key), name });
   }
 
   private noteChange(change: Change, changed: Map<string, ChangedKey>): void {

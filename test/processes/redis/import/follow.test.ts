@@ -305,22 +305,33 @@ describe('quorate redis import --follow', function () {
       'XGROUP CREATE X g 0',
       'XREADGROUP GROUP g c STREAMS X >',
       'XACK X g 50 150 250',
-      ...['added', 'approximate', 'bystander'].map((key) => `COPY X ${key}`),
+      ...'added capped approximate deleted replaced acked data'
+        .split(' ')
+        .map((key) => `COPY X ${key}`),
     );
     const running = await startImport(url);
     await run(
       'XTRIM X MAXLEN 290 ACKED',
       'XADD added acked maxlen 290 * f v',
+      'XADD capped NOMKSTREAM MAXLEN = 290 ACKED * f v',
       'XTRIM approximate MINID ~ 290 ACKED',
-      'XTRIM bystander MAXLEN 290',
+      'XTRIM deleted MAXLEN 290 ACKED',
+      'XTRIM replaced MAXLEN 290 ACKED',
+      // Neither a key nor a field nor a value of that name is the policy.
+      'XTRIM acked MAXLEN 290',
+      'XADD data MAXLEN 290 * acked acked',
     );
     const countDumps = async (): Promise<number> =>
       Number(/cmdstat_dump:calls=(\d+)/.exec(String(await run('INFO commandstats')))?.[1] ?? 0);
-    await running.waitFor(/, 4 updates/);
+    await running.waitFor(/, 8 updates/);
     expect(await countDumps()).to.equal(0);
+    // A round copies these two streams, so they need no copy at the end.
+    await run('DEL deleted', 'COPY data replaced REPLACE');
+    await running.waitFor(/, 10 updates/);
+    await run('CONFIG RESETSTAT');
     running.pressEnter();
-    await running.expectEnd(0, /7 updates since the snapshot/);
-    expect(await countDumps()).to.equal(3);
+    await running.expectEnd(0, /14 updates since the snapshot/);
+    expect(await countDumps()).to.equal(4);
     await verify(url);
   });
 
