@@ -103,18 +103,39 @@ describe('the rounds of a following import, from one redis-server to another', f
     expect(Number(/cmdstat_exec:calls=(\d+)/.exec(stats)?.[1])).to.be.within(100, 105);
   });
 
-  it('copies values one at a time that have become huge since their last copy', async () => {
+  describe('with lists that have received over 1 MiB since their copy', () => {
     const keys = ['A', 'B', 'C', 'D'];
-    const push = (count: number, element: string): Promise<void> =>
-      applyAndCompare(...keys.map((key) => repeatCall(count, `'rpush','${key}',${element}`)));
-    await push(200, 'i');
-    // Each list exceeds 1 MiB only with the second of these rounds.
-    await push(60, `string.rep('x',1e4)`);
-    await push(60, `string.rep('y',1e4)`);
-    await from.run('CONFIG RESETSTAT');
-    await applyAndCompare(...keys.map((key) => `SORT ${key} ALPHA STORE ${key}`));
-    expect(await countCopies()).to.equal(4);
-    expect(await from.run('INFO commandstats')).to.include('cmdstat_exec:calls=4,');
+    const push = (count: number, element: string): string[] =>
+      keys.map((key) => repeatCall(count, `'rpush','${key}',${element}`));
+
+    /** Updates the lists in place, and resolves to the number of transactions that then copy them. */
+    async function countTransactions(keptElements: number): Promise<number> {
+      await applyAndCompare(...push(200, 'i'));
+      // Neither round alone adds 1 MiB to a list.
+      for (let round = 0; round < 2; round++)
+        await applyAndCompare(
+          ...push(90, `string.rep('x',1e4)`),
+          ...keys.map((key) => `LTRIM ${key} 0 ${keptElements - 1}`),
+        );
+      await from.run('CONFIG RESETSTAT');
+      await applyAndCompare(...keys.map((key) => `SORT ${key} ALPHA STORE ${key}`));
+      expect(await countCopies()).to.equal(keys.length);
+      const stats = String(await from.run('INFO commandstats'));
+      return Number(/cmdstat_exec:calls=(\d+)/.exec(stats)?.[1]);
+    }
+
+    it('copies them one at a time if they have become huge', async () => {
+      expect(await countTransactions(1000)).to.equal(4);
+    });
+
+    it('copies them together if trims have kept them small', async () => {
+      expect(await countTransactions(200)).to.equal(1);
+    });
+
+    it('assumes that they are huge if the source forbids MEMORY USAGE', async () => {
+      await from.run('ACL SETUSER default -memory');
+      expect(await countTransactions(200)).to.equal(4);
+    });
   });
 
   it('drops the expiry of a large hash that was emptied and filled again within a round', async () => {

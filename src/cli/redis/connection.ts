@@ -55,6 +55,10 @@ export class ServerUnavailable extends Error {
   override readonly name = 'ServerUnavailable';
 }
 
+/** Returns true if a server has refused a command, as it does if the command is disabled or the user may not run it. */
+export const isForbidden = (error: unknown): boolean =>
+  error instanceof KeyRejected || messageOf(error).includes('NOPERM');
+
 /** Returns true if a reply to INFO comes from a node of a cluster. Valkey has renamed the field. */
 export const isCluster = (info: string): boolean => /^(redis|server)_mode:cluster/m.test(info);
 

@@ -11,7 +11,7 @@ import { runWorkers } from '../../../runtime/parallel.js';
 import { RdbError, type ValueType } from '../../../rdb/format.js';
 import { openPayload } from '../../../rdb/payload.js';
 import { slotOf } from '../../../slots/slot.js';
-import { KeyRejected } from '../connection.js';
+import { isForbidden, KeyRejected } from '../connection.js';
 import type { RedisStore } from '../store.js';
 import { beginValue, measureBatch, type RedisValue } from '../value.js';
 import { readDumps, type Dump, type KeyDump } from './dump-reader.js';
@@ -99,10 +99,21 @@ export class KeyCopier {
     }
   }
 
-  /** Records that an update in place may have added `bytes` to a large value. */
-  recordGrowth(name: string, bytes: number): void {
+  /**
+   * Records that an update in place may have added `bytes` to a large value. Updates can also remove
+   * elements, so the source measures the value before it counts as huge, if it allows that.
+   */
+  async recordGrowth({ database, key, name }: SourceKey, bytes: number): Promise<void> {
     const large = this.largeValues.peek(name);
-    if (large !== undefined) large.bytes += bytes;
+    if (large === undefined || large.bytes > largeBytesMax) return;
+    large.bytes += bytes;
+    if (large.bytes <= largeBytesMax) return;
+    const { connection } = await this.options.openSource(database);
+    try {
+      large.bytes = Number(await connection.execute('MEMORY', 'USAGE', key));
+    } catch (error) {
+      if (!isForbidden(error)) throw error;
+    }
   }
 
   /** Copies distinct keys. Calls must not overlap, or an older copy of a key could overwrite a newer one. */

@@ -34,7 +34,7 @@ export class KeyUpdate {
   /** The changed fields of a hash, as latin1 strings. */
   readonly fields = new Set<string>();
   hasNewExpiry = false;
-  /** The size of the commands' arguments, which serves as an estimate of how much the value has grown. */
+  /** The size of the commands' arguments, which estimates how much the value may have grown. */
   bytes = 0;
   /** True if the commands include a trim that may delete different stream entries in Quorate than it did in Redis. */
   isInexact = false;

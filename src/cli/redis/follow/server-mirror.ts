@@ -66,7 +66,7 @@ export class ServerMirror {
             target,
             stored: Buffer.from(name, 'latin1'),
           }));
-        if (isApplied) this.recordUpdate(entry, update);
+        if (isApplied) await this.recordUpdate(entry, update);
         else keysToCopy.push(entry);
       }
     });
@@ -88,9 +88,9 @@ export class ServerMirror {
     });
   }
 
-  private recordUpdate({ database, key, name }: SourceKey, update: KeyUpdate): void {
+  private async recordUpdate({ database, key, name }: SourceKey, update: KeyUpdate): Promise<void> {
     this.updateCount++;
-    this.copier.recordGrowth(name, update.bytes);
+    await this.copier.recordGrowth({ database, key, name }, update.bytes);
     // The key is copied, because it is a view that keeps a whole chunk of the replication stream alive.
     if (update.isInexact) this.inexactKeys.set(name, { database, key: copyBytes(key), name });
   }

@@ -4,10 +4,9 @@
  * causes an event of each class instead, and checks that they arrive.
  */
 import { randomUUID } from 'node:crypto';
-import { messageOf } from '../../../../runtime/errors.js';
 import { slotOf } from '../../../../slots/slot.js';
 import { UsageError } from '../../../output.js';
-import { isCluster, KeyRejected, type RedisArgv, type RedisConnection } from '../../connection.js';
+import { isCluster, isForbidden, type RedisArgv, type RedisConnection } from '../../connection.js';
 import type { Subscriber } from './subscriber.js';
 
 /** A command that causes an event of each class. The event has the command's name. */
@@ -43,8 +42,7 @@ export async function readMissingClasses(connection: RedisConnection): Promise<s
   const reply = await connection
     .execute('CONFIG', 'GET', 'notify-keyspace-events')
     .catch((error: unknown) => {
-      const isForbidden = error instanceof KeyRejected || messageOf(error).includes('NOPERM');
-      throw isForbidden ? refuse('CONFIG GET is forbidden') : error;
+      throw isForbidden(error) ? refuse('CONFIG GET is forbidden') : error;
     });
   const [, setting] = reply as readonly Buffer[];
   if (setting === undefined) throw refuse('CONFIG GET omits it');
