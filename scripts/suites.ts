@@ -147,6 +147,14 @@ function defineSimulations(seed: number): readonly Unit[] {
 }
 
 const mutantSlices = 20;
+/**
+ * At their full size, these files run scripts that write 50,000 keys. A node gives a script only 30 s,
+ * which is not enough on slow cores that other units share.
+ */
+const filesWithLargeScripts = new Set([
+  'processes/applications/backlogs',
+  'processes/transactions/failures',
+]);
 
 /** Defines every test file at its full size and with `seed`, and the long checks. */
 export function defineReleaseSuite(seed: number): readonly Unit[] {
@@ -170,7 +178,10 @@ export function defineReleaseSuite(seed: number): readonly Unit[] {
     // A file that needs an emulator or a sandbox is run by the unit that prepares it.
     ...listTestFiles()
       .filter((file) => !needsSystem(file))
-      .map((file) => defineTests(file, environment)),
+      .map((file) => ({
+        ...defineTests(file, environment),
+        needsWholeMachine: filesWithLargeScripts.has(file),
+      })),
     ...['cluster', 'database', 'sharded'].map((mode) => defineRedisSuite(mode)),
     ...[...smokeFaults.keys()].map((workload) => defineJepsen(workload, seed)),
     ...['22', '24', '26'].map((major) =>

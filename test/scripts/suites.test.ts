@@ -58,6 +58,18 @@ describe('the test suites', () => {
     ]);
   });
 
+  it('run a file alone only at its full size, and only if its scripts come near their time limit', () => {
+    const listAloneFiles = (units: readonly Unit[]): readonly string[] =>
+      units
+        .filter((unit) => unit.kind === 'tests' && unit.needsWholeMachine)
+        .map(({ name }) => name);
+    expect(listAloneFiles(ci)).to.deep.equal([]);
+    expect(listAloneFiles(release)).to.deep.equal([
+      'processes/applications/backlogs',
+      'processes/transactions/failures',
+    ]);
+  });
+
   it('leave the bulk seeds of the simulators to the release suite', () => {
     expect(listWords(ci)).to.not.include('dist/scripts/sim.js');
     expect(listWords(release)).to.include.members(['core', 'node', 'txn', 'watch', '--twice']);

@@ -5,7 +5,8 @@ import { createInterface } from 'node:readline';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Invocation } from '../../../scripts/application-programs.js';
 
-const logBytesMax = 8000;
+/** The error of a failed script is followed by the script's source, which can fill tens of kilobytes. */
+const logBytesMax = 100_000;
 const pollIntervalMs = 20;
 
 /** Python only looks for these modules, because importing them takes a second. */
