@@ -7,6 +7,8 @@ import { cpSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { buildPreloadEnvironment, compileNativeHelper } from '../../../jepsen/native.js';
 import { QuorateClient } from '../../../src/client/index.js';
+import { processClock } from '../../../src/runtime/clock.js';
+import { pollUntil } from '../../../src/runtime/retry.js';
 import { itAtFullSize } from '../../support/cases.js';
 import { withLoad, type StepPosition } from '../support/background-load.js';
 import { bytes, leaderOf, text, withCluster, type Fixture } from '../support/fixture.js';
@@ -108,11 +110,13 @@ async function restartStoppedNodes(
   nodes: readonly number[],
 ): Promise<void> {
   for (const node of nodes) {
-    await cluster.waitFor(
-      `node ${node} stops or serves`,
-      waitMsMax,
+    // `cluster.waitFor` would reject as soon as a node has stopped, which is expected here.
+    const hasSettled = await pollUntil(
+      processClock,
+      { intervalMs: 50, timeoutMs: waitMsMax },
       async () => !cluster.isRunning(node) || (await cluster.status(node)) !== undefined,
     );
+    expect(hasSettled, `node ${node} stops or serves`).to.equal(true);
     if (cluster.isRunning(node)) continue;
     expect(cluster.logTail(node)).to.match(/move (the|its|this node's) (data )?directory\s+away/i);
     const { directory } = cluster.node(node);
