@@ -93,7 +93,6 @@ async function damageNodes(
       findRecord(directory, cell, values.get(`{b}${5 * node}`)),
     );
     const sectors = inflict(cell.fault, spots, scratch);
-    cluster.allowExit(node, mayStop(cell));
     cluster.startNode(
       node,
       {},
@@ -104,25 +103,30 @@ async function damageNodes(
   }
 }
 
-/** Waits until each node has stopped or serves. One that has stopped must name the remedy, and gets its files back. */
+/**
+ * Waits until each node has stopped or serves. Only damage to the Raft log or the identity may stop a
+ * node, which must then name the remedy, and gets its files back.
+ */
 async function restartStoppedNodes(
   { cluster, directory: scratch }: Fixture,
+  cell: Cell,
   nodes: readonly number[],
 ): Promise<void> {
   for (const node of nodes) {
-    // `cluster.waitFor` would reject as soon as a node has stopped, which is expected here.
+    // `cluster.waitFor` would reject if one of the nodes has stopped, which some cells expect.
     const hasSettled = await pollUntil(
       processClock,
       { intervalMs: 50, timeoutMs: waitMsMax },
       async () => !cluster.isRunning(node) || (await cluster.status(node)) !== undefined,
     );
-    expect(hasSettled, `node ${node} stops or serves`).to.equal(true);
+    if (!mayStop(cell)) cluster.assertRunning();
+    if (!hasSettled)
+      expect.fail(`node ${node} neither stops nor serves\n${await cluster.describe()}`);
     if (cluster.isRunning(node)) continue;
     expect(cluster.logTail(node)).to.match(/move (the|its|this node's) (data )?directory\s+away/i);
     const { directory } = cluster.node(node);
     rmSync(directory, { recursive: true });
     cpSync(join(scratch, `intact-${node}`), directory, { recursive: true });
-    cluster.allowExit(node, false);
     cluster.startNode(node);
   }
 }
@@ -172,7 +176,7 @@ async function runCell(fixture: Fixture, cell: Cell): Promise<void> {
   await withLoad({ perSecond: 20, workers: 2 }, write, async (load) => {
     await load.waitForSteps();
     await damageNodes(fixture, cell, nodes, values);
-    await restartStoppedNodes(fixture, nodes);
+    await restartStoppedNodes(fixture, cell, nodes);
     await readFromNodes(fixture, nodes, values);
     // The daily check finds what no request has read.
     await client.changeCluster({ kind: 'setSetting', name: 'checkEveryMs', value: 5000 });
