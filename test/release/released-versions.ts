@@ -9,6 +9,7 @@ export const releaseCommits = {
   '0.3.0': 'c1248db1',
   '0.4.0': '5fa14337',
   '0.5.0': 'aaf6d819',
+  '0.6.0': '46a9f2b3',
 } as const;
 
 export type Version = keyof typeof releaseCommits;
