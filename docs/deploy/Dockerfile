@@ -1,7 +1,7 @@
 # Builds the image of a packed release. In a clone, after `npm ci`:
 #
 #   npm pack --pack-destination docs/deploy
-#   docker build --tag quorate:0.6.0 docs/deploy
+#   docker build --tag quorate:0.7.0 docs/deploy
 #
 # On x64, the image uses the prebuilt RocksDB binding. On arm64, it compiles the binding against the
 # RocksDB of Debian 13, which has been tested only under emulation. To compile it on x64 too, for
@@ -9,7 +9,7 @@
 ARG BASE=docker.io/library/node:24-trixie-slim
 
 FROM ${BASE} AS install
-ARG VERSION=0.6.0
+ARG VERSION=0.7.0
 COPY quorate-${VERSION}.tgz /tmp/quorate.tgz
 WORKDIR /opt/quorate
 RUN npm install --ignore-scripts --no-audit --no-fund /tmp/quorate.tgz

@@ -32,7 +32,7 @@ x-environment: &environment
   # MALLOC_TRIM_THRESHOLD_: '67108864'
 
 x-node: &node
-  image: quorate:0.6.0
+  image: quorate:0.7.0
   # The image is built here, and no registry has it.
   pull_policy: never
   restart: unless-stopped

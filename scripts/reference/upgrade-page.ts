@@ -21,6 +21,7 @@ const firstVersions: Record<Level, string> = {
   6: '0.4.0',
   7: '0.5.0',
   8: '0.6.0',
+  9: '0.7.0',
 };
 
 const notice =

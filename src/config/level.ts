@@ -16,7 +16,7 @@ import { notAppliedError, type KvError } from '../runtime/errors.js';
 export const baseClusterLevel = 3;
 
 /** The highest cluster level that this version supports. */
-export const supportedClusterLevel = 8;
+export const supportedClusterLevel = 9;
 
 /**
  * Every feature that needs more than the base level. The table in docs/operate/upgrade.md is

@@ -15,7 +15,7 @@ export const releaseCommits = {
 export type Version = keyof typeof releaseCommits;
 
 /** The only release whose nodes may run beside today's (docs/operate/upgrade.md). */
-export const previousVersion: Version = '0.5.0';
+export const previousVersion: Version = '0.6.0';
 
 export type ClientLibrary = typeof client;
 
