@@ -55,6 +55,14 @@ export const membershipMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('cluster/controller/metadata-decisions')],
   },
   {
+    name: 'controller-keeps-outdated-plan',
+    breaks: 'Repairs go on after a node has left, or their shards have become disputed (D846)',
+    file: 'src/cluster/controller.ts',
+    find: ' && isDeepStrictEqual(plan.observations, observations)',
+    replace: '',
+    checks: [tests('cluster/controller/controller')],
+  },
+  {
     name: 'decommission-counts-leaving-hosts',
     breaks: 'Nodes are drained although their replicas have nowhere to go (D102)',
     file: 'src/cli/cluster/node-decommission.ts',

@@ -3,7 +3,9 @@
  * group. Once a second it observes node connections and shard memberships, and proposes the
  * commands that `decide` returns. For example, it marks an unreachable node as down and later
  * replaces its replicas. The controller discards its observations when the node loses leadership.
+ * Only the downtime of nodes that are already marked as down is counted on every node.
  */
+import { isDeepStrictEqual } from 'node:util';
 import type { AutopilotStatus } from '../../proto/messages.js';
 import type { GroupId, NodeId } from '../../raft/index.js';
 import { KvError, messageOf } from '../runtime/errors.js';
@@ -16,8 +18,13 @@ import type { ClusterFigures } from './autopilot/figures.js';
 import { Sampler, type FigureSource } from './autopilot/sampler.js';
 import { listBlockedRepairs } from './blocked-repairs.js';
 import type { ClusterView } from './cluster-view.js';
-import { decide, listGroupsNeedingReports, type MembershipReport } from './decisions.js';
-import type { ConnectionState, ClusterFacts } from './failure-detection.js';
+import {
+  decide,
+  listGroupsNeedingReports,
+  type DecisionInput,
+  type MembershipReport,
+} from './decisions.js';
+import { DowntimeCounter, type ConnectionState, type ClusterFacts } from './failure-detection.js';
 import type { MetadataService } from './metadata-service.js';
 import { MigrationStallDetector } from './migration/stall-detector.js';
 import type { Verifier } from './verification/verifier.js';
@@ -28,17 +35,20 @@ import type { Verifier } from './verification/verifier.js';
  */
 const roundIntervalMs = 1000;
 
-/**
- * How long a round waits for shard leaders to report their membership. It is well below the round
- * interval, because a round that takes longer than the interval is treated as a stall of this node.
- */
+/** If the timer of the rounds has not fired for longer than this, the process has stalled. */
+const tickGapMsMax = 2 * roundIntervalMs;
+
+/** How long a round waits for shard leaders to report their membership. */
 const reportTimeoutMs = roundIntervalMs / 2;
 
 /**
- * The maximum number of commands per round. Further commands wait for the next round, which has
- * fresher reports.
+ * How long a round goes on proposing commands. Further commands wait for the next round, which has
+ * fresher reports. This leaves time for the last commit before that round is due.
  */
-const commandsPerRoundMax = 64;
+const proposingMsMax = 0.8 * roundIntervalMs;
+
+/** The maximum number of commands per round. It suffices to end and start 64 repairs. */
+const commandsPerRoundMax = 128;
 
 /** The maximum number of distinct warnings remembered in order to log each only once. */
 const loggedWarningsMax = 1000;
@@ -63,6 +73,7 @@ export interface ControllerOptions {
 export class Controller {
   private readonly options: ControllerOptions;
   private readonly connections = new Map<NodeId, ConnectionState>();
+  private readonly downtimes = new DowntimeCounter();
   private readonly loggedWarnings = new Set<string>();
   private readonly shardsInRemoval = new Set<number>();
   private readonly migrationStallDetector = new MigrationStallDetector();
@@ -120,10 +131,12 @@ export class Controller {
   }
 
   private tick(): void {
-    const { clock, metadata, log, view, verifier } = this.options;
+    const { clock, metadata, log, view, verifier, isConnected } = this.options;
     const nowMs = clock.monotonicMs();
     const pauseMs = nowMs - this.lastTickMs;
     this.lastTickMs = nowMs;
+    const hasStalled = pauseMs > tickGapMsMax;
+    this.downtimes.advance(view.topology, isConnected, hasStalled ? 0 : pauseMs);
     if (!metadata.isLeader) {
       this.resetObservations();
       this.loggedWarnings.clear();
@@ -131,8 +144,7 @@ export class Controller {
       verifier.stop();
       return;
     }
-    if (this.leadingSinceMs !== undefined && pauseMs > 2 * roundIntervalMs)
-      this.handleStall(pauseMs);
+    if (this.leadingSinceMs !== undefined && hasStalled) this.handleStall(pauseMs);
     this.leadingSinceMs ??= nowMs;
     this.observeConnections(nowMs);
     for (const warning of this.migrationStallDetector.detectStalls(view.topology, nowMs))
@@ -184,8 +196,7 @@ export class Controller {
   }
 
   private async runRound(): Promise<void> {
-    const { clock } = this.options;
-    const startedMs = clock.monotonicMs();
+    const { clock, verifier } = this.options;
     const facts = this.collectFacts();
     if (facts === undefined) return;
     // All commands of a round share one timestamp, so a repeated command has identical JSON and is
@@ -193,24 +204,29 @@ export class Controller {
     const wallMs = Math.floor(clock.wallMs());
     const reports = await this.collectReports(listGroupsNeedingReports(facts));
     const tried = new Set<string>();
+    let plan: Plan | undefined;
+    let endMs: number | undefined;
     while (tried.size < commandsPerRoundMax) {
-      // Decide again after each command, because leadership, connections or the topology may have
-      // changed while it ran.
       const now = this.collectFacts();
-      if (now === undefined) break;
-      const { disputedShards } = this.options.verifier;
-      const command = decide({ ...now, reports, wallMs, disputedShards }).find(
-        (each) => !tried.has(JSON.stringify(each)),
-      );
-      if (command === undefined) break;
+      if (now === undefined || now.nowMs >= (endMs ?? Infinity)) return;
+      // After a stall, a round can resume before the tick that discards its observations.
+      if (now.nowMs - this.lastTickMs > tickGapMsMax) return;
+      const input = { ...now, reports, wallMs, disputedShards: verifier.disputedShards };
+      plan = updatePlan(plan, input);
+      endMs ??= clock.monotonicMs() + proposingMsMax;
+      const command = plan.commands.find((each) => !tried.has(JSON.stringify(each)));
+      if (command === undefined) return;
       tried.add(JSON.stringify(command));
       // An optional action is valid only for the topology on which it was planned.
       const ifVersion = command.kind === 'automaticChange' ? now.topology.version : 0;
-      if (command.kind === 'removeShard') void this.removeShard(command);
-      else if (!(await this.runCommand(command, ifVersion))) break;
+      if (command.kind === 'removeShard') {
+        void this.removeShard(command);
+        continue;
+      }
+      const outcome = await this.runCommand(command, ifVersion);
+      if (outcome === 'interrupted') return;
+      plan = outcome === 'changed' ? { ...plan, version: plan.version + 1 } : undefined;
     }
-    const tookMs = clock.monotonicMs() - startedMs;
-    if (tookMs > roundIntervalMs && this.leadingSinceMs !== undefined) this.handleStall(tookMs);
   }
 
   /**
@@ -230,6 +246,7 @@ export class Controller {
       nowMs,
       metadataNodes,
       leadingSinceMs,
+      downtimes: this.downtimes.byNode,
       figures,
       askedNodes: this.sampler?.askedNodes,
     };
@@ -276,22 +293,25 @@ export class Controller {
     this.shardsInRemoval.delete(command.shard);
   }
 
-  /** Proposes a command and logs the outcome. Returns false if the round must stop. */
-  private async runCommand(command: MetaCommand, ifVersion = 0): Promise<boolean> {
+  /** Proposes a command and logs the outcome. After `interrupted`, the round must stop. */
+  private async runCommand(
+    command: MetaCommand,
+    ifVersion = 0,
+  ): Promise<'changed' | 'unchanged' | 'interrupted'> {
     const { metadata, log } = this.options;
     try {
-      const { version } = await metadata.run(command, ifVersion);
+      const { version, changed } = await metadata.run(command, ifVersion);
       log('info', { command, version }, describeCommand(command));
-      return true;
+      return changed ? 'changed' : 'unchanged';
     } catch (error) {
       this.warnOnce({ command }, `not done: ${describeCommand(command)}: ${messageOf(error)}`);
       // A rejection only means that the topology has changed meanwhile, so continue with the other
       // commands.
-      if (error instanceof KvError && error.code === 'KV_INVALID') return true;
-      if (command.kind === 'removeShard') return true;
+      if (error instanceof KvError && error.code === 'KV_INVALID') return 'unchanged';
+      if (command.kind === 'removeShard') return 'unchanged';
       // Any other error may mean that this node has lost leadership.
       this.resetObservations();
-      return false;
+      return 'interrupted';
     }
   }
 
@@ -302,6 +322,32 @@ export class Controller {
     this.loggedWarnings.add(message);
     this.options.log('warn', fields, message);
   }
+}
+
+/** The result of one call of `decide`, and what must hold for its remaining commands to be valid. */
+interface Plan {
+  readonly commands: readonly MetaCommand[];
+  /** The map version that results from those of the commands that have been applied. */
+  readonly version: number;
+  readonly observations: readonly unknown[];
+}
+
+/**
+ * Plans again if anything but the plan's own commands has changed the cluster. To do so after every
+ * command would make the cost of a round quadratic in their number.
+ */
+function updatePlan(plan: Plan | undefined, input: DecisionInput): Plan {
+  const { topology, connections, leadingSinceMs, metadataNodes, figures, disputedShards } = input;
+  const { version } = topology;
+  const observations = [
+    new Map(connections),
+    leadingSinceMs,
+    metadataNodes,
+    figures,
+    disputedShards,
+  ];
+  const isValid = plan?.version === version && isDeepStrictEqual(plan.observations, observations);
+  return isValid ? plan : { commands: decide(input), version, observations };
 }
 
 function describeCommand(command: MetaCommand): string {

@@ -31,6 +31,8 @@ export interface ClusterFacts {
    * time are not counted (D06).
    */
   readonly leadingSinceMs: number;
+  /** What this node has seen of the nodes that are marked as down, also before it became leader. */
+  readonly downtimes?: ReadonlyMap<NodeId, Downtime>;
   /** The latest sample of disks, sizes and load, if there is one yet. */
   readonly figures?: ClusterFigures | undefined;
   /**
@@ -73,11 +75,41 @@ export function disconnectedForMs(
 
 /**
  * Returns true if a node has been disconnected for `replaceAfterMs`, so that its replicas must be
- * replaced.
+ * replaced. The time that it was down under earlier leaders counts too, once this leader has missed it
+ * for `downAfterMs` itself. That lets the node reconnect after a partition that left no leader.
  */
-export function isLost(facts: ClusterFacts, { id, state }: NodeRecord): boolean {
-  const { replaceAfterMs = Infinity } = facts.topology.settings;
-  return (
-    (state === 'down' || state === 'draining') && disconnectedForMs(facts, id) >= replaceAfterMs
-  );
+export function isLost(facts: ClusterFacts, { id, state, stateSinceMs }: NodeRecord): boolean {
+  if (state !== 'down' && state !== 'draining') return false;
+  const { downAfterMs = Infinity, replaceAfterMs = Infinity } = facts.topology.settings;
+  const disconnectedMs = disconnectedForMs(facts, id);
+  if (disconnectedMs >= replaceAfterMs) return true;
+  const downtime = facts.downtimes?.get(id);
+  const downMs = downtime?.stateSinceMs === stateSinceMs ? downtime.ms : 0;
+  return disconnectedMs >= downAfterMs && downMs >= replaceAfterMs;
+}
+
+interface Downtime {
+  /** Identifies the outage: the node's record has another value once the node has returned. */
+  readonly stateSinceMs: number;
+  readonly ms: number;
+}
+
+/**
+ * Counts how long each node has been both marked as down and disconnected from this one, which need
+ * not lead. The time in the node's record cannot replace this count. It comes from another machine's
+ * clock, and includes the hours in which the whole cluster was switched off.
+ */
+export class DowntimeCounter {
+  byNode: ReadonlyMap<NodeId, Downtime> = new Map();
+
+  advance({ nodes }: Topology, isConnected: (node: NodeId) => boolean, elapsedMs: number): void {
+    const downtimes = new Map<NodeId, Downtime>();
+    for (const { id, state, stateSinceMs } of nodes) {
+      if (state !== 'down' || isConnected(id)) continue;
+      const before = this.byNode.get(id);
+      const ms = before?.stateSinceMs === stateSinceMs ? before.ms + elapsedMs : 0;
+      downtimes.set(id, { stateSinceMs, ms });
+    }
+    this.byNode = downtimes;
+  }
 }

@@ -3,6 +3,7 @@ import { nodeId, replicaId, type GroupId } from '../../../raft/index.js';
 import { Controller } from '../../../src/cluster/controller.js';
 import type { MembershipReport } from '../../../src/cluster/decisions.js';
 import { KvError } from '../../../src/runtime/errors.js';
+import { sleep } from '../../../src/runtime/waits.js';
 import type { MetaCommand } from '../../../src/meta/commands/schema.js';
 import { findNode, findShard, type Topology } from '../../../src/meta/topology/topology.js';
 import { ManualClock } from '../../support/manual-clock.js';
@@ -26,6 +27,7 @@ class Stage {
   readonly asked: number[] = [];
   topology: Topology = after(clusterOf(3, { shards: 1 }), joinOf(4));
   isLeader = true;
+  disputedShards: ReadonlyMap<number, readonly number[]> = new Map();
   /** If set, this hook runs in place of the next commands. */
   obstacle: (() => Promise<void>) | undefined;
   report = (shard: GroupId): Promise<MembershipReport | undefined> =>
@@ -55,7 +57,13 @@ class Stage {
       log: (level, _, message) => this.lines.push({ level, message }),
       // A node has no connection to itself.
       isConnected: (node) => node !== 1 && !this.away.has(node),
-      verifier: { tick: () => undefined, stop: () => undefined, disputedShards: new Map() },
+      verifier: {
+        tick: () => undefined,
+        stop: () => undefined,
+        get disputedShards() {
+          return stage.disputedShards;
+        },
+      },
       figureSource: { fetchStatus: () => this.fetchStatus(), fetchSlots: refuse },
       requestReport: (shard) => {
         this.asked.push(shard);
@@ -78,6 +86,10 @@ class Stage {
 
   stateOf(node: number): string | undefined {
     return findNode(this.topology, node)?.state;
+  }
+
+  countRepairs(): number {
+    return this.ran.filter(({ kind }) => kind === 'replaceReplica').length;
   }
 
   get warnings(): readonly string[] {
@@ -109,6 +121,15 @@ async function onStage(play: (stage: Stage) => Promise<void>): Promise<void> {
   } finally {
     stage.close();
   }
+}
+
+/** Disconnects node 2, which has a replica of every shard, until one second before its repair. */
+async function approachRepairs(stage: Stage, shards: number, repairsMax: number): Promise<void> {
+  const setting = { kind: 'setSetting', name: 'repairsMax', value: repairsMax } as const;
+  stage.topology = apply(after(clusterOf(3, { shards }), joinOf(4)), setting).topology;
+  stage.away.add(2);
+  await stage.pass(300);
+  expect(stage.countRepairs()).to.equal(0);
 }
 
 describe('the cluster controller (the repair loop on the metadata leader)', () => {
@@ -217,22 +238,130 @@ describe('the cluster controller (the repair loop on the metadata leader)', () =
       expect(stage.stateOf(2)).to.equal('down');
     }));
 
-  it("D06: resets the nodes' downtime timers after a loop iteration that took too long", () =>
+  it('D06: ignores a pause of the process while it waits for reports', () =>
+    onStage(async (stage) => {
+      stage.topology = after(stage.topology, { kind: 'drain', node: 3, nowMs: 3_000 });
+      stage.away.add(2);
+      const { report } = stage;
+      stage.report = (shard) => {
+        stage.report = report;
+        stage.clock.stall(600_000);
+        return report(shard);
+      };
+      await stage.pass(2);
+      expect(stage.stateOf(2)).to.equal('up');
+    }));
+
+  it('D845: does not take a slow commit for a stall, and runs one round at a time', () =>
     onStage(async (stage) => {
       stage.away.add(2);
-      let release: () => void = () => undefined;
-      stage.obstacle = () => new Promise((resolve) => (release = resolve));
+      stage.obstacle = () => sleep(stage.clock, 5000);
+      await stage.pass(8);
+      expect(stage.ran.length).to.equal(1);
       await stage.pass(9);
-      expect(stage.ran.length, 'one round at a time').to.equal(1);
-      stage.obstacle = undefined;
-      release();
-      await stage.clock.settle();
-      expect(stage.warnings.length).to.equal(1);
-      await stage.pass(10);
-      expect(stage.stateOf(2)).to.equal('suspect');
-      await stage.pass(1);
       expect(stage.stateOf(2)).to.equal('down');
+      expect(stage.warnings).to.deep.equal([]);
     }));
+
+  it('D845: repairs faster with a higher repairsMax, although commits take time', async () => {
+    const measureSeconds = async (repairsMax: number): Promise<number> => {
+      let seconds = 0;
+      await onStage(async (stage) => {
+        await approachRepairs(stage, 40, repairsMax);
+        stage.obstacle = () => sleep(stage.clock, 100);
+        for (; stage.countRepairs() < 40 && seconds < 100; seconds += 0.1) {
+          stage.clock.jump(100);
+          await stage.clock.settle();
+        }
+        expect(stage.warnings).to.deep.equal([]);
+      });
+      return seconds;
+    };
+    expect(await measureSeconds(64)).to.be.lessThan((await measureSeconds(2)) / 1.5);
+  });
+
+  it('plans once for all commands of a round', () =>
+    onStage(async (stage) => {
+      await approachRepairs(stage, 20, 64);
+      // Only planning looks into the disputed shards.
+      let lookups = 0;
+      Object.defineProperty(stage.disputedShards, 'size', { get: () => (lookups++, 0) });
+      await stage.pass(1);
+      expect(stage.countRepairs()).to.equal(20);
+      expect(lookups).to.be.within(20, 100);
+    }));
+
+  const interruptions: Record<string, (stage: Stage) => void> = {
+    'the lost node returns': (stage) => stage.away.delete(2),
+    'the destination disconnects': (stage) => stage.away.add(4),
+    'an operator pauses repairs': (stage) => {
+      stage.topology = after(stage.topology, { kind: 'setSetting', name: 'repairsMax', value: 0 });
+    },
+    'a check disputes the shards': (stage) => {
+      stage.disputedShards = new Map(stage.topology.shards.map(({ id }) => [id, []]));
+    },
+  };
+  for (const [title, interrupt] of Object.entries(interruptions))
+    it(`D846: drops the rest of its plan when ${title}`, () =>
+      onStage(async (stage) => {
+        await approachRepairs(stage, 5, 64);
+        stage.obstacle = async () => {
+          stage.obstacle = undefined;
+          interrupt(stage);
+        };
+        await stage.pass(1);
+        expect(stage.countRepairs()).to.equal(1);
+      }));
+
+  describe('D847: a node that an earlier leader has marked as down', () => {
+    const markDown = (stage: Stage, nowMs: number): void => {
+      stage.topology = after(
+        stage.topology,
+        { kind: 'setNodeState', node: 2, state: 'suspect', nowMs },
+        { kind: 'setNodeState', node: 2, state: 'down', nowMs },
+      );
+    };
+    const expectRepairAfter = (seconds: number, prelude: (stage: Stage) => Promise<void>) =>
+      onStage(async (stage) => {
+        stage.isLeader = false;
+        stage.away.add(2);
+        markDown(stage, 1);
+        await prelude(stage);
+        stage.isLeader = true;
+        await stage.pass(seconds - 2);
+        expect(stage.countRepairs()).to.equal(0);
+        await stage.pass(4);
+        expect(stage.countRepairs()).to.equal(1);
+      });
+
+    it('is replaced after downAfterMs if the new leader has seen it down for long enough', () =>
+      expectRepairAfter(10, (stage) => stage.pass(400)));
+
+    it('gets the rest of replaceAfterMs', () => expectRepairAfter(100, (stage) => stage.pass(200)));
+
+    it('gets all of replaceAfterMs after the whole cluster was stopped', () =>
+      expectRepairAfter(300, () => Promise.resolve()));
+
+    it('is not charged for a pause of the new leader', () =>
+      expectRepairAfter(200, async (stage) => {
+        await stage.pass(100);
+        stage.clock.stall(600_000);
+      }));
+
+    it('gets all of replaceAfterMs again if the earlier leader saw it return', () =>
+      expectRepairAfter(300, async (stage) => {
+        await stage.pass(400);
+        markDown(stage, 2);
+      }));
+
+    it('gets all of replaceAfterMs again if the new leader saw it return', () =>
+      expectRepairAfter(300, async (stage) => {
+        await stage.pass(400);
+        stage.away.delete(2);
+        await stage.pass(1);
+        stage.away.add(2);
+      }));
+  });
 
   it('D06: resets downtime timers when a command reports that leadership was lost', () =>
     onStage(async (stage) => {
