@@ -315,7 +315,9 @@ export class LocalShards {
   private reconcileReplicas(topology: Topology): void {
     void this.reconcileMutex.run(async () => {
       try {
-        for (const id of this.listReplicasToRemove(topology)) await this.removeReplica(id);
+        // A replica can join its group while an earlier one is being deleted.
+        for (const id of this.listReplicasToRemove(topology))
+          if (this.mayRemove(topology, id)) await this.removeReplica(id);
         const toCreate = this.listReplicasToCreate(topology);
         for (const some of splitIntoChunks(toCreate, concurrentCreationsMax))
           await Promise.all(some.map((each) => this.createReplica(each)));
@@ -366,12 +368,14 @@ export class LocalShards {
    * Lists the groups whose local replica the topology has dropped, and that are safe to delete now.
    */
   private listReplicasToRemove(topology: Topology): readonly GroupId[] {
-    if (this.closed) return [];
+    return [...this.replicas.keys()].filter((id) => this.mayRemove(topology, id));
+  }
+
+  private mayRemove(topology: Topology, id: GroupId): boolean {
+    const group = this.replicas.get(id);
+    if (this.closed || group === undefined) return false;
     // If a whole shard was removed, even its leader is deleted.
-    const isRemoved = (id: GroupId): boolean => topology.removedShards.includes(id);
-    return [...this.replicas]
-      .filter(([id, group]) => isRemoved(id) || this.orphans.mayDelete(topology, group))
-      .map(([id]) => id);
+    return topology.removedShards.includes(id) || this.orphans.mayDelete(topology, group);
   }
 
   private async removeReplica(id: GroupId): Promise<void> {

@@ -4,7 +4,7 @@
  *
  *   add missing replicas as learners -> Raft promotes them -> remove unlisted members
  *
- * No member is removed before all desired replicas are voters, so a replica that is being replaced
+ * No voter is removed before all desired replicas are voters, so a replica that is being replaced
  * keeps voting until its successor does. There is one exception: a node hosts only one replica per
  * group, so an old replica is removed first if a desired replica needs its node.
  *
@@ -114,10 +114,14 @@ function planVoterStep(status: LeaderStatus, desired: DesiredMembers): Membershi
     const addLearners = missing.map(({ replica, node }) => ({ id: replica, node }));
     return { kind: 'change', change: { ...unchanged, addLearners } };
   }
-  if (!desired.replicas.every(({ replica }) => membership.incoming.includes(replica)))
-    return undefined;
   const named = new Set(desired.replicas.map(({ replica }) => replica));
   const remove = [...present].filter((id) => !named.has(id) && !isReader(membership, id));
+  if (!desired.replicas.every(({ replica }) => membership.incoming.includes(replica))) {
+    // A withdrawn learner leaves at once. Raft would otherwise promote it, and enlarge the quorum.
+    const learners = remove.filter((id) => membership.learners.includes(id));
+    if (learners.length === 0) return undefined;
+    return { kind: 'change', change: { ...unchanged, remove: learners } };
+  }
   return remove.length === 0 ? undefined : planRemoval(status, remove, desired.replicas, desired);
 }
 

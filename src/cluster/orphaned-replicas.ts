@@ -1,13 +1,13 @@
 /**
  * Decides when a replica that the topology no longer lists may be deleted.
  *
- * Invariant: a replica whose own log lists it as a voter is deleted only once another replica has
- * shown a committed membership without it (rule D798). The topology says only which members are
- * desired. For example, after `replica add` and `replica remove`, the old replica stays a voter until
- * the new one has caught up. If the group loses its leader meanwhile, it still needs that vote and data.
+ * Invariant: a replica that its group may count on is deleted only once another replica has shown a
+ * committed membership without it. The topology says only which members are desired, and a replica's
+ * own log can be behind. For example, a leader counts a learner's vote as soon as it has appended the
+ * promotion. If that learner deleted itself before the entry arrived, the group could lose its quorum.
  */
 import type { GroupStatusMessage } from '../../proto/messages.js';
-import { isVoter, type GroupId, type NodeId, type ReplicaId } from '../../raft/index.js';
+import { isReader, type GroupId, type NodeId, type ReplicaId } from '../../raft/index.js';
 import type { Group } from '../group/group.js';
 import {
   findRunningReplacement,
@@ -30,7 +30,7 @@ type Replica = Pick<
 
 export type ReportedReplica = Pick<
   GroupStatusMessage,
-  'groupId' | 'commitIndex' | 'membershipCommitted' | 'voterReplicas'
+  'groupId' | 'commitIndex' | 'membershipCommitted' | 'voterReplicas' | 'learnerReplicas'
 >;
 
 /** Returns the status of the replicas on another node. Rejects if that node does not answer. */
@@ -40,8 +40,11 @@ export class OrphanedReplicas {
   private readonly fetchReplicas: FetchReplicas;
   /** Counts, for each unlisted replica, the consecutive rounds in which it has had no leader. */
   private readonly leaderlessRounds = new WeakMap<Replica, number>();
-  /** This set has the local replicas whose removal another replica has confirmed. */
-  private readonly confirmed = new WeakSet<Replica>();
+  /**
+   * Has the local replicas whose removal another replica has confirmed, with the index of their own
+   * membership at that time. A later membership may have added them again.
+   */
+  private readonly confirmed = new WeakMap<Replica, number>();
 
   constructor(fetchReplicas: FetchReplicas) {
     this.fetchReplicas = fetchReplicas;
@@ -66,11 +69,14 @@ export class OrphanedReplicas {
 
   mayDelete(topology: Topology, group: Replica): boolean {
     if (!isOrphaned(topology, group.id, group.replica) || group.isLeader) return false;
-    const { membership, outdatedBy } = group.status();
+    const { membership: latest, commitIndex, outdatedBy } = group.status();
+    const { membership, index } = latest;
     // A replica from before a forced recovery of its group (an outdated generation) is no longer a
     // member, whatever its own log says.
-    if (outdatedBy > 0 || !isVoter(membership.membership, group.replica)) return true;
-    return this.confirmed.has(group);
+    if (outdatedBy > 0 || isReader(membership, group.replica)) return true;
+    // A leader promotes only a learner whose own log has the entry that added it.
+    const isMember = membership.members.some(({ id }) => id === group.replica);
+    return (!isMember && index <= commitIndex) || this.confirmed.get(group) === index;
   }
 
   /**
@@ -87,12 +93,13 @@ export class OrphanedReplicas {
     const provesRemoval = (other: ReportedReplica): boolean =>
       other.groupId === group.id &&
       other.membershipCommitted &&
-      // A replica that lags may not know yet that this one has become a voter.
+      // A replica that lags may not know yet that this one has become a member.
       other.commitIndex >= index &&
       other.voterReplicas.length > 0 &&
-      !other.voterReplicas.includes(group.replica);
+      !other.voterReplicas.includes(group.replica) &&
+      !other.learnerReplicas.includes(group.replica);
     void reply.then((others) => {
-      if (others.some(provesRemoval)) this.confirmed.add(group);
+      if (others.some(provesRemoval)) this.confirmed.set(group, index);
     });
   }
 }

@@ -263,7 +263,10 @@ describe('shard membership changes', () => {
           const step = nextMembershipStep(status, facts);
           if (step === undefined && !model.promote()) break;
           if (step !== undefined) model.take(step);
-          if (step?.kind === 'change' && step.change.remove.length > 0) {
+          if (
+            step?.kind === 'change' &&
+            step.change.remove.some((id) => membership.incoming.includes(id))
+          ) {
             for (const { replica } of replicas)
               expect(membership.incoming, 'voters before a removal').to.include(replica);
           }

@@ -315,6 +315,27 @@ describe('replica replacement', () => {
       await expectWhole(cluster);
     }));
 
+  it('D831: keeps a withdrawn learner that has missed its promotion', () =>
+    withShardCluster({ replicas: 1 }, async (cluster) => {
+      await cluster.write(5);
+      const [leader, { spare }] = [await leaderOf(cluster), cluster];
+      const countVoters = (node: ShardNode): number | undefined =>
+        node.shard?.group.status().membership.membership.incoming.length;
+      // The link loses everything that the leader sends once it has appended the promotion.
+      cluster.network.filter = () => (countVoters(leader) === 1 ? 'pass' : 'lose');
+      cluster.change({ kind: 'addReplica', shard: 1, node: spare.id });
+      await cluster.until('the leader has promoted it', () => countVoters(leader) === 2);
+      const replica = spare.shard?.group.replica ?? 0;
+      cluster.change({ kind: 'removeReplica', shard: 1, node: spare.id });
+      await cluster.tick(farewellTicks);
+      expect(countVoters(spare), 'its own log calls it a learner').to.equal(1);
+      cluster.network.filter = () => 'pass';
+      await cluster.until('the members are as wanted', () => cluster.isAsWanted);
+      await cluster.write(5);
+      await expectGone(cluster, spare, replica);
+      await expectWhole(cluster);
+    }));
+
   it('D23: fails a running scan on the old replica instead of truncating it', () =>
     withShardCluster({}, async (cluster) => {
       await cluster.write(5);

@@ -122,7 +122,8 @@ export class ShardNode {
     const { commitIndex, membership } = this.shard.group.status();
     const voterReplicas = [...membership.membership.incoming, ...membership.membership.outgoing];
     const membershipCommitted = membership.index <= commitIndex;
-    return [{ groupId: shardId, commitIndex, membershipCommitted, voterReplicas }];
+    const learnerReplicas = [...membership.membership.learners];
+    return [{ groupId: shardId, commitIndex, membershipCommitted, voterReplicas, learnerReplicas }];
   }
 
   private openLog(disk: SimulatedDisk, onFailure: (error: Error) => void): Promise<RaftLog> {
