@@ -3,12 +3,13 @@
  * has learned since. The view may be stale. A wrong route only costs a retry, because the shard
  * itself checks slot ownership (R75).
  */
-import type { GroupId, NodeId } from '../../raft/index.js';
+import { nodeId, type GroupId, type NodeId } from '../../raft/index.js';
 import { ClusterFeatures, decodeClusterLevel } from '../config/level.js';
 import {
   findNode,
   emptyTopology,
   findShard,
+  listPossibleMembers,
   toSlotMap,
   type ShardRecord,
   type Topology,
@@ -86,8 +87,13 @@ export class ClusterView {
       if (isGone || owner.epoch <= (this.findOwnerInMap(slot)?.epoch ?? 0))
         this.newerOwners.delete(slot);
     }
-    for (const shard of listInserted(diffLists(before.shards, topology.shards, ({ id }) => id)))
-      this.remoteReplicasByShard.get(shard.id)?.update(shard);
+    const changed = listInserted(diffLists(before.shards, topology.shards, ({ id }) => id));
+    // The end of a replacement drops its old replica, but does not change the shard's record.
+    const moving = before.operations.flatMap(({ state, replacement }) =>
+      state === 'running' && replacement ? (findShard(topology, replacement.shard) ?? []) : [],
+    );
+    for (const shard of [...changed, ...moving])
+      this.remoteReplicasByShard.get(shard.id)?.update(this.listHolders(shard));
     this.onUpdate();
   }
 
@@ -181,7 +187,7 @@ export class ClusterView {
   getRemoteReplicas(shard: ShardRecord): RemoteReplicas {
     let remote = this.remoteReplicasByShard.get(shard.id);
     if (remote === undefined) {
-      remote = new RemoteReplicas(shard, this.localNode);
+      remote = new RemoteReplicas(this.listHolders(shard), this.localNode);
       this.remoteReplicasByShard.set(shard.id, remote);
     }
     // Two quarantined nodes would otherwise name each other as the leader, and never try the third.
@@ -189,14 +195,23 @@ export class ClusterView {
     if (leader !== undefined && leader !== remote.bestNode) remote.learnLeader(leader);
     return remote;
   }
+
+  /** The old replica of a running replacement may be the only one that has the data. */
+  private listHolders(shard: ShardRecord): Pick<ShardRecord, 'replicas'> {
+    return { replicas: listPossibleMembers(this.topology, shard) };
+  }
 }
 
-/** The other nodes that host a shard, ordered so that the most likely leader comes first. */
+/**
+ * The other nodes that host a shard, ordered so that the most likely leader comes first. That can be
+ * a node which the topology has dropped, because its replica leads until the listed ones vote.
+ */
 export class RemoteReplicas {
+  private listed: readonly NodeId[] = [];
   private nodes: readonly NodeId[] = [];
   private readonly localNode: NodeId | undefined;
 
-  constructor(shard: ShardRecord, localNode?: NodeId) {
+  constructor(shard: Pick<ShardRecord, 'replicas'>, localNode?: NodeId) {
     this.localNode = localNode;
     this.update(shard);
   }
@@ -209,19 +224,21 @@ export class RemoteReplicas {
    * Updates the node list from the shard's record, and keeps the learned order of the nodes that
    * remain.
    */
-  update(shard: ShardRecord): void {
+  update(shard: Pick<ShardRecord, 'replicas'>): void {
     const now = shard.replicas.map(({ node }) => node).filter((node) => node !== this.localNode);
     const known = this.nodes.filter((node) => now.includes(node));
+    this.listed = now;
     this.nodes = [...known, ...now.filter((node) => !known.includes(node))];
   }
 
   learnLeader(leader: number): void {
-    const found = this.nodes.find((node) => node === leader);
-    if (found !== undefined) this.nodes = [found, ...this.nodes.filter((node) => node !== leader)];
+    if (leader === this.localNode || leader === this.bestNode) return;
+    const others = this.nodes.filter((node) => node !== leader && this.listed.includes(node));
+    this.nodes = [nodeId(leader), ...others];
   }
 
   avoid(node: number): void {
-    const found = this.nodes.find((each) => each === node);
-    if (found !== undefined) this.nodes = [...this.nodes.filter((each) => each !== node), found];
+    const last = this.listed.filter((each) => each === node);
+    this.nodes = [...this.nodes.filter((each) => each !== node), ...last];
   }
 }

@@ -1,6 +1,7 @@
 import { expect } from 'chai';
 import { groupId, nodeId, replicaId } from '../../raft/index.js';
 import { ClusterView, RemoteReplicas } from '../../src/cluster/cluster-view.js';
+import { after, clusterOf } from '../meta/clusters.js';
 import {
   emptyTopology,
   type ShardRecord,
@@ -142,9 +143,28 @@ describe("a node's view of the cluster", () => {
     remote.learnLeader(3);
     expect(remote.bestNode).to.equal(3);
     remote.learnLeader(9);
-    expect(remote.bestNode, 'a stranger').to.equal(3);
+    expect(remote.bestNode, 'a leader that the topology has dropped').to.equal(9);
+    remote.avoid(9);
+    expect(remote.bestNode).to.equal(3);
     remote.avoid(3);
     expect(remote.bestNode).to.equal(2);
+  });
+
+  it('forwards to the old replica of a shard for as long as its replacement runs', () => {
+    const view = new ClusterView(nodeId(3));
+    const replace = { kind: 'replaceReplica', shard: 1, from: 1, to: 2, nowMs: 1 } as const;
+    const moving = after(clusterOf(3, { shards: 1, replication: 1 }), replace);
+    const findOtherThan2 = (): number | undefined => {
+      const remote = view.topology.shards.map((record) => view.getRemoteReplicas(record))[0];
+      remote?.avoid(2);
+      return remote?.bestNode;
+    };
+    view.update(moving);
+    expect(findOtherThan2()).to.equal(1);
+    view.update(
+      after(moving, { kind: 'endOperation', id: 1, state: 'done', progress: '', nowMs: 2 }),
+    );
+    expect(findOtherThan2()).to.equal(2);
   });
 
   it('never lists the local node as a remote replica', () => {

@@ -6,7 +6,7 @@ import type { RpcMethod } from '../../../proto/rpc-method.js';
 import type { ClusterView } from '../../cluster/cluster-view.js';
 import { invalid, notAppliedError, unavailableError, type KvError } from '../../runtime/errors.js';
 import type { Group } from '../../group/group.js';
-import { metadataGroup, findShard } from '../../meta/topology/topology.js';
+import { metadataGroup, findShard, listPossibleMembers } from '../../meta/topology/topology.js';
 import type { Clock } from '../../runtime/clock.js';
 import { rpc, type RpcKey, type RpcReply, type RpcRequest } from '../../wire/rpc.js';
 import { locateNodes, type Destination } from '../forwarding/forwarder.js';
@@ -87,7 +87,7 @@ export class LeaderCalls {
     const shard = findShard(topology, id);
     if (shard === undefined && id !== metadataGroup)
       throw invalid(`cluster '${topology.clusterId}' has no shard ${id}: see quorate shard list`);
-    const { replicas } = shard ?? { replicas: topology.metadata };
+    const replicas = shard ? listPossibleMembers(topology, shard) : topology.metadata;
     const nodes = replicas.map(({ node }): number => node);
     const leader = group?.leaderNode;
     const sorted = leader === undefined ? nodes : [leader, ...nodes.filter((n) => n !== leader)];
