@@ -71,6 +71,23 @@ export const membershipMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('cli/node-decommission')],
   },
   {
+    name: 'removal-believes-deposed-leader',
+    breaks:
+      'A node is removed on the word of a leader that lacks later changes of the members (D830)',
+    file: 'src/cluster/removal-guard.ts',
+    find: 'each.term === term && ',
+    replace: '',
+    checks: [tests('cluster/removal-guard')],
+  },
+  {
+    name: 'forced-removal-counts-empty-voter',
+    breaks: 'A forced removal leaves a shard with only a voter that waits for a snapshot (D832)',
+    file: 'src/cluster/removal-guard.ts',
+    find: 'votes === true && !status.restoring',
+    replace: 'votes === true',
+    checks: [tests('cluster/removal-guard')],
+  },
+  {
     name: 'dropped-voter-deletes-itself',
     breaks: 'A voter that the topology has dropped deletes itself while its group needs it (D798)',
     file: 'src/cluster/orphaned-replicas.ts',

@@ -117,6 +117,7 @@ export const omittableFields: Readonly<Record<string, 'all' | readonly string[]>
     'diskReserveBytes',
     'eventLoopBusyMs',
     'memoryLimitBytes',
+    'mapVersion',
   ],
   StepMigrationRequest: ['logTimeMs', 'hasExpiring'],
   TopologyReply: ['level', 'identity', 'patches', 'restoredFrom'],

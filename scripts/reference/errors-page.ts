@@ -19,7 +19,7 @@ const descriptions: Readonly<Record<ErrorCode, readonly [Outcome | 'either', str
   ],
   KV_MOVING: [
     'notApplied',
-    'The slot is being handed over, or is locked by a transaction or a slow script. Nodes and the client library retry automatically. If it persists, `quorate cluster status` names the shard that has no leader',
+    'The slot is being handed over, or is locked by a transaction or a slow script. Nodes and the client library retry automatically. If it persists, `quorate cluster status` names the shard that has no leader. A removal of a node or replica gets this code while a Raft group still needs it, and the message says what it waits for',
   ],
   KV_UNAVAILABLE: [
     'notApplied',

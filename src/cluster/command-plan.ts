@@ -32,10 +32,15 @@ export interface DecisionInput extends ClusterFacts {
   readonly disputedShards?: ReadonlyMap<number, readonly number[]>;
 }
 
+const disputeMessage =
+  'its replicas differ, and the right one is unknown: see quorate cluster status';
+
 /** Accumulates the commands of one decision, and tracks the topology that they will produce. */
 export class CommandPlan {
   readonly input: DecisionInput;
   readonly commands: MetaCommand[] = [];
+  /** The commands that were left out because `apply` would reject them, each with the reason. */
+  readonly rejections: { readonly command: MetaCommand; readonly message: string }[] = [];
   /** The topology as it will be after the commands planned so far. */
   topology: Topology;
   private cachedPlacement: Placement | undefined;
@@ -46,8 +51,12 @@ export class CommandPlan {
   }
 
   tryCommand(command: MetaCommand): boolean {
-    if (mayMoveDisputedData(command, this.input)) return false;
+    if (mayMoveDisputedData(command, this.input)) {
+      this.rejections.push({ command, message: disputeMessage });
+      return false;
+    }
     const { topology, result } = applyCommand(this.topology, { command });
+    if (result.kind === 'refused') this.rejections.push({ command, message: result.message });
     if (result.kind === 'refused' || !result.changed) return false;
     this.topology = topology;
     this.cachedPlacement = undefined;

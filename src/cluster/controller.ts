@@ -7,9 +7,11 @@
  */
 import { isDeepStrictEqual } from 'node:util';
 import type { AutopilotStatus } from '../../proto/messages.js';
-import type { GroupId, NodeId } from '../../raft/index.js';
-import { KvError, messageOf } from '../runtime/errors.js';
-import type { CommandOf, MetaCommand } from '../meta/commands/schema.js';
+import { groupId, type GroupId, type NodeId } from '../../raft/index.js';
+import { KvError, messageOf, type ErrorCode } from '../runtime/errors.js';
+import { findRunningMergeOrSplit } from '../meta/commands/operations.js';
+import type { MetaCommand } from '../meta/commands/schema.js';
+import type { Topology } from '../meta/topology/topology.js';
 import type { Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
 import { PeriodicTask } from '../runtime/tasks.js';
@@ -53,6 +55,8 @@ const commandsPerRoundMax = 128;
 /** The maximum number of distinct warnings remembered in order to log each only once. */
 const loggedWarningsMax = 1000;
 
+const rejectionCodes: readonly ErrorCode[] = ['KV_INVALID', 'KV_MOVING'];
+
 export interface ControllerOptions {
   /** The id of this node, which always counts as connected. */
   readonly node: NodeId;
@@ -75,7 +79,8 @@ export class Controller {
   private readonly connections = new Map<NodeId, ConnectionState>();
   private readonly downtimes = new DowntimeCounter();
   private readonly loggedWarnings = new Set<string>();
-  private readonly shardsInRemoval = new Set<number>();
+  /** The operations whose last step is running in the background. */
+  private readonly endingOperations = new Set<number>();
   private readonly migrationStallDetector = new MigrationStallDetector();
   /**
    * The monotonic time since which this node has led without a stall. It is undefined while another
@@ -219,8 +224,9 @@ export class Controller {
       tried.add(JSON.stringify(command));
       // An optional action is valid only for the topology on which it was planned.
       const ifVersion = command.kind === 'automaticChange' ? now.topology.version : 0;
-      if (command.kind === 'removeShard') {
-        void this.removeShard(command);
+      const ending = findOperationEndedBy(command, now.topology);
+      if (ending !== undefined) {
+        void this.runLastStep(ending, command);
         continue;
       }
       const outcome = await this.runCommand(command, ifVersion);
@@ -283,35 +289,51 @@ export class Controller {
   }
 
   /**
-   * Removes a shard, which first requires asking its leader (T6). This runs in the background of
-   * the controller's rounds, so that a shard without a leader does not hold up repairs.
+   * Runs the command that ends a merge or a drain, which first requires asking the Raft groups. This
+   * runs in the background of the controller's rounds, so that a group without a leader does not hold
+   * up repairs. If the command must wait, its reason becomes the operation's progress.
    */
-  private async removeShard(command: CommandOf<'removeShard'>): Promise<void> {
-    if (this.shardsInRemoval.has(command.shard)) return;
-    this.shardsInRemoval.add(command.shard);
-    await this.runCommand(command);
-    this.shardsInRemoval.delete(command.shard);
+  private async runLastStep(id: number, command: MetaCommand): Promise<void> {
+    if (this.endingOperations.has(id)) return;
+    this.endingOperations.add(id);
+    const { clock, view } = this.options;
+    const error = await this.propose(command).catch((failure: unknown) => failure);
+    const { state, progress } = view.topology.operations.find((each) => each.id === id) ?? {};
+    if (mustWait(error) && state === 'running' && progress !== error.message) {
+      const nowMs = Math.floor(clock.wallMs());
+      await this.runCommand({ kind: 'endOperation', id, state, progress: error.message, nowMs });
+    }
+    this.endingOperations.delete(id);
   }
 
-  /** Proposes a command and logs the outcome. After `interrupted`, the round must stop. */
+  /** Runs a command of a round. After `interrupted`, the round must stop. */
   private async runCommand(
     command: MetaCommand,
     ifVersion = 0,
   ): Promise<'changed' | 'unchanged' | 'interrupted'> {
+    try {
+      return (await this.propose(command, ifVersion)) ? 'changed' : 'unchanged';
+    } catch (error) {
+      // After a rejection, the topology or a group has changed meanwhile, so continue with the other
+      // commands.
+      const isRejected = error instanceof KvError && rejectionCodes.includes(error.code);
+      if (isRejected) return 'unchanged';
+      // Any other error may mean that this node has lost leadership.
+      this.resetObservations();
+      return 'interrupted';
+    }
+  }
+
+  /** Proposes a command and logs the outcome. Resolves to true if it has changed the topology. */
+  private async propose(command: MetaCommand, ifVersion = 0): Promise<boolean> {
     const { metadata, log } = this.options;
     try {
       const { version, changed } = await metadata.run(command, ifVersion);
       log('info', { command, version }, describeCommand(command));
-      return changed ? 'changed' : 'unchanged';
+      return changed;
     } catch (error) {
       this.warnOnce({ command }, `not done: ${describeCommand(command)}: ${messageOf(error)}`);
-      // A rejection only means that the topology has changed meanwhile, so continue with the other
-      // commands.
-      if (error instanceof KvError && error.code === 'KV_INVALID') return 'unchanged';
-      if (command.kind === 'removeShard') return 'unchanged';
-      // Any other error may mean that this node has lost leadership.
-      this.resetObservations();
-      return 'interrupted';
+      throw error;
     }
   }
 
@@ -348,6 +370,18 @@ function updatePlan(plan: Plan | undefined, input: DecisionInput): Plan {
   ];
   const isValid = plan?.version === version && isDeepStrictEqual(plan.observations, observations);
   return isValid ? plan : { commands: decide(input), version, observations };
+}
+
+/** Returns the id of the merge or drain whose last step the command is. */
+function findOperationEndedBy(command: MetaCommand, topology: Topology): number | undefined {
+  if (command.kind === 'removeShard')
+    return findRunningMergeOrSplit(topology, groupId(command.shard))?.id;
+  if (command.kind !== 'endOperation' || command.state !== 'done') return undefined;
+  return topology.operations.find(({ id, kind }) => id === command.id && kind === 'drainNode')?.id;
+}
+
+function mustWait(error: unknown): error is KvError {
+  return error instanceof KvError && ['KV_MOVING', 'KV_UNAVAILABLE'].includes(error.code);
 }
 
 function describeCommand(command: MetaCommand): string {

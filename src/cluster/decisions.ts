@@ -16,12 +16,10 @@ import type { GroupId, NodeId } from '../../raft/index.js';
 import { instanceLabel } from '../config/instance-label.js';
 import type { MetaCommand } from '../meta/commands/schema.js';
 import { findRunningDrain } from '../meta/commands/operations.js';
-import { Placement, placeReplacement } from '../meta/topology/placement.js';
-import { formatShardList } from '../meta/commands/merge-split-commands.js';
+import { placeReplacement } from '../meta/topology/placement.js';
 import {
   metadataGroup,
   findNode,
-  listPossibleMembers,
   findRunningReplacement,
   findShard,
   type NodeRecord,
@@ -37,6 +35,7 @@ import {
   nextNodeState,
   type ClusterFacts,
 } from './failure-detection.js';
+import { decideDrain } from './drain-decisions.js';
 import { listInstanceMoves } from './instance-balancing.js';
 import { decidePreferredLeaders } from './leaders/preferred-leaders.js';
 import { shedsVoters } from '../meta/topology/readers.js';
@@ -409,49 +408,6 @@ function decideMetadataMembership(plan: CommandPlan): void {
       : !hasUnlistedMembers({ replicas: topology.metadata }, report);
   const nodes = mayMove ? nextMetadataNodes(facts) : undefined;
   if (nodes !== undefined) plan.tryCommand({ kind: 'setMetadata', nodes });
-}
-
-// ---- drains
-
-function decideDrain(plan: CommandPlan, { id, node }: OperationRecord): void {
-  const { topology } = plan;
-  if (node === undefined) return;
-  const left = topology.shards.filter((shard) =>
-    listPossibleMembers(topology, shard).some((each) => each.node === node),
-  );
-  const hasMetadata = topology.metadata.some((each) => each.node === node);
-  // Check only this node's replica. Membership changes that involve other nodes do not delay this
-  // drain.
-  const isLeaving = !hasMetadata && plan.input.metadataNodes.includes(node);
-  if (left.length === 0 && !hasMetadata && !isLeaving) {
-    plan.updateOperation(id, 'done', 'the node has no replicas left: it can be removed');
-    return;
-  }
-  const parts = [
-    ...(left.length === 0 ? [] : [describeDrainProgress(plan, node, left)]),
-    ...(hasMetadata ? ['its metadata replica waits for a node on another host'] : []),
-    ...(isLeaving ? ['its metadata replica is moving'] : []),
-  ];
-  plan.updateOperation(id, 'running', parts.join('; '));
-}
-
-function describeDrainProgress(
-  plan: CommandPlan,
-  node: NodeId,
-  left: readonly ShardRecord[],
-): string {
-  const moving = left.filter(
-    ({ id }) => findRunningReplacement(plan.topology, id)?.from.node === node,
-  );
-  const shards = formatShardList(left.map(({ id }) => id));
-  const start = `replicas left: ${left.length} (${shards}), moving: ${moving.length}`;
-  if (moving.length > 0) return start;
-  if (getRepairsMax(plan.topology) === 0) return `${start}; paused by the setting repairsMax`;
-  const canPlace = (placement: Placement): boolean =>
-    left.some(({ id }) => placeReplacement(plan.topology, id, node, placement) !== undefined);
-  if (canPlace(plan.placement)) return start;
-  const lacksRoom = canPlace(Placement.fromTopology(plan.placementTopology));
-  return `${start}; no node on another host ${lacksRoom ? 'has enough disk space' : 'is up'}: add one`;
 }
 
 // ---- shard predicates

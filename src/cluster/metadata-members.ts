@@ -1,12 +1,18 @@
 /**
  * Chooses the nodes that host the metadata group. The group grows to 3 replicas once there are 3
  * hosts, and to 5 once there are 5, unless only 3 would survive the loss of a zone. It moves off lost
- * and draining nodes, and shrinks from 5 to 3 if no replacement is available. The functions are pure.
+ * and draining nodes, and shrinks from 5 to 3 if no replacement is available. An only member moves
+ * in two steps, because one member must stay in each. The functions are pure.
  */
 import type { NodeId } from '../../raft/index.js';
 import { findRunningDrain } from '../meta/commands/operations.js';
 import { Placement, type SpaceFigures } from '../meta/topology/placement.js';
-import { findNode, type NodeRecord, type Topology } from '../meta/topology/topology.js';
+import {
+  findNode,
+  listPossibleMembers,
+  type NodeRecord,
+  type Topology,
+} from '../meta/topology/topology.js';
 
 /**
  * The sizes that the metadata group aims for, largest first. More than five replicas cost more
@@ -60,17 +66,34 @@ export function nextMetadataNodes(facts: MetadataFacts): readonly NodeId[] | und
   const nextToLeave = leaving.find(({ id }) => !isVoter(id)) ?? leaving[0];
   const preferred =
     nextToLeave === undefined ? undefined : findRunningDrain(topology, nextToLeave.id)?.to;
+  const isOnlyMember = present.length === 1;
   const choice = new MemberChoice(
     facts,
-    remaining.map(({ id }) => id),
+    (isOnlyMember ? present : remaining).map(({ id }) => id),
   );
   const substitute = choice.findSubstitute(preferred);
-  if (nextToLeave !== undefined && substitute !== undefined)
+  if (nextToLeave !== undefined && substitute !== undefined) {
+    if (isOnlyMember) return [nextToLeave.id, substitute];
     return present.map((node) => (node === nextToLeave ? substitute : node.id));
+  }
   const size = choice.chooseSize();
-  if (nextToLeave !== undefined) return size === 0 ? undefined : choice.shrink(size);
+  if (nextToLeave !== undefined) {
+    if (size > 0) return choice.shrink(size);
+    // Two voters survive no more failures than one. But the second copy is given up only when
+    // nothing else keeps its node in the cluster.
+    const isPair = present.length === 2 && remaining.length === 1;
+    return isPair && !hasShards(topology, nextToLeave.id)
+      ? remaining.map(({ id }) => id)
+      : undefined;
+  }
   const grown = choice.grow(size);
   return grown.length > remaining.length ? grown : undefined;
+}
+
+function hasShards(topology: Topology, id: NodeId): boolean {
+  return topology.shards.some((shard) =>
+    listPossibleMembers(topology, shard).some(({ node }) => node === id),
+  );
 }
 
 /**

@@ -39,7 +39,9 @@ import type { SlotWeights } from '../slots/slot-weights.js';
 import { needsShares, withShares } from './autopilot/new-shards.js';
 import type { LocalReplica, MetadataReplica } from './local-shards.js';
 import { prepareProposal, type LeaderState, type Proposal } from './proposal.js';
+import { findRemovalGuard } from './removal-guard.js';
 import { findPreviousResult } from './repeated-commands.js';
+import { ReplicaCensus } from './replica-census.js';
 import { checkShardRemoval, type ReadShardUsage } from './shard-removal.js';
 
 type SuccessResult = Extract<MetaResult, { kind: 'done' }>;
@@ -71,6 +73,9 @@ export class MetadataService implements MetadataReplica {
   readShardUsage: ReadShardUsage = () => Promise.resolve(undefined);
   /** Asks a shard's leader for the sizes of its slots, and rejects with KvError. The node sets this function. */
   readSlotSizes: (shard: number) => Promise<SlotWeights> = () => Promise.resolve(new Map());
+  /** Asks nodes which replicas they run. The node sets this function. */
+  takeCensus: (nodes: readonly NodeId[], version: number) => Promise<ReplicaCensus> = (nodes) =>
+    Promise.resolve(new ReplicaCensus(new Map(), nodes));
   /** Returns the controller's latest figures. The node sets this function. */
   getFigures: () => LeaderState['figures'] = () => undefined;
   private readonly options: MetadataServiceOptions;
@@ -157,16 +162,15 @@ export class MetadataService implements MetadataReplica {
    * conditional on that map version, and `manualAtMs` marks it as an operator's. Rejects with a KvError:
    * - KV_NOT_LEADER, with the leader's address.
    * - KV_INVALID if the command was rejected and changed nothing.
+   * - KV_MOVING if the command would give up a replica that its group still needs.
    * - KV_UNIMPLEMENTED if the cluster level is too low for the command.
    * - KV_UNKNOWN_OUTCOME if leadership was lost.
    */
   async run(given: MetaCommand, ifVersion = 0, manualAtMs?: number): Promise<SuccessResult> {
     const command = needsShares(this.topology, given) ? await this.addShares(given) : given;
     for (let attempt = 1; ; attempt++) {
-      const checkedVersion =
-        command.kind === 'removeShard'
-          ? await checkShardRemoval(command, this.topology, this.readShardUsage)
-          : 0;
+      const checking = this.checkRemoval(command);
+      const checkedVersion = checking === undefined ? 0 : await checking;
       const { result } = await this.propose({
         command,
         ifVersion: ifVersion || checkedVersion,
@@ -183,8 +187,26 @@ export class MetadataService implements MetadataReplica {
       if (before !== undefined) return before;
       // Retry if the version condition was added by a check and not by the caller.
       const lostVersionRace = result.reason === 'versionMoved' && ifVersion === 0;
-      if (!lostVersionRace || attempt === attemptsMax) throw invalid(result.message);
+      if (!lostVersionRace) throw invalid(result.message);
+      if (attempt === attemptsMax) throw busyTopologyError();
     }
+  }
+
+  /**
+   * Checks a command that removes something against the state of the groups, and resolves to the map
+   * version for which it is safe. Returns undefined if the command needs no such check.
+   */
+  private checkRemoval(command: MetaCommand): Promise<number> | undefined {
+    const { topology } = this;
+    if (command.kind === 'removeShard')
+      return checkShardRemoval(command, topology, this.readShardUsage);
+    const guard = findRemovalGuard(topology, command);
+    if (guard === undefined) return undefined;
+    return this.takeCensus(guard.nodes, topology.version).then((census) => {
+      const refusal = guard.findRefusal(census);
+      if (refusal !== undefined) throw refusal;
+      return topology.version;
+    });
   }
 
   /** Reads the details of a standby linearizably. Rejects with the same errors as `run`. */
@@ -291,6 +313,13 @@ export class MetadataService implements MetadataReplica {
 function recoveryUnrecordedError(): KvError {
   return unavailableError(
     'the metadata group was recovered, and has not recorded it yet: try again',
+    { retryAfterMs: 200 },
+  );
+}
+
+function busyTopologyError(): KvError {
+  return unavailableError(
+    `the cluster map changed during each of ${attemptsMax} checks of this command: try again`,
     { retryAfterMs: 200 },
   );
 }

@@ -65,8 +65,7 @@ export async function admitNode(joining: JoiningNode, options: AdmissionOptions)
     validateNode(joining, { allowsEmptyDirectoryId: false }) ??
     checkAddressesFree(topology, joining, old.id);
   if (rejection !== undefined) throw invalid(rejection.message);
-  const groups = listAffectedGroups(topology, old);
-  const reports = await fetchReports([old.id, ...groups.flatMap(({ nodes }) => nodes)], options);
+  const reports = await fetchReports(options);
   if (reports.has(old.id))
     throw invalid(
       `${old.peerAddress} is the address of node ${old.id}, which is running: give the new node ` +
@@ -74,12 +73,12 @@ export async function admitNode(joining: JoiningNode, options: AdmissionOptions)
     );
   const roleChange = checkRoleUnchanged(old, joining.role);
   if (roleChange !== undefined) throw invalid(roleChange.message);
-  const obstacle = findObstacle(topology, old, groups, reports);
+  const obstacle = findObstacle(topology, old, reports);
   if (obstacle !== undefined) throw createWaitError(old, obstacle);
   return submit({ kind: 'replaceNode', node: old.id, ...joining }).catch((error: unknown) => {
-    // The command is valid for this topology, so the leader has rejected it for a newer one.
-    const isOutdated = error instanceof KvError && error.code === 'KV_INVALID';
-    throw isOutdated ? createWaitError(old, error.message) : error;
+    // The leader has a newer topology, or has found that the old disk may hold an only copy.
+    const isRefused = error instanceof KvError && ['KV_INVALID', 'KV_MOVING'].includes(error.code);
+    throw isRefused ? createWaitError(old, error.message) : error;
   });
 }
 
@@ -92,24 +91,31 @@ function findNodeToReplace({ nodes }: Topology, joining: JoiningNode): NodeRecor
   );
 }
 
-/** Lists the node's shards, and the metadata group, which must commit the replacement. */
-function listAffectedGroups(topology: Topology, old: NodeRecord): readonly AffectedGroup[] {
+/**
+ * Lists the node's shards, and the metadata group, which must commit the replacement. A shard can
+ * still count the vote of a node that the topology has dropped from it.
+ */
+function listAffectedGroups(
+  topology: Topology,
+  old: NodeRecord,
+  newest: ReadonlyMap<number, ReplicaReport>,
+): readonly AffectedGroup[] {
   const shards = topology.shards
     .map((shard) => ({
       id: shard.id,
       nodes: listPossibleMembers(topology, shard).map(({ node }) => node),
     }))
-    .filter(({ nodes }) => nodes.includes(old.id));
+    .filter(({ id, nodes }) => [...nodes, ...(newest.get(id)?.voters ?? [])].includes(old.id));
   return [{ id: metadataGroup, nodes: topology.metadata.map(({ node }) => node) }, ...shards];
 }
 
-/** Asks each of the nodes once for its status, and returns the answers by node id. */
-async function fetchReports(
-  ids: readonly number[],
-  { topology, fetchStatus }: AdmissionOptions,
-): Promise<ReadonlyMap<number, NodeReport>> {
+/** Asks each node once for its status, and returns the answers by node id. */
+async function fetchReports({
+  topology,
+  fetchStatus,
+}: AdmissionOptions): Promise<ReadonlyMap<number, NodeReport>> {
   const reports = new Map<number, NodeReport>();
-  const asked = topology.nodes.filter(({ id }) => ids.includes(id));
+  const asked = topology.nodes.filter(({ state }) => state !== 'removed');
   // A node that does not answer counts as missing, whatever the reason.
   await Promise.allSettled(
     asked.map(async ({ id, clientAddress }) => {
@@ -124,7 +130,6 @@ async function fetchReports(
 function findObstacle(
   topology: Topology,
   old: NodeRecord,
-  groups: readonly AffectedGroup[],
   reports: ReadonlyMap<number, NodeReport>,
 ): string | undefined {
   const isConnected = [...reports.values()].some(({ peers }) =>
@@ -133,7 +138,7 @@ function findObstacle(
   // A draining node keeps that state when it fails, so only the connections show that it is gone.
   const isDown = !isConnected && (old.state === 'down' || old.state === 'draining');
   const newest = findNewestReplicas(reports);
-  for (const { id, nodes } of groups) {
+  for (const { id, nodes } of listAffectedGroups(topology, old, newest)) {
     // The topology also lists replicas that do not vote yet, so the group's own view comes first.
     const { voters: reported = [], role, quarantine } = newest.get(id) ?? {};
     // A quarantined replica stays leader only while no intact voter can take over (D643).

@@ -334,6 +334,7 @@ export class NodeStatus {
       diskReserveBytes: disk.reserveBytes,
       eventLoopBusyMs: infrastructure.platform.eventLoopBusyMs(),
       level: supportedClusterLevel,
+      mapVersion: view.version,
       redisAddress: transport.redisAddress,
       identityConflict: infrastructure.clusterIdentity.conflict,
       redisPlainDatabase:

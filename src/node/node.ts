@@ -47,6 +47,7 @@ import {
   describeVerificationFor,
   fetchClusterOverview,
 } from './verification-setup.js';
+import { ReplicaCensus } from '../cluster/replica-census.js';
 import { Controller } from '../cluster/controller.js';
 import type { CheckRequests } from '../cluster/verification/check-requests.js';
 import { MigrationDrivers, type MigrationDriversOptions } from '../cluster/migration/drivers.js';
@@ -135,12 +136,8 @@ export class QuorateNode {
     this.admission = new ClusterAdmission(components, this.metadataCalls);
     this.seedWatcher = new SeedWatcher(components, this.admission, this.status);
     this.leaderCalls = this.createLeaderCalls();
-    metadata.readShardUsage = async (shardId) =>
-      (await this.leaderCalls.call('shardFigures', { shardId, withUsage: true })).usage;
     this.figureSource = this.createFigureSource();
-    metadata.readSlotSizes = async (id) =>
-      toSlotSizes((await this.figureSource.fetchSlots(id)).slots);
-    metadata.getFigures = () => this.controller.figures;
+    this.connectMetadataService();
     const fetchOverview = (): Promise<ClusterOverview> =>
       fetchClusterOverview(components, this.figureSource);
     const repairs = { components, metadataCalls: this.metadataCalls, fetchOverview };
@@ -330,19 +327,38 @@ export class QuorateNode {
    */
   private createController(): Controller {
     const { clock, log, metadata, view, infrastructure } = this.components;
-    const { transport, node } = infrastructure;
     return new Controller({
-      node,
+      node: infrastructure.node,
       metadata,
       view,
       clock,
       log,
-      isConnected: (other) =>
-        transport.peers().some((peer) => peer.node === other && peer.connected),
+      isConnected: (other) => this.isConnected(other),
       requestReport: (shard) => this.status.fetchMembershipReport(shard),
       figureSource: this.figureSource,
       verifier: this.verifier,
     });
+  }
+
+  /** Gives the metadata service what it must learn from other nodes before it proposes a command. */
+  private connectMetadataService(): void {
+    const { clock, metadata, infrastructure } = this.components;
+    metadata.readShardUsage = async (shardId) =>
+      (await this.leaderCalls.call('shardFigures', { shardId, withUsage: true })).usage;
+    metadata.readSlotSizes = async (id) =>
+      toSlotSizes((await this.figureSource.fetchSlots(id)).slots);
+    metadata.takeCensus = (nodes, version) =>
+      ReplicaCensus.take(nodes, version, {
+        clock,
+        isConnected: (node) => node === infrastructure.node || this.isConnected(node),
+        fetchStatus: this.figureSource.fetchStatus,
+      });
+    metadata.getFigures = () => this.controller.figures;
+  }
+
+  private isConnected(node: number): boolean {
+    const { transport } = this.components.infrastructure;
+    return transport.peers().some((peer) => peer.node === node && peer.connected);
   }
 
   private createLeaderCalls(): LeaderCalls {

@@ -32,6 +32,12 @@ const rows: readonly Row[] = [
     expected: /^accepted$/,
   },
   { title: 'accepts a node that is dead', leaving: [1], silent: [1], expected: /^accepted$/ },
+  {
+    title: 'accepts the repetition of an interrupted move of a single node',
+    topology: after(clusterOf(1, { replication: 1 }), joinOf(2), drain(1), metadataOn(1, 2)),
+    leaving: [1],
+    expected: /^accepted$/,
+  },
   { title: 'refuses three of five nodes', leaving: [1, 2, 4], expected: /needs 3 hosts.* 2 would/ },
   {
     title: 'does not count nodes that are draining or silent',

@@ -5,6 +5,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { OperationInfo, TopologyReply } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
+import { KvError } from '../../runtime/errors.js';
 import type { ClientFlags } from '../options.js';
 import { printJson, Unhealthy } from '../output.js';
 import type { IssuedIds } from '../../../proto/issued-ids.js';
@@ -50,6 +51,26 @@ export async function applyMetadataChange(
   ...given: Parameters<typeof submitMetadataChange>
 ): Promise<void> {
   await submitMetadataChange(...given);
+}
+
+/** Returns the reason why the metadata leader has told a command to wait, and rethrows any other error. */
+export function describeWait(error: unknown): string {
+  if (error instanceof KvError && error.code === 'KV_MOVING') return error.message;
+  throw error;
+}
+
+/** Like `applyMetadataChange`, but goes on for as long as the command must wait, and prints why. */
+export async function applyWhenSafe(
+  client: QuorateClient,
+  flags: ClientFlags,
+  command: object,
+): Promise<void> {
+  for (let shown = ''; ; await sleep(pollIntervalMs)) {
+    const reason = await applyMetadataChange(client, flags, command).catch(describeWait);
+    if (reason === undefined) return;
+    if (reason !== shown) console.error(`waiting: ${reason}`);
+    shown = reason;
+  }
 }
 
 /**

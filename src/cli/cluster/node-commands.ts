@@ -117,8 +117,9 @@ function addRemoveCommand(node: Command): void {
     .addHelpText(
       'after',
       `
-A node with replicas is rejected: drain it first. --force discards its copies: if the other copies of a
-shard lag or are lost, acknowledged writes are lost. The node's id is never used again.`,
+A node that a shard or the metadata group still needs is rejected: drain it first. --force discards its
+copies, except the only complete one: if the other copies of a shard lag or are lost, acknowledged writes
+are lost. The node's id is never used again.`,
     )
     .action((id: string, flags: RemoveFlags) =>
       withClient(flags, async (client) => {

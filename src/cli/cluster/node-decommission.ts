@@ -13,9 +13,10 @@ import { getHost } from '../../overview/failure-domains.js';
 import { withClient, withClientFlags, type ClientFlags } from '../options.js';
 import { printJson, Unhealthy } from '../output.js';
 import { fetchClusterOverview, requireNode } from './cluster-overview.js';
+import { describeWait } from './metadata-change.js';
 
 const pollIntervalMs = 500;
-/** The metadata group shrinks by itself, but not below this size. */
+/** The metadata group shrinks by itself, but not below this size. A smaller one needs only one host. */
 const metadataReplicasMin = 3;
 
 export function registerDecommissionCommand(node: Command): void {
@@ -69,7 +70,7 @@ async function decommission(
   if (output === 'json') printJson({ removed: ids });
 }
 
-/** Removes a node whose drain has ended. Returns the drain's progress if it is still running. */
+/** Removes a node whose drain has ended. Returns what it waits for if that is not possible yet. */
 export async function removeIfDrained(
   client: QuorateClient,
   topology: TopologyReply,
@@ -92,8 +93,9 @@ export async function removeIfDrained(
     (each) => each.kind === 'drainNode' && each.state === 'running' && each.node === id,
   );
   if (drain !== undefined) return drain.progress || 'draining';
-  await client.changeCluster({ kind: 'removeNode', node: id, force: false });
-  return undefined;
+  return client
+    .changeCluster({ kind: 'removeNode', node: id, force: false })
+    .then(() => undefined, describeWait);
 }
 
 /**
@@ -139,7 +141,8 @@ export function findDecommissionObstacle(
         `${group} also has a replica on node ${awaited}, which does not answer: start or replace ` +
         'that node first, or decommission it too'
       );
-    const needed = isMetadata ? Math.min(replication, metadataReplicasMin) : replication;
+    const metadataHosts = replication < metadataReplicasMin ? 1 : metadataReplicasMin;
+    const needed = isMetadata ? metadataHosts : replication;
     if (hosts.size < needed)
       return (
         `${group} needs ${needed} hosts for its replicas, and ${hosts.size} would remain: add a node on ` +

@@ -10,7 +10,7 @@ import {
 } from '../cluster/cluster-overview.js';
 import type { GroupOverview, ClusterOverview } from '../../overview/overview.js';
 import { formatGroupRow } from '../cluster/cluster-status.js';
-import { applyMetadataChange } from '../cluster/metadata-change.js';
+import { applyMetadataChange, applyWhenSafe } from '../cluster/metadata-change.js';
 import {
   parseInteger,
   parseNumber,
@@ -168,13 +168,17 @@ function addCreateAndReplicaCommands(shard: Command): void {
     );
   for (const [name, kind, description] of [
     ['add-replica', 'addReplica', 'add a replica on a node that has none of this shard'],
-    ['remove-replica', 'removeReplica', 'remove the replica on a node'],
+    [
+      'remove-replica',
+      'removeReplica',
+      'remove the replica on a node, as soon as another one votes',
+    ],
   ] as const)
     withClientFlags(shard.command(`${name} <shard>`).description(description))
       .requiredOption('--node <id>', 'node id')
       .action((id: string, flags: NodeFlags) =>
         withClient(flags, async (client) => {
-          await applyMetadataChange(client, flags, {
+          await applyWhenSafe(client, flags, {
             kind,
             shard: parseShardId(id),
             node: parseNodeId('--node', flags.node),

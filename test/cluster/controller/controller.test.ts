@@ -156,10 +156,32 @@ describe('the cluster controller (the repair loop on the metadata leader)', () =
       stage.away.add(2);
       await stage.pass(40);
       expect(stage.stateOf(2)).to.equal('down');
-      expect(stage.topology.operations[0]?.state).to.equal('running');
+      expect(stage.topology.operations[0]).to.include({ state: 'running', progress: 'no leader' });
       stage.obstacle = undefined;
       await stage.pass(8);
       expect(stage.topology.removedShards).to.deep.equal([2]);
+      expect(stage.topology.operations[0]?.state).to.equal('done');
+    }));
+
+  it('D830: keeps a drain running with the reason of its wait, and goes on repairing', () =>
+    onStage(async (stage) => {
+      stage.topology = after(stage.topology, joinOf(5), { kind: 'drain', node: 4, nowMs: 1 });
+      stage.obstacle = async () => {
+        const command = stage.ran.at(-1);
+        if (command?.kind !== 'endOperation' || command.id !== 1 || command.state !== 'done')
+          return;
+        await new Promise<void>((resolve) => stage.clock.after(5000, resolve));
+        throw new KvError('it still votes', { code: 'KV_MOVING', outcome: 'notApplied' });
+      };
+      stage.away.add(2);
+      await stage.pass(305);
+      expect(findShard(stage.topology, 1)?.replicas.map(({ node }) => node)).to.have.members([
+        1, 3, 5,
+      ]);
+      const [drain] = stage.topology.operations;
+      expect(drain).to.include({ state: 'running', progress: 'it still votes' });
+      stage.obstacle = undefined;
+      await stage.pass(8);
       expect(stage.topology.operations[0]?.state).to.equal('done');
     }));
 

@@ -350,7 +350,9 @@ describe("the cluster controller's decisions about draining a node", () => {
       title: 'waits while the requested target node is briefly disconnected',
       topology: spareCluster(noMetadata, drainTo(2, 5)),
       silent: { 5: 1_000 },
-      expected: ['1 running: replicas left: 1 (shard 1), moving: 0'],
+      expected: [
+        '1 running: replicas left: 1 (shard 1), moving: 0; waits for node 5, which is not connected',
+      ],
     },
     {
       title: 'uses another node when the requested target is down',
@@ -362,13 +364,17 @@ describe("the cluster controller's decisions about draining a node", () => {
       title: 'skips a shard while another of its replicas is disconnected',
       topology: spareCluster(noMetadata, drain(2)),
       silent: { 3: 1_000 },
-      expected: ['1 running: replicas left: 1 (shard 1), moving: 0'],
+      expected: [
+        '1 running: replicas left: 1 (shard 1), moving: 0; shard 1 waits for node 3, which is not connected',
+      ],
     },
     {
       title: 'moves no replica until the shard reports its members',
       topology: spareCluster(noMetadata, drain(2)),
       voters: null,
-      expected: ['1 running: replicas left: 1 (shard 1), moving: 0'],
+      expected: [
+        '1 running: replicas left: 1 (shard 1), moving: 0; shard 1 waits for its leader to answer',
+      ],
     },
     {
       title: 'pauses the drain while repairs are paused',

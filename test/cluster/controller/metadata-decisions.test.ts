@@ -1,9 +1,12 @@
 import { expect } from 'chai';
+import { CommandPlan } from '../../../src/cluster/command-plan.js';
+import { decideDrain } from '../../../src/cluster/drain-decisions.js';
 import type { MetaCommand } from '../../../src/meta/commands/schema.js';
 import { after, clusterOf, joinOf } from '../../meta/clusters.js';
 import {
   replaceAfterMs,
   decided,
+  situationOf,
   spareCluster,
   down,
   drain,
@@ -20,6 +23,14 @@ describe("the cluster controller's decisions about the members of the metadata R
   const given = after(spareCluster(), metadataOn(1, 4, 3)).metadata[2]?.replica ?? 0;
   const replicasOn = (...nodes: number[]): readonly number[] =>
     after(spareCluster(), metadataOn(...nodes)).metadata.map(({ replica }) => replica);
+  const alone = after(clusterOf(1, { shards: 1, replication: 1 }), joinOf(2));
+  const handedOver = after(
+    alone,
+    { kind: 'addReplica', shard: 1, node: 2 },
+    { kind: 'removeReplica', shard: 1, node: 1 },
+  );
+  const pair = after(handedOver, metadataOn(1, 2), drain(1));
+  const pairVoters = pair.metadata.map(({ replica }) => replica);
   const rows: readonly (World & { readonly title: string; readonly expected: string[] })[] = [
     {
       title: 'D40: grows the metadata group from 1 to 3 nodes',
@@ -121,7 +132,7 @@ describe("the cluster controller's decisions about the members of the metadata R
       voters: null,
       expected: [
         'metadata: 1, 4, 3',
-        '1 running: replicas left: 1 (shard 1), moving: 0; its metadata replica is moving',
+        '1 running: replicas left: 1 (shard 1), moving: 0; shard 1 waits for its leader to answer; its metadata replica is moving',
       ],
     },
     {
@@ -131,7 +142,7 @@ describe("the cluster controller's decisions about the members of the metadata R
       voters: null,
       expected: [
         'metadata: 1, 5, 3',
-        '1 running: replicas left: 1 (shard 1), moving: 0; its metadata replica is moving',
+        '1 running: replicas left: 1 (shard 1), moving: 0; shard 1 waits for its leader to answer; its metadata replica is moving',
       ],
     },
     {
@@ -166,6 +177,29 @@ describe("the cluster controller's decisions about the members of the metadata R
       expected: ['4 down', '1 done: the node has no replicas left: it can be removed'],
     },
     {
+      title: 'adds a second member before the only one leaves',
+      topology: after(handedOver, drain(1)),
+      metadata: { voters: [1] },
+      expected: [
+        'metadata: 1, 2',
+        '1 running: its metadata replica waits until the replica on node 2 votes',
+      ],
+    },
+    {
+      title: 'lets the former only member leave once the second one votes',
+      topology: pair,
+      metadata: { voters: pairVoters },
+      expected: ['metadata: 2', '1 running: its metadata replica is moving'],
+    },
+    {
+      title: 'keeps both of two members while the draining one has shards that cannot move',
+      topology: after(clusterOf(2, { shards: 1, replication: 2 }), drain(1)),
+      metadata: { voters: [1, 2] },
+      expected: [
+        '1 running: replicas left: 1 (shard 1), moving: 0; no node on another host is up: add one; its metadata replica leaves last',
+      ],
+    },
+    {
       title: 'adds a member in place of one that was forcibly removed',
       topology: spareCluster(forced),
       metadata: { voters: [1, 3] },
@@ -184,4 +218,13 @@ describe("the cluster controller's decisions about the members of the metadata R
     it(title, () => {
       expect(decided(world).map(brief)).to.deep.equal(expected);
     });
+
+  it('shows in a drain why the change that it waits for is rejected', () => {
+    const plan = new CommandPlan(situationOf({ topology: after(handedOver, drain(1)) }));
+    expect(plan.tryCommand(metadataOn(2))).to.equal(false);
+    for (const operation of plan.topology.operations) decideDrain(plan, operation);
+    expect(plan.commands.map(brief)).to.deep.equal([
+      '1 running: its metadata replica cannot move: no node of the metadata group would stay, and its data would be lost: keep one',
+    ]);
+  });
 });
