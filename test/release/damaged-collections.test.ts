@@ -1,17 +1,16 @@
-/** Release 0.4.0 damages collections that have an element above 1 MiB, and today's program repairs them. */
+/** Today's program repairs the recorded collections that release 0.4.0 has damaged (collection-damage.ts). */
 import { expect } from 'chai';
-import { buildCommit } from '../../jepsen/build-commit.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { defaultServerEntryPoint } from '../../src/testing/local-cluster.js';
 import { startLoadForEach } from '../processes/support/background-load.js';
-import { bytes, startCluster, type RunningCluster } from '../processes/support/fixture.js';
+import { bytes, withCluster, type RunningCluster } from '../processes/support/fixture.js';
 import { migrate, migrationTo } from '../processes/support/migrating.js';
 import { QuorateCommand } from '../processes/support/quorate-command.js';
-import { RedisClient, type RedisValue } from '../support/redis-client.js';
+import type { RedisClient, RedisValue } from '../support/redis-client.js';
+import { connectTo, range, sendTo } from './collection-damage.js';
+import { openRecordedCluster } from './recorded-clusters.js';
+import { loadRelease } from './released-versions.js';
 
-const large = 'x'.repeat(2 ** 20 + 1000);
-const range = (first: number, last: number): number[] =>
-  Array.from({ length: last - first + 1 }, (_, n) => first + n);
 const listIds = (entries: RedisValue): string =>
   [entries]
     .flat()
@@ -28,46 +27,9 @@ describe('collections that release 0.4.0 has damaged', function () {
   let running: RunningCluster;
   let cli: QuorateCommand;
 
-  const connect = (node = 1): RedisClient =>
-    new RedisClient(Number(running.cluster.node(node).redisPlainAddress?.split(':').at(-1)));
-
-  async function send(commands: readonly string[], node?: number): Promise<readonly RedisValue[]> {
-    const redis = connect(node);
-    const replies = await redis.askAll(commands);
-    redis.close();
-    return replies;
-  }
-
-  /** Executes commands in a transaction across slots, which is the path with the fault. */
-  async function sendInRound(commands: readonly string[], database = 0): Promise<void> {
-    // A numbered database has one slot, so its key is named from database 0, with its prefix.
-    const named = commands.map((each) =>
-      each.replace(' ', database > 0 ? ` {redis.db${database}}` : ' '),
-    );
-    const replies = await send(['MULTI', 'INCR other', ...named, 'EXEC']);
-    expect(replies.at(-1), String(replies.at(-1))).to.have.length(commands.length + 1);
-  }
-
-  /** Adds the entries 1 to `length`, of which the last but one is large, and trims the stream. */
-  async function damageStream(key: string, length: number, kept: number): Promise<void> {
-    await sendInRound(
-      range(1, length).map((n) => `XADD ${key} ${n} f ${n === length - 1 ? large : 'v'}`),
-    );
-    await sendInRound([`XTRIM ${key} MAXLEN ${kept}`]);
-  }
-
-  async function damageSortedSet(key: string, database = 0): Promise<void> {
-    await sendInRound([`ZADD ${key} 1 a 2 b 3 c 4 d 9 ${large}`], database);
-    await sendInRound([`ZREM ${key} ${large}`], database);
-  }
-
-  async function upgradeNode(node: number): Promise<void> {
-    const { cluster } = running;
-    cluster.program = defaultServerEntryPoint;
-    await cluster.terminate(node);
-    cluster.startNode(node);
-    await cluster.waitUntilReady(120_000);
-  }
+  const connect = (node: number): RedisClient => connectTo(running.cluster, node);
+  const send = (commands: readonly string[], node?: number): Promise<readonly RedisValue[]> =>
+    sendTo(running.cluster, commands, node);
 
   const summarize = ({ findings }: Report): string[] =>
     findings.map(({ database, key, key_base64: encoded, state, lost, hidden }) =>
@@ -83,50 +45,15 @@ describe('collections that release 0.4.0 has damaged', function () {
     `0 /wD+ ${state} 0 3`,
   ];
 
-  before(async function () {
-    // The first run installs the release's packages and compiles it.
-    this.timeout(900_000);
-    const released = buildCommit('5fa14337');
-    if (typeof released === 'string') {
-      console.log(`      skipped: ${released}`);
-      this.skip();
-    }
-    const options = { shards: 3, redis: true, hasDefaultTimers: true, startMsMax: 180_000 };
-    running = await startCluster({ ...options, program: released.server });
+  before(async () => {
+    running = await openRecordedCluster('0.4.0', 'damaged-collections');
     cli = new QuorateCommand(running.cluster.endpoints);
-    for (const key of ['events', 'appended']) await damageStream(key, 6, 3);
-    // Too many entries remain for a rewrite, so most stay on disk as garbage.
-    await damageStream('unswept', 4200, 2100);
-    // This stream is rewritten without entries, which leaves nothing to find.
-    await damageStream('rewritten', 1500, 3);
-    for (const key of ['scores', 'widened', 'popped', '\xff\x00\xfe']) await damageSortedSet(key);
-    await damageSortedSet('scores', 2);
-    await send(['XGROUP CREATE appended g 0', 'XADD appended 7 f v', 'XADD appended 8 f v']);
-    await send(['XREADGROUP GROUP g c STREAMS appended >', 'ZADD widened 3.5 e', 'ZPOPMIN popped']);
-    const damaged = await send([
-      'XLEN events',
-      'XRANGE events - +',
-      'XLEN rewritten',
-      'ZRANGE scores 0 -1',
-    ]);
-    expect(damaged).to.deep.equal([3, [], 0, ['a']]);
   });
 
   after(() => running.stop());
 
-  it('are not checked while a node runs that release', async () => {
-    await upgradeNode(1);
-    const { err } = await cli.expect(
-      'cluster check --deep --repair',
-      1,
-      /needs release 0\.5\.0 or later on every node: first upgrade node 2, node 3/,
-    );
-    expect(err.trim().split('\n')).to.have.length(1);
-  });
-
-  it('refuse writes after the rolling upgrade, which log their keys', async () => {
+  it('refuse writes after the upgrade, which log their keys', async () => {
     const { cluster } = running;
-    for (const node of [2, 3]) await upgradeNode(node);
     for (const node of cluster.ids) {
       const replies = await send(
         ['SET a 1', 'XTRIM appended MAXLEN 2', 'ZPOPMIN scores', 'GET a'],
@@ -214,5 +141,23 @@ describe('collections that release 0.4.0 has damaged', function () {
       '5000-0',
       '8-0',
     ]);
+  });
+});
+
+describe('the deep check', () => {
+  it('is refused while a node runs release 0.4.0', async function () {
+    const { server } = await loadRelease(this, '0.4.0');
+    await withCluster({ program: server, startMsMax: 180_000 }, async ({ cluster }) => {
+      await cluster.terminate(1);
+      cluster.program = defaultServerEntryPoint;
+      cluster.startNode(1);
+      await cluster.waitUntilReady(120_000);
+      const { err } = await new QuorateCommand(cluster.endpoints).expect(
+        'cluster check --deep --repair',
+        1,
+        /needs release 0\.5\.0 or later on every node: first upgrade node 2, node 3/,
+      );
+      expect(err.trim().split('\n')).to.have.length(1);
+    });
   });
 });

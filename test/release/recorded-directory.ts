@@ -18,7 +18,7 @@ export const recordsFolder = 'test/data/releases';
 /**
  * The recorded node's client port; its peer and HTTP ports follow. The ports are fixed because the
  * data contains them, and are below the range that tests allocate. Test files run in parallel, so every
- * test that opens a recording belongs in directories.test.ts.
+ * test that starts a node on these ports belongs in directories.test.ts.
  */
 export const basePort = 8417;
 
