@@ -110,6 +110,17 @@ export class CoreLog {
   }
 
   /**
+   * Returns true if no log can hold both the entry (index, term) and our committed entries. Terms never
+   * decrease along a log, so a compacted entry has at most the first term that is still known, and an entry
+   * after the commit index has at least the last committed term.
+   */
+  contradictsCommitted(index: LogIndex, term: Term): boolean {
+    if (index > this.commitIndex) return term < this.terms.at(this.commitIndex);
+    if (index < this.firstIndex - 1) return term > this.terms.at(this.firstIndex - 1);
+    return term !== this.terms.at(index);
+  }
+
+  /**
    * Returns true if a log that ends at (lastIndex, lastTerm) is at least as up to date as this one (paper
    * §5.4.1). Terms are compared before lengths, because a long tail from an old term may be uncommitted.
    */

@@ -95,6 +95,14 @@ export class RawNode {
     return this.replica.lostAcknowledgedIndex;
   }
 
+  /**
+   * The index of a committed entry that the leader has contradicted, or 0. If set, the driver must stop,
+   * and must not start this replica again.
+   */
+  get contradictedIndex(): LogIndex {
+    return this.replica.contradictedIndex;
+  }
+
   /** The current term. It never decreases, and may not be durable yet. */
   get term(): Term {
     return this.replica.term;

@@ -85,6 +85,11 @@ export class Replica {
    * has lost durable data, possibly including votes, so the replica must stop (R24).
    */
   lostAcknowledgedIndex: LogIndex = 0;
+  /**
+   * The index of a committed entry that the leader's log lacks, or 0. If set, the group has two histories,
+   * because a voter has lost durable data, and this replica must stop to preserve its own.
+   */
+  contradictedIndex: LogIndex = 0;
 
   // Pending output, which `RawNode.ready()` drains.
   messages: Message[] = [];
@@ -105,6 +110,7 @@ export class Replica {
   readonly droppedMessageCounts: Record<string, number> = {};
   /** The hard state of the last persist batch. It is durable, or will be before any later batch. */
   private hardState: HardState;
+  private readonly commitIndexAtStart: LogIndex;
 
   /** Throws RaftInvariantError if `state` is inconsistent. */
   constructor(options: RaftOptions, state: RestoredState) {
@@ -134,6 +140,7 @@ export class Replica {
       state.restoring || state.appliedIndex >= state.firstIndex - 1,
       () => `applied ${state.appliedIndex} behind a log from ${state.firstIndex} (rule D13)`,
     );
+    this.commitIndexAtStart = this.log.commitIndex;
     // A crash between installing a snapshot and persisting its term leaves the log ahead of the hard state.
     // No vote can have been sent in that term, because votes are sent only after their batch is durable.
     const { term, vote } = state.hardState;
@@ -151,6 +158,17 @@ export class Replica {
    */
   get now(): number {
     return this.ticks + this.missedTicks;
+  }
+
+  /**
+   * The highest index known to have been committed in the current term or an earlier one, so that the
+   * current leader must have it (leader completeness, paper §5.4.3). After a restart, the applied index can be
+   * higher: a follower may apply an entry, and crash before the term of the leader that committed it is
+   * durable. It can then follow a deposed leader that lacks the entry (paper, figure 8).
+   */
+  get bindingCommitIndex(): LogIndex {
+    const { commitIndex } = this.log;
+    return commitIndex > this.commitIndexAtStart ? commitIndex : this.hardState.commit;
   }
 
   /** The current membership and its log index, which membership changes use for compare-and-swap (D06). */
@@ -287,7 +305,7 @@ export class Replica {
     const { term, vote } = this;
     // Never store a commit index beyond the durable entries. A torn write could keep this hard state but lose
     // the entries of the same batch, and the replica would restart with a commit index beyond its log.
-    const commit = Math.min(this.log.commitIndex, this.log.persistedIndex);
+    const commit = Math.min(this.bindingCommitIndex, this.log.persistedIndex);
     const old = this.hardState;
     const changed = term !== old.term || vote !== old.vote;
     if (!changed && !(hasLogChanges && commit !== old.commit)) return undefined;

@@ -14,6 +14,7 @@ import {
   type Config,
 } from './config/config.js';
 import { CertificateError, listCertificateFiles } from './auth/credentials.js';
+import { HistoryContradicted } from './config/contradiction.js';
 import { becomeDataOwner, explainDataError } from './config/node-directory-owner.js';
 import { UsageError } from './runtime/command-errors.js';
 import { readRocksDbVersion, requireBinding, UnsupportedPlatform } from './config/host-platform.js';
@@ -205,7 +206,7 @@ function exitOnFatalError(log: Log, error: unknown): void {
 
 /** Returns true for error types whose message already tells the operator what to fix. */
 function isOperatorError(error: Error): boolean {
-  return [IdentityMismatch, CertificateError, KvError, UsageError].some(
+  return [IdentityMismatch, HistoryContradicted, CertificateError, KvError, UsageError].some(
     (kind) => error instanceof kind,
   );
 }

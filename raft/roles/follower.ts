@@ -5,6 +5,10 @@
  * Each append is checked against the preceding entry, so by induction the follower's log equals the leader's
  * up to that point (log matching, §5.3). Entries are acknowledged only after they are synced, because all
  * nodes can lose power at once (R02).
+ *
+ * A leader has all committed entries, unless a voter has lost durable data. So every append, snapshot and read
+ * index is first compared with them. For example, a follower that has committed entry 100 of term 2 stops
+ * when it is sent entry 51 of term 3.
  */
 import { assert } from '../assert.js';
 import type { AppendRequest, Heartbeat, ReadIndexReply, SnapshotRequest } from '../message.js';
@@ -23,6 +27,8 @@ interface ForwardedRead {
   readonly context: string;
   /** The tick at which the request was sent to the leader. */
   readonly sinceTick: number;
+  /** The commit index at that time, which the read index must reach. */
+  readonly commitIndex: LogIndex;
 }
 
 /** The state of a follower. A new object is created when the leader changes. */
@@ -75,6 +81,14 @@ export class Follower {
   onAppend(message: AppendRequest): void {
     const { replica } = this;
     const { log } = replica;
+    const contradicted = this.findContradictedIndex(message);
+    if (contradicted !== undefined) {
+      // A deposed leader may lack a committed entry, but cannot have committed another one in its place.
+      if (contradicted <= Math.max(replica.bindingCommitIndex, message.commit))
+        replica.contradictedIndex = contradicted;
+      else replica.countDropped('contradictsApplied');
+      return;
+    }
     // Ignore appends during a snapshot restore. The restore may reset the log, which would
     // invalidate any reply sent now.
     if (replica.restoring !== undefined) return;
@@ -83,7 +97,7 @@ export class Follower {
       return;
     }
     // Committed entries match the leader's log (leader completeness), so reply with the commit index and
-    // never compare or truncate them (R05).
+    // never truncate them (R05).
     if (message.prevIndex < log.commitIndex) {
       replica.acknowledge(message.from, log.commitIndex);
       return;
@@ -102,6 +116,17 @@ export class Follower {
       log.commitTo(Math.max(log.commitIndex, Math.min(message.commit, lastVerifiedIndex)));
     }
     replica.acknowledge(message.from, lastVerifiedIndex);
+  }
+
+  /** Returns the index of a committed entry that the sender of the append cannot have, if there is one. */
+  private findContradictedIndex(message: AppendRequest): LogIndex | undefined {
+    const { log } = this.replica;
+    const { prevIndex, prevTerm, entries } = message;
+    if (log.contradictsCommitted(prevIndex, prevTerm)) return Math.min(prevIndex, log.commitIndex);
+    if (prevIndex >= log.commitIndex) return undefined;
+    return entries
+      .slice(0, log.commitIndex - prevIndex)
+      .find(({ index, term }) => log.contradictsCommitted(index, term))?.index;
   }
 
   /**
@@ -200,6 +225,10 @@ export class Follower {
    */
   onSnapshot({ from, snapshot }: SnapshotRequest): void {
     const { replica } = this;
+    if (replica.log.contradictsCommitted(snapshot.index, snapshot.term)) {
+      replica.contradictedIndex = Math.min(snapshot.index, replica.log.commitIndex);
+      return;
+    }
     // Restore one snapshot at a time. The leader will send another later if needed (R10).
     if (replica.restoring !== undefined) {
       replica.countDropped('snapshotWhileRestoring');
@@ -236,9 +265,9 @@ export class Follower {
    * because the same context could then be answered twice (D08).
    */
   requestReadIndex(context: string): void {
-    const { id: from, leader: to, term } = this.replica;
+    const { id: from, leader: to, term, ticks, log } = this.replica;
     this.replica.commitThrottle.suspend();
-    this.forwardedReads.push({ context, sinceTick: this.replica.ticks });
+    this.forwardedReads.push({ context, sinceTick: ticks, commitIndex: log.commitIndex });
     this.replica.send({ type: 'readIndex', from, to, term, context });
   }
 
@@ -246,14 +275,22 @@ export class Follower {
    * Completes a read that was forwarded to the leader. The reply is never from an earlier leader:
    * replies of other terms are dropped, and a leader change rejects all forwarded reads.
    */
-  onReadIndexReply({ context, index, refused }: ReadIndexReply): void {
+  onReadIndexReply({ term, context, index, refused }: ReadIndexReply): void {
+    const { replica } = this;
     const at = this.forwardedReads.findIndex((read) => read.context === context);
-    if (at < 0) {
-      this.replica.countDropped('unknownReadContext');
+    const read = this.forwardedReads[at];
+    if (read === undefined) {
+      replica.countDropped('unknownReadContext');
+      return;
+    }
+    // A read index names an entry of the leader's own term, and covers all that was committed before the
+    // request. The reply can arrive before any append has compared the two logs.
+    if (!refused && (index < read.commitIndex || replica.log.contradictsCommitted(index, term))) {
+      replica.contradictedIndex = Math.max(index, read.commitIndex);
       return;
     }
     this.forwardedReads.splice(at, 1);
-    this.replica.readStates.push({ context, index: refused ? undefined : index });
+    replica.readStates.push({ context, index: refused ? undefined : index });
   }
 
   /** Rejects forwarded reads that got no reply within an election timeout. Callers retry with a new context. */

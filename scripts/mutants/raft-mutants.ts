@@ -7,6 +7,7 @@ import { sim, tests, type Mutant } from './mutant.js';
 const scenarioTests = tests('raft/scenarios');
 const electionTests = tests('raft/paper-elections');
 const replicationTests = tests('raft/paper-replication');
+const contradictionTests = tests('raft/contradiction');
 const readTests = tests('raft/paper-reads');
 const membershipTests = tests('raft/paper-membership');
 
@@ -154,6 +155,46 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     find: 'if (!log.matches(message.prevIndex, message.prevTerm)) {',
     replace: 'if (message.prevIndex > log.lastIndex) {',
     checks: [replicationTests, sim(160)],
+  },
+  {
+    name: 'contradicting-append-ignored',
+    breaks: 'A follower goes on under a leader that lacks its committed entries (D840)',
+    file: 'raft/roles/follower.ts',
+    find: 'replica.contradictedIndex = contradicted;',
+    replace: "replica.countDropped('contradictsApplied');",
+    checks: [contradictionTests],
+  },
+  {
+    name: 'contradicting-snapshot-accepted',
+    breaks: 'A snapshot of another history replaces committed entries (D840)',
+    file: 'raft/roles/follower.ts',
+    find: 'if (replica.log.contradictsCommitted(snapshot.index, snapshot.term)) {',
+    replace: 'if (snapshot.index < 0) {',
+    checks: [contradictionTests],
+  },
+  {
+    name: 'second-leader-of-a-term-followed',
+    breaks: 'A follower continues its log with the entries of a second leader of one term (D840)',
+    file: 'src/group/repeated-entries.ts',
+    find: 'if (prevIndex >= node.commitIndex) return false;',
+    replace: 'if (prevIndex >= 0) return false;',
+    checks: [tests('group/recovery')],
+  },
+  {
+    name: 'read-below-own-commit-served',
+    breaks: 'A follower serves its own history under a leader with a shorter log (D841)',
+    file: 'raft/roles/follower.ts',
+    find: 'index < read.commitIndex ||',
+    replace: '',
+    checks: [contradictionTests],
+  },
+  {
+    name: 'deposed-leader-stops-follower',
+    breaks: 'An uncommitted entry of a deposed leader stops a follower that has restarted (D842)',
+    file: 'raft/roles/follower.ts',
+    find: 'Math.max(replica.bindingCommitIndex, message.commit)',
+    replace: 'log.commitIndex',
+    checks: [contradictionTests],
   },
   {
     name: 'no-truncation-of-conflicts',

@@ -12,6 +12,7 @@ import {
   type LogIndex,
   type MembershipAt,
   type MembershipChange,
+  type Message,
   type NodeId,
   type RaftOptions,
   type RaftStatus,
@@ -21,6 +22,7 @@ import {
   type Term,
 } from '../../raft/index.js';
 import { isStateDamaged, type QuarantineMarker, type StateDamaged } from '../../storage/index.js';
+import { HistoryContradicted } from '../config/contradiction.js';
 import { copyIfShared } from '../runtime/bytes.js';
 import { asError } from '../runtime/errors.js';
 import type { GroupMessage, IncomingSnapshot } from '../transport/transport.js';
@@ -39,6 +41,7 @@ import { RaftIo } from './raft-io.js';
 import { ReadFailures } from './read-failures.js';
 import { Reads, type ReadCallback } from './reads.js';
 import { DiskOutdated } from './recover.js';
+import { RepeatedEntries } from './repeated-entries.js';
 import { Snapshots } from './snapshots.js';
 import { StateHashes } from './state-hashes.js';
 import type { ResultBudget, StateMachine } from './state-machine.js';
@@ -78,6 +81,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   private readonly quarantineState: Quarantine;
   private readonly readFailures: ReadFailures;
   private readonly io: RaftIo = new RaftIo(this);
+  private readonly repeatedEntries: RepeatedEntries;
   readonly replicaNodes: ReplicaNodes;
   /** Tracks the followers that are being rebuilt from a snapshot. */
   readonly catchUps: CatchUpTracker = new CatchUpTracker(this);
@@ -114,6 +118,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     this.quarantineState = new Quarantine(this, options.quarantineMarker);
     this.readFailures = new ReadFailures(this, this.quarantineState, options.raft.electionTicks);
     if (!options.hasState) this.node.haltApply();
+    this.repeatedEntries = new RepeatedEntries(this, options.raft.entryBytesMax);
     this.snapshots = new Snapshots(this);
     this.hashes = new StateHashes(this);
     this.applier = new Applier(this, options.state.appliedIndex, this.hashes);
@@ -424,10 +429,22 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   /** Passes a Raft message to the core, and records that the sending replica is on node `from`. */
   step(from: NodeId, { message, generation }: Omit<GroupMessage, 'group'>): void {
     if (!this.io.accepts(from, message, generation)) return;
+    const isHeld =
+      message.type === 'append' &&
+      generation === this.generation &&
+      this.repeatedEntries.holdAppend(message, (differingIndex) => {
+        if (differingIndex === undefined) this.deliver(from, message, generation);
+        else this.reportContradiction(differingIndex, from);
+      });
+    if (!isHeld) this.deliver(from, message, generation);
+  }
+
+  private deliver(from: NodeId, message: Message, generation: Generation): void {
     this.ticker.onMessage();
     this.replicaNodes.recordReplicaNode(message.from, from);
     this.node.step(this.memory.admitMessage(message), generation);
-    const { lostAcknowledgedIndex } = this.node;
+    const { lostAcknowledgedIndex, contradictedIndex } = this.node;
+    if (contradictedIndex > 0) this.reportContradiction(contradictedIndex, from);
     if (lostAcknowledgedIndex > 0)
       this.reportFatal(
         new DiskOutdated({ group: this.id, replica: this.replica }, lostAcknowledgedIndex),
@@ -567,6 +584,11 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   }
 
   // ---- Helpers
+
+  private reportContradiction(index: LogIndex, leaderNode: NodeId): void {
+    const { id: group, generation } = this;
+    this.reportFatal(new HistoryContradicted({ group, generation, index, leaderNode }));
+  }
 
   /**
    * Stops serving reads and logs a warning once a forced recovery has excluded this replica (D07).

@@ -149,7 +149,7 @@ function buildStateAfterReset(recovered: RecoveredGroup, snapshot: SnapshotMeta)
   const hardTerm = Math.max(recovered.hardState.term, term);
   return {
     generation: recovered.generation,
-    hardState: { ...recovered.hardState, term: hardTerm, commit: index },
+    hardState: { ...recovered.hardState, term: hardTerm },
     firstIndex: index + 1,
     lastIndex: index,
     termRuns: [{ from: index, term }],

@@ -6,7 +6,7 @@
  * committed entry that any survivor has. For example, a log that ends at index 80 in term 5 beats
  * one that ends at index 90 in term 4.
  */
-import type { Generation } from '../../raft/index.js';
+import type { Generation, TermRun } from '../../raft/index.js';
 
 /** Describes a replica as found in the data directory of a stopped node. */
 export interface ReplicaListing {
@@ -19,6 +19,8 @@ export interface ReplicaListing {
   readonly term: number;
   readonly lastIndex: number;
   readonly lastTerm: number;
+  /** The terms of the log. A listing of release 0.6.0 lacks them. */
+  readonly termRuns?: readonly TermRun[] | undefined;
   readonly commitIndex: number;
   readonly appliedIndex: number;
   /**
@@ -74,6 +76,11 @@ export interface PlanOptions {
    * `createGeneration`.
    */
   readonly generation: Generation;
+  /**
+   * The nodes whose history is kept, each with the group in which a leader has contradicted it. A node stops at
+   * the first such group, so its other groups are compared too.
+   */
+  readonly keptNodes?: readonly { readonly node: number; readonly group: number }[];
 }
 
 const generationRandomBits = 20;
@@ -92,7 +99,7 @@ export function createGeneration(wallMs: number, random: number): Generation {
 
 export function planRecovery(
   listings: readonly ReplicaListing[],
-  { force, giveUpUnusable, generation }: PlanOptions,
+  { force, giveUpUnusable, generation, keptNodes = [] }: PlanOptions,
 ): RecoveryPlan {
   const recoveries: PlannedRecovery[] = [];
   const alive: number[] = [];
@@ -103,16 +110,22 @@ export function planRecovery(
     const present = filterNewestGeneration(listings.filter((each) => each.group === group));
     const best = present.toSorted(compareSurvivors)[0];
     if (best === undefined) continue;
-    if (!force && hasQuorum(best, present)) {
+    const contradicted = present.filter((each) =>
+      keptNodes.some(
+        (kept) => kept.node === each.node && (kept.group === group || lacksCommitted(best, each)),
+      ),
+    );
+    if (!force && contradicted.length === 0 && hasQuorum(best, present)) {
       alive.push(group);
       continue;
     }
-    const survivor = present.filter(({ usable }) => usable).toSorted(compareSurvivors)[0];
+    const candidates = contradicted.length > 0 ? contradicted : present;
+    const survivor = candidates.filter(({ usable }) => usable).toSorted(compareSurvivors)[0];
     if (survivor === undefined) {
       hopeless.push(group);
       continue;
     }
-    const newer = present.filter((each) => !each.usable && compareLogs(each, survivor) < 0);
+    const newer = candidates.filter((each) => !each.usable && compareLogs(each, survivor) < 0);
     passedOver.push(...newer);
     if (newer.length === 0 || giveUpUnusable)
       recoveries.push(buildRecovery(survivor, present, generation));
@@ -124,6 +137,16 @@ export function planRecovery(
 function filterNewestGeneration(listings: readonly ReplicaListing[]): readonly ReplicaListing[] {
   const newest = Math.max(...listings.map(({ generation }) => generation));
   return listings.filter(({ generation }) => generation === newest);
+}
+
+/** Returns true if the terms prove that the newest log lacks the last entry that `replica` has committed. */
+function lacksCommitted(newest: ReplicaListing, replica: ReplicaListing): boolean {
+  const { commitIndex } = replica;
+  if (commitIndex > newest.lastIndex) return true;
+  const findTerm = ({ termRuns }: ReplicaListing): number | undefined =>
+    termRuns?.findLast(({ from }) => from <= commitIndex)?.term;
+  const [own, other] = [findTerm(replica), findTerm(newest)];
+  return own !== undefined && other !== undefined && own !== other;
 }
 
 /** Sorts the most up-to-date log first, by the election restriction (Raft paper, §5.4.1). */

@@ -196,13 +196,21 @@ function summarizeLog({
   appliedIndex,
 }: LogState): Pick<
   ReplicaListing,
-  'term' | 'lastIndex' | 'lastTerm' | 'commitIndex' | 'appliedIndex' | 'majorities' | 'members'
+  | 'term'
+  | 'lastIndex'
+  | 'lastTerm'
+  | 'termRuns'
+  | 'commitIndex'
+  | 'appliedIndex'
+  | 'majorities'
+  | 'members'
 > {
   const { incoming = [], outgoing = [], members = [] } = memberships.at(-1)?.membership ?? {};
   return {
     term: hardState.term,
     lastIndex,
     lastTerm: termRuns.at(-1)?.term ?? 0,
+    termRuns,
     commitIndex: Math.max(hardState.commit, appliedIndex),
     appliedIndex,
     majorities: [incoming, outgoing].filter((voters) => voters.length > 0),

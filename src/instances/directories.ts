@@ -6,6 +6,7 @@ import { existsSync, lstatSync, rmSync, statSync } from 'node:fs';
 import { readdir, rm, rmdir } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { readTopologyCache } from '../cluster/topology-cache.js';
+import { refuseIfContradicted } from '../config/contradiction.js';
 import { writeFileDurably } from '../config/durable-file.js';
 import { Identity, identityFile } from '../config/identity.js';
 import type { NodeRecord, Topology } from '../meta/topology/topology.js';
@@ -77,6 +78,7 @@ export function unmarkLeaving(directory: string): void {
  * mount point, or contains other files.
  */
 export async function deleteInstanceDirectory(directory: string): Promise<void> {
+  refuseIfContradicted(directory);
   const isPlainDirectory =
     lstatSync(directory).isDirectory() &&
     statSync(directory).dev === statSync(dirname(directory)).dev;

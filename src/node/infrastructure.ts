@@ -20,6 +20,7 @@ import { NodeLink } from '../router/forwarding/node-link.js';
 import { sampleGroupMetrics } from '../cluster/group-metrics.js';
 import { parseAddress, type Address } from '../config/address.js';
 import type { ClusterMember, Config } from '../config/config.js';
+import { HistoryContradicted } from '../config/contradiction.js';
 import { Host, type HostOptions, type RaftSettings } from '../group/host.js';
 import { DiskOutdated } from '../group/recover.js';
 import { hasKeys } from '../group/removed-replicas.js';
@@ -245,7 +246,17 @@ export async function openInfrastructure(options: SecuredOptions): Promise<NodeI
     seed: platform.randomSeed(),
     readContexts: `${platform.randomSeed().toString(16)}-${platform.randomSeed().toString(16)}-`,
     onFatal: (error) => {
-      if (error instanceof DiskOutdated) identity.retire();
+      try {
+        if (error instanceof DiskOutdated) identity.retire();
+        if (error instanceof HistoryContradicted)
+          platform.writeContradiction(config, error.contradiction);
+      } catch (failure) {
+        log(
+          'error',
+          { error: String(failure) },
+          'cannot mark the data directory: do not start this node again',
+        );
+      }
       onFatal(error);
     },
   });

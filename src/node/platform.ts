@@ -21,6 +21,11 @@ import { Forwarder, type OwnCluster, type RpcForwarder } from '../router/forward
 import { readPermissionsFile, writePermissionsFile } from '../cluster/permission-cache.js';
 import { readTopologyCache, writeTopologyCache } from '../cluster/topology-cache.js';
 import type { Config } from '../config/config.js';
+import {
+  refuseIfContradicted,
+  writeContradiction,
+  type Contradiction,
+} from '../config/contradiction.js';
 import { writeFileDurably } from '../config/durable-file.js';
 import { tryLoadBinding } from '../config/host-platform.js';
 import { Identity, makeDataDirectory } from '../config/identity.js';
@@ -68,8 +73,8 @@ export interface Platform {
   /**
    * Opens the storage engine, which also locks the data directory until the engine is closed or the
    * process exits. Call this before touching anything else in the directory. Rejects with
-   * EngineLocked. `onFailure` is called if the engine breaks later. If a damaged file keeps the database
-   * from opening, every access of the engine reports that damage.
+   * EngineLocked or HistoryContradicted. `onFailure` is called if the engine breaks later. If a damaged file
+   * keeps the database from opening, every access of the engine reports that damage.
    */
   openEngine(config: Config, onFailure: (error: Error) => void): Promise<Engine>;
   openStateFiles(config: Config): StateFiles;
@@ -91,6 +96,8 @@ export interface Platform {
   writePermissions(config: Config, rights: Permissions): void;
   /** Replaces the diagnosis file of a group's damaged replica, and returns its path. */
   writeDiagnosis(config: Config, group: number, text: string): string;
+  /** Durably marks the data directory, so that `openEngine` refuses it from now on. */
+  writeContradiction(config: Config, contradiction: Contradiction): void;
   /** Measures the file system of `directory`. */
   measureDisk(directory: string): Promise<DiskMeasurement>;
   /** Returns the time for which the event loop has been busy since the process started. */
@@ -127,6 +134,7 @@ export const realPlatform: Platform = {
     // Check ownership before taking the lock: if another node is running in the directory, this
     // gives the clearer error.
     Identity.checkOwner({ directory: dataDirectory, clusterId, nodeId });
+    refuseIfContradicted(dataDirectory);
     const directory = join(dataDirectory, 'state');
     await new DiskStateFiles(dataDirectory).finishMove();
     if (engine === 'memory') {
@@ -169,6 +177,9 @@ export const realPlatform: Platform = {
     const file = join(dataDirectory, `diagnosis-${group}.json`);
     writeFileDurably(file, text, 0o600);
     return file;
+  },
+  writeContradiction: ({ dataDirectory }, contradiction) => {
+    writeContradiction(dataDirectory, contradiction);
   },
   async measureDisk(directory) {
     const { blocks, bfree, bavail, bsize } = await statfs(directory);

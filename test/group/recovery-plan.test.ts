@@ -103,3 +103,44 @@ describe('D07: the plan for a forced recovery (restarting a Raft group without q
     );
   });
 });
+
+describe('D844: the plan that keeps the history of a contradicted node', () => {
+  /** Builds the listing of a log that has the term 5 up to `forkIndex`, and then the term 6. */
+  const forked = (
+    n: number,
+    group: number,
+    forkIndex: number,
+    lastIndex: number,
+  ): ReplicaListing => {
+    const termRuns = [
+      { from: 1, term: 5 },
+      { from: forkIndex + 1, term: 6 },
+    ];
+    return listing(n, { group, lastIndex, commitIndex: lastIndex, lastTerm: 6, termRuns });
+  };
+  const stopped = (group: number): ReplicaListing =>
+    listing(3, { group, termRuns: [{ from: 1, term: 5 }] });
+  const keptNodes = [{ node: 3, group: 1 }];
+
+  it('continues from that node in every group that contradicts it, and leaves the others alone', () => {
+    const compacted = { lastIndex: 30, lastTerm: 6, termRuns: [{ from: 20, term: 6 }] };
+    const listings = [1, 2].flatMap((n) => [
+      // The terms show nothing in the group that has stopped the node.
+      listing(n, { group: 1, lastIndex: 20 }),
+      forked(n, 2, 5, 6),
+      forked(n, 3, 9, 20),
+      forked(n, 4, 10, 20),
+      listing(n, { group: 5, ...compacted }),
+    ]);
+    listings.push(...[1, 2, 3, 4, 5].map(stopped));
+    const { recoveries, alive } = planned(listings, { keptNodes });
+    expect(recoveries.map(({ group, node }) => `${group}@${node}`).join()).to.equal('1@3,2@3,3@3');
+    expect(alive).to.deep.equal([4, 5]);
+    expect(planned(listings).recoveries).to.deep.equal([]);
+  });
+
+  it('does not fall back to the other history if its replica is unusable', () => {
+    const listings = [forked(1, 1, 5, 6), forked(2, 1, 5, 6), { ...stopped(1), usable: false }];
+    expect(planned(listings, { keptNodes })).to.deep.include({ recoveries: [], hopeless: [1] });
+  });
+});

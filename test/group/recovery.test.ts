@@ -143,6 +143,35 @@ describe('a Raft replica that restarts', () => {
       expect(node.fatal?.message).to.match(/has acknowledged, is not in its Raft log.*Remedy/);
     }));
 
+  for (const isSameTerm of [false, true])
+    it(`D840: stops and keeps its entries if an older disk has elected a leader of ${isSameTerm ? 'the same' : 'a later'} term that lacks them`, () =>
+      withCluster({}, async (cluster) => {
+        const first = await cluster.write('before');
+        await cluster.converge();
+        const [second, forgetful] = cluster.followers(first);
+        if (second === undefined || forgetful === undefined) throw new Error('no followers');
+        // Without the first leader, the older disk forgets an election too.
+        const [absent, intact] = isSameTerm ? [first, second] : [second, first];
+        absent.kill();
+        const older = forgetful.disk.copy();
+        const texts = await cluster.writeMany('acknowledged-', 10);
+        const { term } = intact.group();
+        for (const node of [intact, forgetful]) node.kill();
+        forgetful.disk = older;
+        forgetful.engine = new MemoryEngine();
+        for (const node of [absent, forgetful]) await node.start();
+        await cluster.writeMany('other-', 12);
+        const leader = await cluster.leader();
+        expect(leader.group().term === term).to.equal(isSameTerm);
+        await intact.start();
+        await cluster.until('it has stopped', () => intact.running === undefined);
+        expect(intact.fatal).to.have.property('name', 'HistoryContradicted');
+        expect(intact.fatal?.message).to.include(`which the leader on node ${leader.id} lacks`);
+        const { tail } = await intact.recoverableLog();
+        const payloads = tail.map(({ data }) => Buffer.from(data).toString());
+        expect(payloads.filter((each) => each !== '')).to.deep.equal(['before', ...texts]);
+      }));
+
   it('D13: serves nothing until it is rebuilt, if its storage engine lost data that was already compacted out of the log', () =>
     withCluster({}, async (cluster) => {
       const texts = await cluster.writeMany('w', 120, 500);

@@ -3,6 +3,7 @@ import { mkdirSync, mkdtempSync, readdirSync, rmSync, symlinkSync } from 'node:f
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { writeTopologyCache } from '../../src/cluster/topology-cache.js';
+import { writeContradiction } from '../../src/config/contradiction.js';
 import { Identity } from '../../src/config/identity.js';
 import {
   deleteInstanceDirectory,
@@ -46,6 +47,14 @@ describe('the data directories of instances (several node processes on one host)
     mkdirSync(join(folder, 'photos'));
     await deleteInstanceDirectory(folder);
     expect(readdirSync(folder)).to.deep.equal(['photos']);
+  });
+
+  it('D843: deletes nothing of a node that a leader has contradicted', async () => {
+    const folder = nodeFolder('instance-2', 4);
+    writeContradiction(folder, { group: 1, generation: 0, index: 9, leaderNode: 2 });
+    const names = readdirSync(folder);
+    expect(await deleteInstanceDirectory(folder).catch(String)).to.include('KEEP THIS DATA');
+    expect(readdirSync(folder)).to.deep.equal(names);
   });
 
   it('does not attribute a directory to a cluster node that has the same node id but a different directory id', () => {

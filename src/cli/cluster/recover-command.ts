@@ -31,6 +31,7 @@ export function recoverCommand(): Command {
     .description('choose the survivor of each group from the lists of all surviving nodes')
     .option('--force', 'include groups that still have a majority, and overrule it')
     .option('--give-up-unusable', 'include groups whose newest log is in an unusable replica')
+    .option('--keep-contradicted', 'overrule the leaders that have contradicted a stopped node')
     .action(async (...args: Parameters<RecoveryModule['runPlan']>) =>
       (await importRecoveryModule()).runPlan(...args),
     );

@@ -5,6 +5,7 @@
 import { randomInt } from 'node:crypto';
 import { readFileSync } from 'node:fs';
 import { z } from 'zod';
+import { readContradiction, removeContradiction } from '../../config/contradiction.js';
 import { becomeDataOwner, explainDataError } from '../../config/node-directory-owner.js';
 import { Identity } from '../../config/identity.js';
 import type { PlannedRecovery, ReplicaListing } from '../../group/recovery-plan.js';
@@ -26,6 +27,8 @@ const replicaListingSchema = z.strictObject({
   version: z.literal(formatVersion),
   clusterId: z.string(),
   nodeId: nonNegativeInt,
+  /** The group in which a leader has contradicted this node, if that has stopped it. */
+  contradictedGroup: nonNegativeInt.optional(),
   replicas: z.array(
     z.strictObject({
       group: nonNegativeInt,
@@ -35,6 +38,7 @@ const replicaListingSchema = z.strictObject({
       term: nonNegativeInt,
       lastIndex: nonNegativeInt,
       lastTerm: nonNegativeInt,
+      termRuns: z.array(z.strictObject({ from: nonNegativeInt, term: nonNegativeInt })).optional(),
       commitIndex: nonNegativeInt,
       appliedIndex: nonNegativeInt,
       majorities: z.array(z.array(nonNegativeInt)),
@@ -69,7 +73,7 @@ const dataLossWarning = [
 
 async function withStoppedNode<T>(
   directory: string,
-  run: (node: StoppedNode, identity: ReturnType<typeof Identity.read>) => Promise<T>,
+  run: (node: StoppedNode, identity: ReturnType<typeof Identity.read>, path: string) => Promise<T>,
 ): Promise<T> {
   const { StoppedNode: Stopped } = await import('../../group/stopped-node.js');
   // Even a listing writes, because RocksDB replaces some of its files whenever it opens them.
@@ -78,7 +82,7 @@ async function withStoppedNode<T>(
   try {
     const identity = Identity.read(path);
     node = await Stopped.open(path, identity.nodeId);
-    return await run(node, identity);
+    return await run(node, identity, path);
   } catch (error) {
     throw explainDataError(error, path);
   } finally {
@@ -90,10 +94,12 @@ export async function runList(flags: {
   readonly dataDirectory: string;
   readonly output: OutputFormat;
 }): Promise<void> {
-  await withStoppedNode(flags.dataDirectory, async (node, { clusterId, nodeId }) => {
+  await withStoppedNode(flags.dataDirectory, async (node, { clusterId, nodeId }, path) => {
     const replicas = await node.list();
+    const contradictedGroup = readContradiction(path)?.group;
+    if (contradictedGroup !== undefined) printWarning(describeStop(nodeId, contradictedGroup));
     if (flags.output === 'json') {
-      printJson({ version: formatVersion, clusterId, nodeId, replicas });
+      printJson({ version: formatVersion, clusterId, nodeId, contradictedGroup, replicas });
       return;
     }
     printTable(
@@ -115,7 +121,11 @@ export async function runList(flags: {
 
 export async function runPlan(
   files: readonly string[],
-  flags: { readonly force?: boolean; readonly giveUpUnusable?: boolean },
+  flags: {
+    readonly force?: boolean;
+    readonly giveUpUnusable?: boolean;
+    readonly keepContradicted?: boolean;
+  },
 ): Promise<void> {
   const listings = files.map((file) => readJsonFile(file, replicaListingSchema));
   const [clusterId, ...others] = new Set(listings.map((each) => each.clusterId));
@@ -127,11 +137,21 @@ export async function runPlan(
     throw new UsageError('two lists come from the same node');
   const { createGeneration, planRecovery, generationRandomBound } =
     await import('../../group/recovery-plan.js');
-  const { force = false, giveUpUnusable = false } = flags;
+  const { force = false, giveUpUnusable = false, keepContradicted = false } = flags;
+  const stops = listings.flatMap(({ nodeId: node, contradictedGroup: group }) =>
+    group === undefined ? [] : [{ node, group }],
+  );
+  if (keepContradicted && stops.length === 0)
+    throw new UsageError(
+      'no list comes from a node that a leader has contradicted: add its list, or omit --keep-contradicted',
+    );
+  if (!keepContradicted)
+    for (const { node, group } of stops)
+      printWarning(`${describeStop(node, group)}: only --keep-contradicted keeps its history`);
   const generation = createGeneration(Date.now(), randomInt(generationRandomBound));
   const { recoveries, alive, hopeless, passedOver } = planRecovery(
     listings.flatMap(({ replicas }) => replicas),
-    { force, giveUpUnusable, generation },
+    { force, giveUpUnusable, generation, keptNodes: keepContradicted ? stops : [] },
   );
   printJson({ version: formatVersion, clusterId, recoveries });
   for (const each of recoveries) console.error(describeRecovery(each));
@@ -162,7 +182,7 @@ export async function runApply(flags: {
     throw new UsageError(
       'nothing was changed: repeat with --yes to accept the loss, or with --dry-run',
     );
-  await withStoppedNode(flags.dataDirectory, async (node, identity) => {
+  await withStoppedNode(flags.dataDirectory, async (node, identity, path) => {
     if (identity.clusterId !== clusterId)
       throw new UsageError(
         `this is cluster '${identity.clusterId}', the plan is for '${clusterId}'`,
@@ -174,9 +194,25 @@ export async function runApply(flags: {
       const verdict = await node.recover(each, dryRun);
       console.log(`${dryRun ? 'would be: ' : ''}${verdict}: ${describeRecovery(each)}`);
     }
-    if (localRecoveries.length === 0)
-      console.log('the plan changes nothing on this node: start it');
+    const stop = readContradiction(path);
+    if (stop === undefined) {
+      if (localRecoveries.length === 0)
+        console.log('the plan changes nothing on this node: start it');
+      return;
+    }
+    // A plan from before the stop decides nothing about it.
+    if (!recoveries.some((each) => each.group === stop.group && each.generation > stop.generation))
+      throw new Unhealthy(
+        `${describeStop(identity.nodeId, stop.group)}, which this plan does not recover, so it stays ` +
+          'stopped: plan again with its list and --keep-contradicted',
+      );
+    if (!dryRun) removeContradiction(path);
+    console.log(`${dryRun ? 'would be: ' : ''}released: node ${identity.nodeId} may start again`);
   });
+}
+
+function describeStop(node: number, group: number): string {
+  return `node ${node} has stopped because a leader contradicted it in ${formatGroupName(group)}`;
 }
 
 function describeRecovery({

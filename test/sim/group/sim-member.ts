@@ -305,6 +305,7 @@ export class SimMember implements CheckedMember {
         node.step(message, generation);
         // Simulated disks never lose synced data, so the core must never report a lost entry.
         assert.equal(node.lostAcknowledgedIndex, 0);
+        assert.equal(node.contradictedIndex, 0);
         return;
       }
       const before = node.status();

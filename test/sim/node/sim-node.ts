@@ -325,6 +325,7 @@ export class SimNode {
       readPermissions: () => undefined,
       writePermissions: () => undefined,
       writeDiagnosis: (_config, group) => `diagnosis-${group}.json`,
+      writeContradiction: () => undefined,
       measureDisk: () =>
         Promise.resolve({ freeBytes: this.isNearlyFull ? MiB : 1000 * MiB, sizeBytes: 1000 * MiB }),
       eventLoopBusyMs: () => 0,
