@@ -11,26 +11,14 @@ import {
   listTestFiles,
   needsSystem,
   toCompiledPath,
-  type FileTier,
 } from './test-files.js';
 
-/** Until a file has been measured, its tier decides when it starts. */
-const estimatedSecondsByTier: Readonly<Record<FileTier, number>> = {
-  quick: 1,
-  slow: 30,
-  servers: 20,
-};
-/** Most files in these directories take minutes, so they must not start last. */
-const longFilePattern = /^(release|processes\/(applications|compat|deploy))\//;
 /** These patterns select the tests that start a real Redis, which `npm test` must not need, and all others. */
 const titlesWithRedis = 'redis-server';
 const titlesWithoutRedis = '^(?![^]*redis-server)';
 
 export function defineTests(file: string, environment: Environment = {}): TestUnit {
-  const estimatedSeconds = longFilePattern.test(file)
-    ? 100
-    : estimatedSecondsByTier[findTier(file)];
-  return { kind: 'tests', name: file, path: toCompiledPath(file), environment, estimatedSeconds };
+  return { kind: 'tests', name: file, path: toCompiledPath(file), environment };
 }
 
 /** Runs a file as `npm test` does: without a real Redis, and by default with a tenth of its cases. */
@@ -39,18 +27,14 @@ export function defineQuickTests(file: string, hasAllCases: boolean): TestUnit {
   return { ...defineTests(file, environment), titles: titlesWithoutRedis };
 }
 
-export function defineProgram(
-  name: string,
-  estimatedSeconds: number,
-  command: ProgramUnit['command'],
-): ProgramUnit {
-  return { kind: 'program', name, command, environment: {}, estimatedSeconds };
+export function defineProgram(name: string, command: ProgramUnit['command']): ProgramUnit {
+  return { kind: 'program', name, command, environment: {} };
 }
 
 /** `line` is the path of a script in `dist/`, without `.js`, and its arguments. */
-function defineScript(name: string, estimatedSeconds: number, line: string): ProgramUnit {
+function defineScript(name: string, line: string): ProgramUnit {
   const [script = '', ...args] = line.split(' ');
-  return defineProgram(name, estimatedSeconds, ['node', `dist/${script}.js`, ...args]);
+  return defineProgram(name, ['node', `dist/${script}.js`, ...args]);
 }
 
 /** Defines `count` units that share one job. They are numbered from 1. */
@@ -60,7 +44,7 @@ function defineSlices(
   format: (index: number) => string,
 ): ProgramUnit[] {
   return Array.from({ length: count }, (_, index) =>
-    defineScript(`${name}/${index + 1}`, 300, format(index)),
+    defineScript(`${name}/${index + 1}`, format(index)),
   );
 }
 
@@ -68,11 +52,11 @@ function defineSlices(
 function defineJepsen(workload: string, seed: number): Unit {
   const extras = workload === 'txn' ? ' --readers 1 --priorities --verify' : '';
   const line = `jepsen/jepsen --smoke --workload ${workload} --seed ${seed}${extras}`;
-  return defineScript(`faults/${workload}`, 60, line);
+  return defineScript(`faults/${workload}`, line);
 }
 
 const defineRedisSuite = (mode: string, flags = ''): Unit =>
-  defineScript(`redis-suite/${mode}`, 60, `scripts/redis-suite --mode ${mode}${flags}`);
+  defineScript(`redis-suite/${mode}`, `scripts/redis-suite --mode ${mode}${flags}`);
 
 const listQuickFiles = (): readonly string[] =>
   listTestFiles().filter((file) => findTier(file) === 'quick');
@@ -82,9 +66,9 @@ function defineChecks(): readonly Unit[] {
   const commandTests = filterBySource(listQuickFiles(), /\/(expect-replies|random-commands)\.js/);
   return [
     // The flag skips the build, which would replace files under the running tests.
-    defineProgram('check', 200, ['npm', 'run', '--silent', '--ignore-scripts', 'check']),
+    defineProgram('check', ['npm', 'run', '--silent', '--ignore-scripts', 'check']),
     // This unit sends the tests of the Redis commands through a real node that does not lead.
-    defineProgram('redis-follower', 60, [
+    defineProgram('redis-follower', [
       'node',
       'node_modules/mocha/bin/mocha.js',
       '--require',
@@ -99,13 +83,7 @@ export function defineQuickSuite(hasAllCases: boolean): readonly Unit[] {
 }
 
 /** CI begins with this unit, and then runs those of `defineCiSuite`. */
-export const npmTest = defineProgram('npm-test', 600, [
-  'npm',
-  '--silent',
-  'test',
-  '--',
-  '--all-cases',
-]);
+export const npmTest = defineProgram('npm-test', ['npm', '--silent', 'test', '--', '--all-cases']);
 
 /** Defines all that `npm test -- --all-cases` leaves out. */
 export function defineCiSuite(): readonly Unit[] {
@@ -122,7 +100,7 @@ export function defineCiSuite(): readonly Unit[] {
     defineRedisSuite('cluster', ' --only protocol,incr,keyspace,quit'),
     defineRedisSuite('database', ' --only stream,stream-cgroups,scripting'),
     defineRedisSuite('sharded', ' --only keyspace,multi,sort,scripting'),
-    defineScript('node-versions/24', 60, 'scripts/node-versions --sockets 24'),
+    defineScript('node-versions/24', 'scripts/node-versions --sockets 24'),
     ...['append', 'txn'].map((workload) => defineJepsen(workload, 1)),
   ];
 }
@@ -138,11 +116,7 @@ function defineSimulations(seed: number): readonly Unit[] {
           `scripts/sim --kind ${kind} --seed-from ${seed + index * seeds} --seeds ${seeds}`,
       ),
     ),
-    defineScript(
-      'seeds/twice',
-      60,
-      `scripts/sim --kind node --seed-from ${seed} --seeds 8 --twice`,
-    ),
+    defineScript('seeds/twice', `scripts/sim --kind node --seed-from ${seed} --seeds 8 --twice`),
   ];
 }
 
@@ -163,15 +137,15 @@ export function defineReleaseSuite(seed: number): readonly Unit[] {
   // The soak test needs a constant load, a check that times out would count as having caught its
   // mutant, the emulator is slow, and a test of the deployment files runs up to nine services.
   const aloneUnits = [
-    defineScript('soak-test', 3600, 'scripts/soak --minutes 60'),
+    defineScript('soak-test', 'scripts/soak --minutes 60'),
     ...defineSlices(
       'mutant-slices',
       mutantSlices,
       (index) => `scripts/mutants --slice ${index + 1}/${mutantSlices}`,
     ),
-    defineScript('arm64', 600, 'scripts/arm64/run'),
+    defineScript('arm64', 'scripts/arm64/run'),
     ...listSystemTests().map((name) =>
-      defineScript(`system/${name}`, 400, `scripts/system/run ${name}`),
+      defineScript(`system/${name}`, `scripts/system/run ${name}`),
     ),
   ];
   return [
@@ -186,7 +160,7 @@ export function defineReleaseSuite(seed: number): readonly Unit[] {
     ...['cluster', 'database', 'sharded'].map((mode) => defineRedisSuite(mode)),
     ...[...smokeFaults.keys()].map((workload) => defineJepsen(workload, seed)),
     ...['22', '24', '26'].map((major) =>
-      defineScript(`node-versions/${major}`, 400, `scripts/node-versions ${major}`),
+      defineScript(`node-versions/${major}`, `scripts/node-versions ${major}`),
     ),
     // Five minutes are over long before a run has used a thousand seeds.
     ...defineSlices(
@@ -194,7 +168,7 @@ export function defineReleaseSuite(seed: number): readonly Unit[] {
       6,
       (index) => `scripts/differential --minutes 5 --seed ${seed + 1000 * index}`,
     ),
-    defineScript('fuzz', 120, `scripts/fuzz --minutes 2 --seed ${seed}`),
+    defineScript('fuzz', `scripts/fuzz --minutes 2 --seed ${seed}`),
     ...defineSimulations(seed),
     ...aloneUnits.map((unit) => ({ ...unit, needsWholeMachine: true })),
   ];

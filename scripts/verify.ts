@@ -177,7 +177,7 @@ async function runUnits(run: SuiteRun, units: readonly Unit[]): Promise<void> {
   // `npm test` builds the project and has its own queue, so only the setup runs beside it.
   const first = units.filter((unit) => unit === suites.npmTest);
   if (flags.setup !== undefined)
-    first.push(suites.defineProgram('setup', 0, ['nice', 'bash', flags.setup]));
+    first.push(suites.defineProgram('setup', ['nice', 'bash', flags.setup]));
   await Promise.all(first.map((unit) => run.run(unit)));
   await run.runAll(units.filter((unit) => unit !== suites.npmTest));
   await run.close();

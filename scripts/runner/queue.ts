@@ -31,16 +31,18 @@ export interface History {
 
 /**
  * Puts the units that failed last time first, so that a run fails early, and then the longest. Units
- * that need the whole machine come last, so that the cores drain only once.
+ * that need the whole machine come last, so that the cores drain only once. `estimateSeconds` is
+ * asked about the units that have no history.
  */
 export function orderUnits(
   units: readonly Unit[],
   history: ReadonlyMap<string, History>,
+  estimateSeconds: (unit: Unit) => number,
 ): readonly Unit[] {
   const hasFailed = ({ name }: Unit): number => Number((history.get(name)?.failed ?? 0) > 0);
   const isAlone = (unit: Unit): number => Number(unit.needsWholeMachine === true);
   const findSeconds = (unit: Unit): number =>
-    history.get(unit.name)?.wallSeconds ?? unit.estimatedSeconds;
+    history.get(unit.name)?.wallSeconds ?? estimateSeconds(unit);
   return units.toSorted(
     (a, b) =>
       hasFailed(b) - hasFailed(a) || isAlone(a) - isAlone(b) || findSeconds(b) - findSeconds(a),

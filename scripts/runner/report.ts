@@ -1,12 +1,12 @@
 /** Formats the lines that the runner prints. */
 import { availableParallelism, cpus } from 'node:os';
 import { sumBy } from '../../src/runtime/collections.js';
-import type { Result } from './results.js';
+import type { Cost, Result } from './results.js';
 
 /** The ranking shows this many units. */
 const rankedUnitsMax = 20;
 
-function formatCost({ cpuSeconds, wallSeconds, unit }: Result): string {
+export function formatCost({ cpuSeconds, wallSeconds, unit }: Cost): string {
   const format = (seconds: number): string => seconds.toFixed(1).padStart(7);
   return `${format(cpuSeconds)} s CPU ${format(wallSeconds)} s wall  ${unit}`;
 }

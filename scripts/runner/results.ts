@@ -19,15 +19,18 @@ export interface Conditions {
   readonly node: string;
 }
 
-export interface Result extends Conditions {
+export interface Cost {
   readonly unit: string;
+  readonly wallSeconds: number;
+  readonly cpuSeconds: number;
+}
+
+export interface Result extends Conditions, Cost {
   /** The time at which the unit ended, in ISO 8601. */
   readonly time: string;
   readonly passed: number;
   readonly failed: number;
   readonly skipped: number;
-  readonly wallSeconds: number;
-  readonly cpuSeconds: number;
 }
 
 /** Beyond this many lines, the log keeps only the release suite's results and the latest of each other unit. */

@@ -2,6 +2,7 @@
 import { join } from 'node:path';
 import { processClock } from '../../src/runtime/clock.js';
 import { countResults, formatFailure } from '../run-program.js';
+import { estimateSeconds, readCosts } from './costs.js';
 import { orderUnits, runQueue } from './queue.js';
 import { formatResult } from './report.js';
 import {
@@ -48,7 +49,9 @@ export class SuiteRun {
   runAll(units: readonly Unit[]): Promise<readonly Unit[]> {
     const { log, conditions, jobs, minutes } = this.options;
     const history = indexByUnit(log.read().filter(({ suite }) => suite === conditions.suite));
-    return runQueue(orderUnits(units, history), {
+    const costs = readCosts();
+    const ordered = orderUnits(units, history, (unit) => estimateSeconds(unit, costs));
+    return runQueue(ordered, {
       jobs,
       clock: processClock,
       run: (unit) => this.run(unit),

@@ -6,8 +6,6 @@ interface UnitBase {
   /** The name is unique within its suite. */
   readonly name: string;
   readonly environment: Environment;
-  /** This guess orders the queue until a run has measured the unit. */
-  readonly estimatedSeconds: number;
   /** If true, no other unit runs at the same time. */
   readonly needsWholeMachine?: boolean;
 }

@@ -5,8 +5,8 @@ import type { Unit } from '../../scripts/runner/unit.js';
 import { defineProgram } from '../../scripts/suites.js';
 
 /** A name in capitals stands for a unit that needs the whole machine. */
-const defineUnit = (name: string, seconds = 1): Unit => ({
-  ...defineProgram(name, seconds, ['true']),
+const defineUnit = (name: string): Unit => ({
+  ...defineProgram(name, ['true']),
   needsWholeMachine: name === name.toUpperCase(),
 });
 
@@ -61,15 +61,14 @@ class SteppedQueue {
 
 describe('the queue of units', () => {
   it('puts failed units first, then the longest, and last those that need the whole machine', () => {
-    const units = Object.entries({ S: 900, a: 5, b: 50, c: 500, d: 1 }).map(([name, seconds]) =>
-      defineUnit(name, seconds),
-    );
+    const estimates = new Map(Object.entries({ S: 900, a: 5, b: 50, c: 500, d: 1 }));
+    const units = [...estimates.keys()].map(defineUnit);
     const history = new Map([
       ['c', { failed: 0, wallSeconds: 10 }],
       ['d', { failed: 1, wallSeconds: 1 }],
     ]);
     expect(
-      orderUnits(units, history)
+      orderUnits(units, history, ({ name }) => estimates.get(name) ?? 0)
         .map(({ name }) => name)
         .join(''),
     ).to.equal('dbcaS');

@@ -17,7 +17,7 @@ import { tmpdir } from 'node:os';
 import { delimiter, dirname, join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { projectRoot } from '../../scripts/project-root.js';
-import { runProgram } from '../../scripts/run-program.js';
+import { runProgram, type ProcessResult } from '../../scripts/run-program.js';
 import { ResultLog, type Result } from '../../scripts/runner/results.js';
 
 /** The runner under test must not inherit the settings of the suite that runs this file. */
@@ -213,6 +213,42 @@ describe('a run of a suite', function () {
     expect(await verify('ci --only processes --setup setup', 1)).to.match(
       /FAILED .* setup\n1 passed, 1 failed\n$/,
     );
+  });
+
+  it('records the costs of the last run of CI, and keeps the old cost of a unit that has failed', async () => {
+    for (const file of ['slots/a', 'slots/b', 'processes/c', 'processes/d', 'processes/failed'])
+      addTestFile(file);
+    const recordCosts = (): Promise<ProcessResult> =>
+      runProgram([process.execPath, join(project, 'dist/scripts/record-costs.js')]);
+    const costsFile = 'scripts/runner/costs.txt';
+    writeFile(costsFile, '7.0 s CPU 8.0 s wall processes/failed\n9.0 s CPU 9.0 s wall deleted\n');
+    expect(await recordCosts()).to.include({ code: 1 });
+
+    const log = new ResultLog(join(project, '.build/results.jsonl'));
+    const common = { source: undefined, seed: 1, node: '', passed: 1, skipped: 0 };
+    for (const [minute, suite, unit, cpuSeconds, wallSeconds, failed] of [
+      [0, 'ci', 'processes/failed', 99, 99, 0],
+      [2, 'quick', 'slots/a', 2, 2, 0],
+      [2, 'quick', 'slots/b', 1, 3, 0],
+      [3, 'ci', 'npm-test', 3, 120, 0],
+      [4, 'ci', 'processes/c', 5, 5, 0],
+      [4, 'ci', 'processes/d', 4, 12_345.67, 0],
+      [4, 'ci', 'processes/failed', 1, 1, 1],
+      [5, 'quick', 'slots/a', 99, 99, 0],
+      [6, 'release', 'processes/c', 99, 99, 0],
+    ] as const) {
+      const time = new Date(minute * 60_000).toISOString();
+      log.append({ ...common, time, suite, unit, cpuSeconds, wallSeconds, failed });
+    }
+    expect(await recordCosts()).to.include({ code: 0 });
+    expect(readFileSync(join(project, costsFile), 'utf8').split('\n')).to.deep.equal([
+      '    7.0 s CPU     8.0 s wall  processes/failed',
+      '    5.0 s CPU     5.0 s wall  processes/c',
+      '    4.0 s CPU 12345.7 s wall  processes/d',
+      '    2.0 s CPU     2.0 s wall  slots/a',
+      '    1.0 s CPU     3.0 s wall  slots/b',
+      '',
+    ]);
   });
 
   it('refuses to resume CI, and a name that matches no unit', async () => {
