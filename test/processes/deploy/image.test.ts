@@ -46,7 +46,10 @@ async function assembleBase(root: string): Promise<void> {
   const binding = join(projectRoot, 'node_modules/rocksdb/prebuilds/linux-x64');
   const script = 'ldd "$@" "$0"/*.node';
   const linked = await readOutput('sh', '-c', script, binding, process.execPath, ...programs);
-  for (const file of [...programs, ...new Set(linked.match(/\/\S+(?= \(0x)/g))]) copy(file);
+  // The Node.js of conda-forge looks for its libraries relative to the program, so they move with it.
+  const ownLibraries = `${dirname(process.execPath)}/../lib/`;
+  for (const file of [...programs, ...new Set(linked.match(/\/\S+(?= \(0x)/g))])
+    copy(file, file.replace(ownLibraries, '/usr/local/lib/'));
   copy(process.execPath, '/usr/local/bin/node');
   const npm = realpathSync(await readOutput('sh', '-c', 'command -v npm'));
   copy(dirname(dirname(npm)), '/usr/local/lib/npm');

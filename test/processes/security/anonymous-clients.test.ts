@@ -15,10 +15,16 @@ import { bytes } from '../support/fixture.js';
 const filesMax = 1024;
 const memoryBytesMax = 1024 * MiB;
 /**
- * This script runs in the node's process before the server starts, and lowers its resource limits.
+ * This script runs in the node's process before the server starts, and lowers its resource limits. The
+ * limit on data also counts address space that is only reserved, such as 512 MiB for compiled code on
+ * Node.js 24. A container does not count that, so it is added.
  */
 const setLimits = `import { execFileSync } from 'node:child_process';
-  execFileSync('prlimit', ['--pid', String(process.pid), '--nofile=${filesMax}', '--data=${memoryBytesMax}']);`;
+  import { readFileSync } from 'node:fs';
+  const [, dataKib] = /VmData:\\s+(\\d+)/.exec(readFileSync('/proc/self/status', 'utf8'));
+  const reservedBytes = Math.max(0, dataKib * ${KiB} - process.memoryUsage.rss());
+  const limits = ['--nofile=${filesMax}', '--data=' + (${memoryBytesMax} + reservedBytes)];
+  execFileSync('prlimit', ['--pid', String(process.pid), ...limits]);`;
 
 const portOf = (address = ''): number => Number(address.split(':').at(-1));
 
