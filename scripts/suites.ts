@@ -3,7 +3,7 @@
  * the release suite takes a seed. test/README.md describes the suites.
  */
 import { smokeFaults } from '../jepsen/smoke.js';
-import type { Environment, ProgramUnit, TestUnit, Unit } from './runner/unit.js';
+import type { Environment, NodeInstallation, ProgramUnit, TestUnit, Unit } from './runner/unit.js';
 import {
   filterBySource,
   findTier,
@@ -85,9 +85,18 @@ export function defineQuickSuite(hasAllCases: boolean): readonly Unit[] {
 /** CI begins with this unit, and then runs those of `defineCiSuite`. */
 export const npmTest = defineProgram('npm-test', ['npm', '--silent', 'test', '--', '--all-cases']);
 
-/** Defines all that `npm test -- --all-cases` leaves out. */
-export function defineCiSuite(): readonly Unit[] {
-  return [
+/**
+ * `npm test` has built the CLI's code cache for the runner's Node.js. With another version, every command
+ * would start slowly and no test would use the cache, so this unit builds it again before the others.
+ */
+export const defineCodeCache = (node: NodeInstallation): Unit => ({
+  ...defineScript('code-cache', 'scripts/bundle-cli'),
+  node,
+});
+
+/** Defines all that `npm test -- --all-cases` leaves out. All but the demo run on `node`, if it is given. */
+export function defineCiSuite(node?: NodeInstallation): readonly Unit[] {
+  const units = [
     ...defineChecks(),
     ...listTestFiles()
       .filter((file) => findTier(file) !== 'quick' && !needsSystem(file))
@@ -102,6 +111,10 @@ export function defineCiSuite(): readonly Unit[] {
     defineRedisSuite('sharded', ' --only keyspace,multi,sort,scripting'),
     defineScript('node-versions/24', 'scripts/node-versions --sockets 24'),
     ...['append', 'txn'].map((workload) => defineJepsen(workload, 1)),
+  ];
+  return [
+    defineScript('demo', 'src/cli/quorate demo'),
+    ...units.map((unit) => ({ ...unit, ...(node && { node }) })),
   ];
 }
 

@@ -3,9 +3,10 @@
  * finally `N passed, N failed`. Each result is appended to .build/results.jsonl, and the output of each
  * unit is in .build/logs/SUITE/. The variable RESULTS_DIRECTORY replaces .build for both.
  */
+import { spawnSync } from 'node:child_process';
 import { randomInt } from 'node:crypto';
 import { availableParallelism } from 'node:os';
-import { join } from 'node:path';
+import { join, resolve } from 'node:path';
 import { Argument, Command, InvalidArgumentError } from 'commander';
 import { projectRoot } from './project-root.js';
 import { listChangedPaths, readModules, selectTestFiles } from './runner/changed-tests.js';
@@ -20,7 +21,7 @@ import {
   type Result,
 } from './runner/results.js';
 import { SuiteRun } from './runner/suite-run.js';
-import { matchesName, type Unit } from './runner/unit.js';
+import { matchesName, type NodeInstallation, type Unit } from './runner/unit.js';
 import * as suites from './suites.js';
 import { findTier, listTestFiles, needsSystem } from './test-files.js';
 
@@ -39,6 +40,7 @@ interface Flags {
   readonly jobs?: number;
   readonly list?: boolean;
   readonly setup?: string;
+  readonly node?: NodeInstallation;
 }
 
 const parseMatching =
@@ -47,6 +49,15 @@ const parseMatching =
     if (!pattern.test(text)) throw new InvalidArgumentError(`It must be ${rule}.`);
     return Number(text);
   };
+
+function parseNodeDirectory(text: string): NodeInstallation {
+  const directory = resolve(text);
+  const { status, stdout } = spawnSync(join(directory, 'node'), ['--version'], {
+    encoding: 'utf8',
+  });
+  if (status !== 0) throw new InvalidArgumentError('It must have a program "node" that runs.');
+  return { directory, version: stdout.trim() };
+}
 
 const program: Command = new Command('verify')
   .description(
@@ -69,6 +80,11 @@ const program: Command = new Command('verify')
   .option('--all-cases', 'quick, changed: runs all cases, as CI does')
   .option('--base <revision>', 'changed: compares with this branch (default: origin/main, or main)')
   .option('--setup <program>', 'ci: runs beside npm test, to install what the other units need')
+  .option(
+    '--node <directory>',
+    'ci: runs all but npm test and the demo on the Node.js in this directory',
+    parseNodeDirectory,
+  )
   .option(
     '--seed <n>',
     'release: the seed (default: a fresh one)',
@@ -120,7 +136,7 @@ function defineSuite(seed: number): readonly Unit[] {
     case 'changed':
       return defineChangedSuite();
     case 'ci':
-      return [suites.npmTest, ...suites.defineCiSuite()];
+      return [suites.npmTest, ...suites.defineCiSuite(flags.node)];
     case 'release':
       return suites.defineReleaseSuite(seed);
   }
@@ -129,6 +145,7 @@ function defineSuite(seed: number): readonly Unit[] {
 function chooseConditions(): Conditions {
   const [source, node] = [hashSource(), process.version];
   if (suite !== 'changed' && extraNames.length > 0) program.error('select units with --only');
+  if (suite !== 'ci' && flags.node !== undefined) program.error('only the suite ci takes --node');
   if (suite !== 'release') {
     if (flags.resume === true || flags.seed !== undefined)
       program.error('only the release suite takes --resume and --seed');
@@ -179,6 +196,8 @@ async function runUnits(run: SuiteRun, units: readonly Unit[]): Promise<void> {
   if (flags.setup !== undefined)
     first.push(suites.defineProgram('setup', ['nice', 'bash', flags.setup]));
   await Promise.all(first.map((unit) => run.run(unit)));
+  if (flags.node !== undefined && run.stopReason === undefined)
+    await run.run(suites.defineCodeCache(flags.node));
   await run.runAll(units.filter((unit) => unit !== suites.npmTest));
   await run.close();
 }
@@ -195,6 +214,8 @@ async function main(): Promise<number> {
   }
   if (suite === 'release')
     console.log(`source ${conditions.source}, seed ${conditions.seed}, Node.js ${conditions.node}`);
+  if (flags.node !== undefined)
+    console.log(`Node.js ${flags.node.version}, and ${conditions.node} for npm test and the demo`);
   const kept =
     flags.resume === true
       ? findPassedResults(conditions).filter(({ unit }) => names.has(unit))

@@ -86,6 +86,7 @@ export class SuiteRun {
       wallSeconds: roundSeconds(wallSeconds),
       cpuSeconds: roundSeconds(outcome.cpuSeconds),
       ...this.options.conditions,
+      node: unit.node?.version ?? this.options.conditions.node,
       time: new Date().toISOString(),
     };
     this.options.log.append(result);

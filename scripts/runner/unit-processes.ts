@@ -15,7 +15,7 @@ import {
   truncateSync,
   writeFileSync,
 } from 'node:fs';
-import { dirname, join } from 'node:path';
+import { delimiter, dirname, join } from 'node:path';
 import { text } from 'node:stream/consumers';
 import type { Readable } from 'node:stream';
 import { Watchdog } from '../../src/testing/watchdog.js';
@@ -30,8 +30,7 @@ const timedShell = [
   'trap : INT TERM; "$@" 3>&-; code=$?; times >&3; exit $code',
   'sh',
 ] as const;
-const workerCommand = [
-  process.execPath,
+const workerArguments = [
   '--unhandled-rejections=strict',
   join(import.meta.dirname, 'test-worker.js'),
 ] as const;
@@ -149,7 +148,7 @@ export class UnitProcesses {
   }
 
   private takeWorker(unit: TestUnit): Worker {
-    const environmentKey = JSON.stringify([unit.environment, unit.titles]);
+    const environmentKey = JSON.stringify([unit.environment, unit.titles, unit.node]);
     const idle = [...this.idleWorkers].find(
       (worker) => worker.environmentKey === environmentKey && worker.process.connected,
     );
@@ -160,7 +159,8 @@ export class UnitProcesses {
     }
     const logFile = this.locateLog({ name: `workers/${process.pid}-${++this.startedWorkers}` });
     mkdirSync(dirname(logFile), { recursive: true });
-    const child = this.start(workerCommand, unit, logFile, 'ipc');
+    const program = unit.node === undefined ? process.execPath : join(unit.node.directory, 'node');
+    const child = this.start([program, ...workerArguments], unit, logFile, 'ipc');
     const worker: Worker = { ...child, environmentKey, lastUnit: unit };
     void worker.exited.then((code) => {
       if (this.idleWorkers.delete(worker) && code !== 0)
@@ -175,16 +175,17 @@ export class UnitProcesses {
 
   private start(
     [program, ...args]: readonly [string, ...string[]],
-    { environment }: Unit,
+    { environment, node }: Unit,
     logFile: string,
     channel: 'pipe' | 'ipc',
   ): Child {
     // Unlike a pipe, a file has all output by the time that the child reports its result.
     writeFileSync(logFile, '');
     const log = openSync(logFile, 'a');
+    const path = node && { PATH: [node.directory, process.env['PATH']].join(delimiter) };
     const spawned = spawn(program, args, {
       cwd: projectRoot,
-      env: { ...process.env, ...environment },
+      env: { ...process.env, ...environment, ...path },
       stdio: ['ignore', log, log, channel],
       detached: true,
     });

@@ -2,10 +2,18 @@
 
 export type Environment = Readonly<Record<string, string>>;
 
+export interface NodeInstallation {
+  /** This directory has the program `node`, and comes first on the unit's PATH. */
+  readonly directory: string;
+  readonly version: string;
+}
+
 interface UnitBase {
   /** The name is unique within its suite. */
   readonly name: string;
   readonly environment: Environment;
+  /** The unit runs on this Node.js, in place of the runner's own. */
+  readonly node?: NodeInstallation;
   /** If true, no other unit runs at the same time. */
   readonly needsWholeMachine?: boolean;
 }

@@ -78,11 +78,12 @@ function runGit(...args: readonly string[]): void {
 }
 
 async function verify(
-  line: string,
+  line: string | readonly string[],
   code: number,
   variables: NodeJS.ProcessEnv = {},
 ): Promise<string> {
-  const result = await runProgram([process.execPath, locateRunner(), ...line.split(' ')], {
+  const args = typeof line === 'string' ? line.split(' ') : line;
+  const result = await runProgram([process.execPath, locateRunner(), ...args], {
     ...ownSettings,
     ...variables,
   });
@@ -271,13 +272,58 @@ describe('a run of a suite', function () {
     expect(takeRunFiles()).to.deep.equal(['processes/named', 'slots/edited', 'slots/new']);
   });
 
-  it('in .ci/run writes its results to the checkout, and keeps its exit code', async function () {
-    if (process.platform !== 'linux') this.skip();
-    // This stand-in for npm installs nothing, and its suite fails.
-    writeFile('bin/npm', '#!/bin/sh\n[ "$1" = ci ] && exit 0\necho "$RESULTS_DIRECTORY" && exit 3');
+  it('runs all but `npm test` and the demo on the Node.js of --node, after building its code cache', async () => {
+    // This stand-in for another version marks the processes that it starts.
+    writeFile(
+      'other/node',
+      `#!/bin/sh\n[ "$1" = --version ] && echo v99.0.0 && exit\nIS_OTHER=yes exec '${process.execPath}' "$@"`,
+    );
+    const note = (name: string): string =>
+      `fs.appendFileSync('.build/nodes', '${name} ' + (process.env.IS_OTHER ?? 'no') + '\\n');`;
+    writeFile(
+      'bin/npm',
+      `#!/usr/bin/env node\nimport('node:fs').then((fs) => { ${note('npm')} });`,
+    );
+    writeFile('dist/scripts/bundle-cli.js', `import fs from 'node:fs'; ${note('cache')}`);
+    writeFile('dist/src/cli/quorate.js', `import fs from 'node:fs'; ${note('demo')}`);
+    addTestFile('processes/one', note('file'));
     const PATH = [join(project, 'bin'), process.env['PATH']].join(delimiter);
-    const result = await runProgram(['bash', join(project, '.ci/run')], { PATH });
-    expect(result).to.deep.equal({ code: 3, output: `${join(project, '.build')}\n` });
+    const flag = `--node=${join(project, 'other')}`;
+    await verify(['ci', '--only=npm-test,demo,check,processes', flag], 0, { PATH });
+    const [first, second, ...rest] = readFileSync(join(project, '.build/nodes'), 'utf8')
+      .trim()
+      .split('\n');
+    expect([first, second]).to.deep.equal(['npm no', 'cache yes']);
+    expect(rest).to.have.members(['demo no', 'npm yes', 'file yes']);
+    const others = readResults().filter(({ node }) => node === 'v99.0.0');
+    expect(others.map(({ unit }) => unit)).to.have.members([
+      'code-cache',
+      'check',
+      'processes/one',
+    ]);
+    expect(await verify(['ci', `--node=${project}`], 2)).to.include('must have a program "node"');
+    expect(await verify(['release', flag], 2)).to.include('only the suite ci takes --node');
+  });
+
+  it('in .ci/run gets Node.js 24 if it can, writes its results to the checkout, and keeps its exit code', async function () {
+    if (process.platform !== 'linux') this.skip();
+    // These stand-ins install nothing, and the suite fails.
+    writeFile(
+      'bin/npm',
+      '#!/bin/sh\n[ "$1" = ci ] && exit 0\necho "$RESULTS_DIRECTORY $*" && exit 3',
+    );
+    const PATH = [join(project, 'bin'), process.env['PATH']].join(delimiter);
+    const runCi = async (installerCode: number): Promise<string> => {
+      writeFile('bin/micromamba', `#!/bin/sh\nexit ${installerCode}`);
+      const { code, output } = await runProgram(['bash', join(project, '.ci/run')], { PATH });
+      expect(code, output).to.equal(3);
+      return output.replace(/\/tmp\/ci\.\w+\/bin/, 'DIRECTORY');
+    };
+    const call = `${join(project, '.build')} run --silent verify -- --setup .ci/install`;
+    expect(await runCi(0)).to.equal(`${call} --node DIRECTORY\n`);
+    expect(await runCi(1))
+      .to.include('could not install Node.js 24')
+      .and.include(`${call}\n`);
   });
 });
 
