@@ -35,7 +35,7 @@ import type { Slot } from '../slots/slot.js';
 import type { CommandResult } from '../shard/apply/command.js';
 import type { CountedMachine } from '../shard/reads/database-keys.js';
 import { ShardMachine } from '../shard/apply/shard-machine.js';
-import { isDesiredMember, OrphanedReplicas, type FetchReplicas } from './orphaned-replicas.js';
+import { isDesiredMember, OrphanedReplicas, type ReportedReplica } from './orphaned-replicas.js';
 import { ReaderLag } from './reader-lag.js';
 import { listReplicasAndReaders } from '../meta/topology/readers.js';
 import { Indexer } from '../shard/indexing/indexer.js';
@@ -50,6 +50,7 @@ import type { HistoryRetention } from '../shard/history/stored/history-retention
 import type { SlotOwner } from './cluster-view.js';
 import { listShardsMovingWithinHost } from './instance-balancing.js';
 import { LeaderTransfers } from './leaders/leader-transfers.js';
+import type { AppliedReplica } from './leaders/successors.js';
 import { isMembershipReconciled, nextMembershipStep } from './membership-reconciler.js';
 import type { RankMemory } from '../shard/values/ranks/rank-cache.js';
 import type { ValueThresholds } from '../shard/values/thresholds.js';
@@ -66,7 +67,8 @@ export interface LocalShardsOptions {
   readonly isConnected: (node: NodeId) => boolean;
   /** Returns true if the disk of `node`, which may be this node, is nearly full. */
   readonly isDiskFull: (node: NodeId) => boolean;
-  readonly fetchReplicas: FetchReplicas;
+  /** Returns the status of the replicas on another node. Rejects with KvError if it does not answer. */
+  readonly fetchReplicas: (node: NodeId) => Promise<readonly (ReportedReplica & AppliedReplica)[]>;
   readonly metadata: MetadataReplica;
   /** Holds the recent events of all local shards. */
   readonly historyRing: HistoryRing;
@@ -522,7 +524,9 @@ export class LocalShards {
       isConnected,
     });
     if (step?.kind === 'handOver') {
-      group.transferLeadership(step.to);
+      this.leaderTransfers
+        .handOver(group, step.candidates)
+        .catch((error: unknown) => this.options.onFatal(asError(error)));
     } else if (step?.kind === 'change') {
       const { addLearners, remove } = step.change;
       if (this.needsHistoryFrom(group, remove)) return;

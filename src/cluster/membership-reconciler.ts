@@ -39,15 +39,12 @@ export interface DesiredMembers {
 
 export type MembershipStep =
   | { readonly kind: 'change'; readonly change: MembershipChange }
-  /** The leader itself must be removed, so it first transfers leadership to replica `to`. */
-  | { readonly kind: 'handOver'; readonly to: ReplicaId };
+  /** The leader itself must be removed, so it first transfers leadership to one of the candidates. */
+  | { readonly kind: 'handOver'; readonly candidates: readonly ReplicaRecord[] };
 
 type RemainingMembers = Pick<DesiredMembers, 'replicas' | 'isConnected'>;
 
-type LeaderStatus = Pick<
-  RaftStatus,
-  'id' | 'role' | 'commitIndex' | 'membership' | 'transferTo' | 'progress'
->;
+type LeaderStatus = Pick<RaftStatus, 'id' | 'role' | 'commitIndex' | 'membership' | 'transferTo'>;
 
 /**
  * Returns true if the members are exactly the desired voters and readers. This is a cheap check
@@ -143,7 +140,11 @@ function planRemoval(
 ): MembershipStep | undefined {
   const remaining = { replicas: remainingVoters, isConnected };
   if (!isMajorityConnected(status, remaining)) return undefined;
-  if (remove.includes(status.id)) return planLeadershipTransfer(status, remaining);
+  if (remove.includes(status.id))
+    return {
+      kind: 'handOver',
+      candidates: remainingVoters.filter(({ node }) => isConnected(node)),
+    };
   const basedOn = status.membership.index;
   return { kind: 'change', change: { basedOn, addVoters: [], addLearners: [], remove } };
 }
@@ -180,23 +181,4 @@ function isMajorityConnected(
 ): boolean {
   const live = replicas.filter(({ replica, node }) => replica === id || isConnected(node));
   return live.length > replicas.length / 2;
-}
-
-/**
- * Chooses the connected replica with the longest log as the next leader; ties go to the first
- * listed. The replica must have all committed entries, because proposals are blocked while it
- * catches up.
- */
-function planLeadershipTransfer(
-  { progress, commitIndex }: LeaderStatus,
-  { replicas, isConnected }: RemainingMembers,
-): MembershipStep | undefined {
-  let best: { readonly to: ReplicaId; readonly match: number } | undefined;
-  for (const { replica, node } of replicas) {
-    const peer = progress.find(({ id }) => id === replica);
-    if (peer === undefined || peer.match < commitIndex || !isConnected(node)) continue;
-    if (peer.quarantine !== undefined) continue;
-    if (best === undefined || peer.match > best.match) best = { to: replica, match: peer.match };
-  }
-  return best === undefined ? undefined : { kind: 'handOver', to: best.to };
 }

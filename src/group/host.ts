@@ -88,6 +88,7 @@ export type HostedGroup = Pick<
   | 'processReady'
   | 'close'
   | 'idle'
+  | 'distanceMs'
   | 'transferLeadership'
   | 'status'
   | 'getStats'

@@ -1,6 +1,7 @@
 /** Serves Admin.TransferLeader at the leader of a group. */
-import { replicaId } from '../../raft/index.js';
+import { noReplica } from '../../raft/index.js';
 import type { GroupStatusMessage, TransferLeaderReply } from '../../proto/messages.js';
+import type { LedGroup, Successors } from '../cluster/leaders/successors.js';
 import { invalid, unavailableError } from '../runtime/errors.js';
 import type { Group } from '../group/group.js';
 import type { Clock } from '../runtime/clock.js';
@@ -10,27 +11,37 @@ import { describeGroup } from '../router/admin/leader-calls.js';
 /** A leadership transfer fails if no new leader is known within this time. */
 const transferTimeoutMs = 1500;
 const pollIntervalMs = 100;
-const anyTransferTarget = 0 as ReturnType<typeof replicaId>;
 
 /**
- * Transfers the leadership to `toReplica`, or to the best replica if that is 0, and resolves once
+ * Transfers the leadership to `toReplica`, or to any ready voter if that is 0, and resolves once
  * the new leader is known. Rejects with KvError.
  */
 export async function transferAndAwaitNewLeader(
-  group: Pick<Group<unknown>, 'isLeader' | 'leaderNode' | 'transferLeadership'>,
+  group: LedGroup & Pick<Group<unknown>, 'leaderNode' | 'transferLeadership'>,
   status: GroupStatusMessage,
   toReplica: number,
-  clock: Clock,
+  { clock, successors }: { readonly clock: Clock; readonly successors: Successors },
 ): Promise<TransferLeaderReply> {
   const name = describeGroup(status.groupId);
   if (toReplica === status.replicaId) return { leaderNode: group.leaderNode ?? 0 };
   if (status.voters.length + status.learners.length === 1)
     throw invalid(`${name} has only one replica, so its leader cannot change: add a replica first`);
-  if (!group.transferLeadership(toReplica === 0 ? anyTransferTarget : replicaId(toReplica))) {
+  const { members, incoming } = group.status().membership.membership;
+  const candidates = members
+    .filter(({ id }) => incoming.includes(id) && id !== status.replicaId)
+    .filter(({ id }) => toReplica === 0 || id === toReplica)
+    .map(({ id, node }) => ({ replica: id, node }));
+  const next = await successors.choose(group, candidates, 'optional');
+  if (next !== undefined) group.transferLeadership(next.replica);
+  // The transfer to a new preferred leader may have begun by itself meanwhile.
+  const { transferTo } = group.status();
+  const isUnderWay = transferTo !== noReplica && (toReplica === 0 || transferTo === toReplica);
+  if (group.isLeader && !isUnderWay) {
     const whom = toReplica === 0 ? 'no other voter' : `replica ${toReplica} is not a voter that`;
-    throw unavailableError(`${name}: ${whom} can take over now: try again later`, {
-      retryAfterMs: 1000,
-    });
+    throw unavailableError(
+      `${name}: ${whom} can take over now, which requires a nearly applied log: try again later`,
+      { retryAfterMs: 1000 },
+    );
   }
   const polling = { intervalMs: pollIntervalMs, timeoutMs: transferTimeoutMs };
   const leaderNode = await pollUntil(clock, polling, () => !group.isLeader && group.leaderNode);

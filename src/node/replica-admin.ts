@@ -80,12 +80,11 @@ export class ReplicaAdmin implements LeaderHandlers {
     toReplica = 0,
   }: TransferLeaderRequest): Promise<TransferLeaderReply> {
     const group = this.requireGroup(id);
-    return transferAndAwaitNewLeader(
-      group,
-      this.status.groupStatus(group),
-      toReplica,
-      this.components.clock,
-    );
+    const { clock, shards } = this.components;
+    return transferAndAwaitNewLeader(group, this.status.groupStatus(group), toReplica, {
+      clock,
+      successors: shards.leaderTransfers.successors,
+    });
   }
 
   async takeHash({ groupId: id, asTree = false }: TakeHashRequest): Promise<TakeHashReply> {

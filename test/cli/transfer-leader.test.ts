@@ -32,10 +32,10 @@ async function transfer(change: (status: StatusReply) => void): Promise<object[]
 }
 
 describe('quorate shard transfer-leader without --to', () => {
-  it('prefers the follower with the longest log before it transfers, so that it does not hand back', async () => {
+  it('prefers the follower that has applied the most before it transfers, so that it does not hand back', async () => {
     for (const at of [1, 2]) {
       const sent = await transfer(({ nodeId, groups }) => {
-        if (nodeId === nodes[3 - at]) for (const group of groups) group.lastIndex--;
+        if (nodeId === nodes[3 - at]) for (const group of groups) group.appliedIndex--;
       });
       expect(sent).to.deep.equal([
         { kind: 'setLeader', shard: 1, node: nodes[at] },

@@ -34,45 +34,28 @@ interface Situation {
   readonly wanted: readonly number[];
   readonly down?: readonly number[];
   readonly nextReplicaId?: number;
-  /** Match indexes of lagging replicas. All others have 100. */
-  readonly behind?: Readonly<Record<number, number>>;
   readonly status?: Partial<Status>;
 }
 
 function statusOf(membership: Membership, leader: ReplicaId, index = 90): Status {
-  const progress = membership.members
-    .filter(({ id }) => id !== leader)
-    .map(({ id }) => ({
-      id,
-      match: 100,
-      next: 101,
-      state: 'replicate' as const,
-      learner: membership.learners.includes(id),
-      recentlyActive: true,
-    }));
   return {
     id: leader,
     role: 'leader',
     commitIndex: 100,
     membership: { index, membership },
     transferTo: noReplica,
-    progress,
   };
 }
 
 function stepIn(situation: Situation): MembershipStep | undefined {
   const { voters, learners = [], leader = voters[0] ?? 1, wanted, down = [] } = situation;
-  const { behind = {}, nextReplicaId = idMax + 11 } = situation;
+  const { nextReplicaId = idMax + 11 } = situation;
   const status = statusOf(
     createMembership(voters.map(member), learners.map(member)),
     replicaId(leader),
   );
-  const progress = status.progress.map((peer) => ({
-    ...peer,
-    match: behind[peer.id] ?? peer.match,
-  }));
   return nextMembershipStep(
-    { ...status, progress, ...situation.status },
+    { ...status, ...situation.status },
     {
       replicas: wanted.map(member).map(({ id, node }) => ({ replica: id, node })),
       nextReplicaId,
@@ -91,8 +74,9 @@ function removes(...ids: readonly number[]): MembershipStep {
   return { kind: 'change', change };
 }
 
-function handsOverTo(id: number): MembershipStep {
-  return { kind: 'handOver', to: replicaId(id) };
+function handsOverTo(...ids: readonly number[]): MembershipStep {
+  const candidates = ids.map(member).map(({ id, node }) => ({ replica: id, node }));
+  return { kind: 'handOver', candidates };
 }
 
 const joint = enterChange(createMembership([1, 2, 3].map(member)), {
@@ -117,8 +101,8 @@ const table: readonly (readonly [string, Situation, MembershipStep | undefined])
   ],
   [
     'D06: transfers leadership if the leader shares a node with a wanted replica',
-    { voters: [1, 2, 3], learners: [11], wanted: [2, 3, 11], behind: { 11: 0 } },
-    handsOverTo(2),
+    { voters: [1, 2, 3], learners: [11], wanted: [2, 3, 11] },
+    handsOverTo(2, 3),
   ],
   [
     'D06: keeps an old replica on the node of a wanted one if the majority needs it',
@@ -141,14 +125,14 @@ const table: readonly (readonly [string, Situation, MembershipStep | undefined])
     removes(2, 3, 5),
   ],
   [
-    'an unwanted leader transfers leadership to the first wanted replica with an equal log',
+    'an unwanted leader transfers leadership to a wanted replica, in the order of the topology',
     { voters: [1, 2, 3, 4], wanted: [3, 2, 4] },
-    handsOverTo(3),
+    handsOverTo(3, 2, 4),
   ],
   [
-    'transfers leadership to no replica that is disconnected or behind the commit index',
-    { voters: [1, 2, 3, 4, 5], wanted: [3, 2, 4, 5], down: [3], behind: { 2: 99 } },
-    handsOverTo(4),
+    'transfers leadership to no replica that is disconnected',
+    { voters: [1, 2, 3, 4, 5], wanted: [3, 2, 4, 5], down: [3] },
+    handsOverTo(2, 4, 5),
   ],
   [
     'no replica is removed if the remaining ones have no live majority',
@@ -212,8 +196,9 @@ class Model {
 
   take(step: MembershipStep): void {
     if (step.kind === 'handOver') {
-      expect(this.membership.incoming).to.include(step.to);
-      this.leader = step.to;
+      const candidates = step.candidates.map(({ replica }) => replica);
+      expect(this.membership.incoming).to.include.members(candidates);
+      this.leader = candidates[0] ?? this.leader;
       return;
     }
     expect(step.change.basedOn).to.equal(this.index);

@@ -115,7 +115,6 @@ describe('read replicas in the topology', () => {
           role: 'leader',
           commitIndex: 1,
           transferTo: noReplica,
-          progress: [],
           membership,
         },
         { replicas, readers: wanted, nextReplicaId: 10, isConnected: (node) => node !== 9 },

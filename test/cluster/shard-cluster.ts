@@ -19,6 +19,7 @@ import {
 } from '../../src/cluster/local-shards.js';
 import type { SlotOwner } from '../../src/cluster/cluster-view.js';
 import type { ReportedReplica } from '../../src/cluster/orphaned-replicas.js';
+import type { AppliedReplica } from '../../src/cluster/leaders/successors.js';
 import { Host } from '../../src/group/host.js';
 import type { MetaCommand } from '../../src/meta/meta-machine.js';
 import { findShard, type ReplicaRecord, type Topology } from '../../src/meta/topology/topology.js';
@@ -106,7 +107,9 @@ export class ShardNode {
     const told = { onFatal, onOwner, log: silentLog };
     const isDiskFull = (other: NodeId): boolean => this.cluster.fullDisks.has(other);
     host.refusesBulkData = isDiskFull;
-    const fetchReplicas = async (other: NodeId): Promise<readonly ReportedReplica[]> =>
+    const fetchReplicas = async (
+      other: NodeId,
+    ): Promise<ReturnType<ShardNode['reportReplicas']>> =>
       isConnected(other) ? this.cluster.node(other).reportReplicas() : [];
     const options = { node, host, engine, clock, isConnected, isDiskFull, metadata, ...told };
     const shards = new LocalShards({ ...options, fetchReplicas, historyRing: new HistoryRing(0) });
@@ -117,13 +120,14 @@ export class ShardNode {
   }
 
   /** Returns what the node's status would say of its replica. */
-  reportReplicas(): readonly ReportedReplica[] {
+  reportReplicas(): readonly (ReportedReplica & AppliedReplica)[] {
     if (this.shard === undefined) return [];
-    const { commitIndex, membership } = this.shard.group.status();
+    const { id, commitIndex, appliedIndex, restoring, membership } = this.shard.group.status();
     const voterReplicas = [...membership.membership.incoming, ...membership.membership.outgoing];
     const membershipCommitted = membership.index <= commitIndex;
     const learnerReplicas = [...membership.membership.learners];
-    return [{ groupId: shardId, commitIndex, membershipCommitted, voterReplicas, learnerReplicas }];
+    const state = { replicaId: id, commitIndex, appliedIndex, restoring };
+    return [{ groupId: shardId, ...state, membershipCommitted, voterReplicas, learnerReplicas }];
   }
 
   private openLog(disk: SimulatedDisk, onFailure: (error: Error) => void): Promise<RaftLog> {

@@ -28,17 +28,17 @@ export async function transferLeadership(
   return (await client.transferLeader({ groupId: shard, toReplica })).leaderNode;
 }
 
-/** Chooses among the voting followers that can lead, by priority and then by the length of the log. */
+/** Chooses among the voting followers that can lead, by priority and then by how much they have applied. */
 function chooseSuccessor({ nodes, groups }: ClusterOverview, shard: number): number | undefined {
   const group = groups.find(({ id }) => id === shard);
   if (group === undefined) return undefined;
   // During an election, the preferred leader is the one to be replaced.
   const leader = group.leader?.node ?? group.nodes[0];
-  const lastIndex = (node: number): number => group.replicas.get(node)?.lastIndex ?? 0;
+  const getApplied = (node: number): number => group.replicas.get(node)?.appliedIndex ?? 0;
   const getPriority = (id: number): number =>
     nodes.find(({ node }) => node.nodeId === id)?.node.priority ?? defaultPriority;
   return nodes
     .flatMap(({ node, reply }) => (reply?.diskFull === false ? [node.nodeId] : []))
     .filter((id) => id !== leader && group.nodes.includes(id) && group.availableNodes.includes(id))
-    .sort((a, b) => getPriority(b) - getPriority(a) || lastIndex(b) - lastIndex(a))[0];
+    .sort((a, b) => getPriority(b) - getPriority(a) || getApplied(b) - getApplied(a))[0];
 }

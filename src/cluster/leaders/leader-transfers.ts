@@ -1,6 +1,6 @@
 /**
  * Places leaders by leadership transfer (Raft thesis §3.10). Any voter may win an election. It then
- * hands over to an up-to-date voter of a higher priority, or to the shard's preferred leader if that
+ * hands over to a ready voter (`successors.ts`) of a higher priority, or to the shard's preferred leader if that
  * has the same priority. A leader never steps down without such a successor (D650).
  *
  * For example, the nodes have the priorities 100, 50 and 0, and the first one fails. If the third
@@ -11,17 +11,8 @@ import type { Group } from '../../group/group.js';
 import { getPriority, usesPriorities } from '../../meta/topology/priorities.js';
 import { findNode, findShard, metadataGroup } from '../../meta/topology/topology.js';
 import type { ReplicaRecord, Topology } from '../../meta/topology/topology.js';
-import type { Clock } from '../../runtime/clock.js';
-import { pollUntil } from '../../runtime/retry.js';
 import { FailureHistory } from './failure-history.js';
-
-/**
- * A successor must reach the leader's commit index of a given moment within a round trip plus this
- * time. Under load, a distant follower never has the latest commit index, because nearer ones form
- * the quorum. The limit is low because writes wait during a transfer until the successor has caught up.
- */
-const successorLagMsMax = 250;
-const pollIntervalMs = 50;
+import { Successors, type SuccessorsOptions } from './successors.js';
 
 /** A draining node is about to lose its replicas, so it ranks only above nodes of priority 0. */
 const drainingRankMax = 0.5;
@@ -31,26 +22,28 @@ type LocalGroup = Pick<
   'id' | 'distanceMs' | 'isLeader' | 'leaderNode' | 'status' | 'transferLeadership'
 >;
 
-interface LeaderTransfersOptions {
+interface LeaderTransfersOptions extends SuccessorsOptions {
   readonly node: NodeId;
-  readonly clock: Clock;
   readonly isConnected: (node: NodeId) => boolean;
   readonly isDiskFull: (node: NodeId) => boolean;
 }
 
 export class LeaderTransfers {
+  readonly successors: Successors;
   private readonly options: LeaderTransfersOptions;
   private readonly groups: ReadonlyMap<GroupId, LocalGroup>;
   private readonly failures: FailureHistory;
   /** Each group's expected leader: its last known leader, or the target of its last transfer. */
   private readonly expectedLeaders = new WeakMap<LocalGroup, NodeId>();
-  private isClosed = false;
+  /** The groups for which `handOver` is choosing a successor. */
+  private readonly leaving = new Set<LocalGroup>();
 
   /** `groups` holds this node's replicas, and the caller keeps it up to date. */
   constructor(options: LeaderTransfersOptions, groups: ReadonlyMap<GroupId, LocalGroup>) {
     this.options = options;
     this.groups = groups;
     this.failures = new FailureHistory(options.clock);
+    this.successors = new Successors(options);
   }
 
   /** Records disconnections and lost leaderships in the failure history. */
@@ -75,16 +68,24 @@ export class LeaderTransfers {
     );
   }
 
+  /** Transfers a leadership that this node must give up to leave the group. The caller repeats it until then. */
+  async handOver(group: LocalGroup, candidates: readonly ReplicaRecord[]): Promise<void> {
+    if (this.leaving.has(group)) return;
+    this.leaving.add(group);
+    const next = await this.successors.choose(group, candidates, 'required');
+    this.leaving.delete(group);
+    if (next !== undefined) group.transferLeadership(next.replica);
+  }
+
   /** Chooses the next leaders before a graceful stop. Raft chooses for the groups that are left out. */
   async chooseSuccessors(topology: Topology): Promise<ReadonlyMap<GroupId, ReplicaId>> {
     const successors = new Map<GroupId, ReplicaId>();
-    if (!usesPriorities(topology)) return successors;
     await Promise.all(
       this.listLedGroups().map(async (group) => {
         const steady = this.listPeers(topology, group).filter(
           ({ node }) => !this.failures.mustWait(node, group.id),
         );
-        const next = await this.awaitSuccessor(topology, group, steady);
+        const next = await this.successors.choose(group, sortByRank(topology, steady), 'immediate');
         if (next !== undefined) successors.set(group.id, next.replica);
       }),
     );
@@ -92,7 +93,7 @@ export class LeaderTransfers {
   }
 
   close(): void {
-    this.isClosed = true;
+    this.successors.close();
   }
 
   private listLedGroups(): readonly LocalGroup[] {
@@ -103,12 +104,7 @@ export class LeaderTransfers {
     const wanted = this.listPeers(topology, group).filter(({ node }) =>
       this.isWantedAmongEquals(topology, group, node),
     );
-    if (wanted.length === 0) return;
-    // On a local network, a follower that keeps up often has the latest commit index, so no wait is needed.
-    const next =
-      group.distanceMs === 0
-        ? findCaughtUp(group, wanted)
-        : await this.awaitSuccessor(topology, group, wanted);
+    const next = await this.awaitSuccessor(topology, group, wanted);
     if (next !== undefined) group.transferLeadership(next.replica);
   }
 
@@ -150,45 +146,23 @@ export class LeaderTransfers {
     );
   }
 
-  /** Resolves to the candidate of the highest priority that catches up in time, if any does. */
-  private async awaitSuccessor(
+  /** Resolves to the ready candidate of the highest priority, if there is one. */
+  private awaitSuccessor(
     topology: Topology,
     group: LocalGroup,
     candidates: readonly ReplicaRecord[],
   ): Promise<ReplicaRecord | undefined> {
-    if (candidates.length === 0) return undefined;
-    const ranked = candidates.toSorted(
-      (a, b) => rankNode(topology, b.node) - rankNode(topology, a.node),
-    );
-    const { commitIndex } = group.status();
-    const hasEnded = (): boolean => this.isClosed || !this.groups.has(group.id) || !group.isLeader;
-    await pollUntil(
-      this.options.clock,
-      { intervalMs: pollIntervalMs, timeoutMs: successorLagMsMax + group.distanceMs },
-      () => hasEnded() || findCaughtUp(group, ranked, commitIndex) === ranked[0],
-    );
-    return hasEnded() ? undefined : findCaughtUp(group, ranked, commitIndex);
+    const urgency = this.mustLeave(group) ? 'required' : 'optional';
+    return this.successors.choose(group, sortByRank(topology, candidates), urgency);
   }
+}
+
+function sortByRank(topology: Topology, replicas: readonly ReplicaRecord[]): ReplicaRecord[] {
+  return replicas.toSorted((a, b) => rankNode(topology, b.node) - rankNode(topology, a.node));
 }
 
 function rankNode(topology: Topology, node: NodeId): number {
   const priority = getPriority(topology, node);
   const isDraining = findNode(topology, node)?.state === 'draining';
   return isDraining ? Math.min(priority, drainingRankMax) : priority;
-}
-
-/**
- * Finds the first candidate that is a voter in service, responds, and has the log up to `index`,
- * which defaults to the commit index.
- */
-function findCaughtUp(
-  group: LocalGroup,
-  candidates: readonly ReplicaRecord[],
-  index?: number,
-): ReplicaRecord | undefined {
-  const { progress, commitIndex } = group.status();
-  const ready = progress
-    .filter((peer) => !peer.learner && peer.quarantine === undefined)
-    .filter((peer) => peer.recentlyActive && peer.match >= (index ?? commitIndex));
-  return candidates.find(({ replica }) => ready.some(({ id }) => id === replica));
 }
