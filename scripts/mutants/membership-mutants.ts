@@ -30,6 +30,22 @@ export const membershipMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [sim(200, 501)],
   },
   {
+    name: 'moving-only-replica-is-healthy',
+    breaks: 'A shard counts as healthy while its only listed replica has no data (D855)',
+    file: 'src/overview/overview.ts',
+    find: '2 * listed > wanted.length',
+    replace: '2 * listed >= 0',
+    checks: [tests('overview/voters', 'D855')],
+  },
+  {
+    name: 'successor-has-only-stored',
+    breaks: 'A replica becomes the leader long before it has applied its log (D853)',
+    file: 'src/cluster/leaders/successors.ts',
+    find: 'Math.max(0, appliedIndex - reached)',
+    replace: 'Math.min(0, Math.abs(appliedIndex - reached))',
+    checks: [tests('cluster/leader-transfers', 'D853')],
+  },
+  {
     name: 'reader-is-promoted',
     breaks: 'A read replica joins its shards as an ordinary learner, and becomes a voter (D665)',
     file: 'src/cluster/membership-reconciler.ts',

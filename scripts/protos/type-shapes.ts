@@ -54,7 +54,7 @@ export const omittableFields: Readonly<Record<string, 'all' | readonly string[]>
   GetLeaderRequest: ['namespace'],
   GetRequest: ['level', 'maxStalenessMs', 'withoutValue'],
   GetTopologyRequest: 'all',
-  GroupStatus: ['readers', 'bytes', 'diskBytes', 'readFailure'],
+  GroupStatus: ['outgoingVoters', 'readers', 'bytes', 'diskBytes', 'readFailure'],
   HashTreeRoot: ['keys'],
   VerificationStatus: ['renewingNode'],
   IncrementRequest: ['ttlMs'],

@@ -16,13 +16,15 @@ import { listLoadAdvice } from '../overview/load-advice.js';
 import { countReaderShards, isReadReplica } from '../overview/readers.js';
 import {
   gatherOverview,
+  hasQuorum,
   metadataGroupId,
   type ClusterOverview,
   type GroupOverview,
 } from '../overview/overview.js';
-import { hasQuorum, listProblems, type Problem } from '../overview/problems.js';
-import { findDiskPercent, findShardBytes } from '../overview/sizes.js';
+import { listProblems, type Problem } from '../overview/problems.js';
+import { findCurrentReplica, findDiskPercent, findShardBytes } from '../overview/sizes.js';
 import { isUnfinished } from '../overview/slot-moves.js';
+import { needsSnapshot } from '../overview/voters.js';
 import { runWorkers } from '../runtime/parallel.js';
 import { fillDefaults, withFields } from '../wire/own-fields.js';
 import { rpc } from '../wire/rpc.js';
@@ -142,7 +144,9 @@ export class ClusterStatus {
   }
 
   private summarizeNodes({ topology, nodes, groups }: ClusterOverview): NodeSummary[] {
-    const replicas = sumById(groups.flatMap((group) => group.nodes.map((node) => [node, 1])));
+    const replicas = sumById(
+      groups.flatMap((group) => [...group.nodes, ...group.leavingNodes].map((node) => [node, 1])),
+    );
     const leads = sumById(groups.map(({ leader }) => [leader?.node ?? 0, 1]));
     return nodes.map(({ node, error }) => {
       const { nodeId: id, state, stateSinceMs, clientAddress, peerAddress, labels, weight } = node;
@@ -230,7 +234,7 @@ function summarizeGroups(
       leader: leader?.node ?? 0,
       replication,
       slots: slots.get(id) ?? 0,
-      keys: (leader?.status ?? statuses[0])?.keys ?? null,
+      keys: findCurrentReplica(group)?.keys ?? null,
       bytes: findShardBytes(group) ?? null,
       ...(locks &&
         locks.lockedSlots > 0 && {
@@ -240,11 +244,13 @@ function summarizeGroups(
             coordinator: locks.oldestLockCoordinator,
           },
         }),
-      replicas: [...new Set([...group.nodes, ...replicas.keys()])].map((node) => [
-        node,
-        answering.has(node) ? findRole(group, node) : 'unreachable',
-        commitIndex - (replicas.get(node)?.appliedIndex ?? commitIndex),
-      ]),
+      replicas: [...new Set([...group.nodes, ...group.leavingNodes, ...replicas.keys()])].map(
+        (node) => [
+          node,
+          answering.has(node) ? findRole(group, node) : 'unreachable',
+          commitIndex - (replicas.get(node)?.appliedIndex ?? commitIndex),
+        ],
+      ),
     };
   });
 }
@@ -256,5 +262,6 @@ function findRole({ replicas, leader }: GroupOverview, node: number): ReplicaRol
   if (leader?.node === node) return 'leader';
   if ((leader?.status ?? status).learners.includes(node)) return 'learner';
   if ((leader?.status ?? status).readers?.includes(node)) return 'reader';
+  if (needsSnapshot(status, leader?.status)) return 'restoring';
   return status.role === 'candidate' || status.role === 'preCandidate' ? 'candidate' : 'follower';
 }

@@ -396,6 +396,7 @@ export class NodeStatus {
       commitIndex: status.commitIndex,
       appliedIndex: status.appliedIndex,
       voters: toNodeIds(membership.incoming),
+      outgoingVoters: toNodeIds(membership.outgoing),
       learners: toNodeIds(learners),
       readers: toNodeIds(readers),
       slots: shard?.slots ?? 0,

@@ -1,6 +1,6 @@
 /**
  * Computes which failures the cluster survives now, which means that every group keeps a majority of
- * its voters. A voter that does not answer, or is being rebuilt, counts as failed already.
+ * its voters. A voter that does not answer, or needs a snapshot, counts as failed already.
  */
 import {
   FailureDomains,
@@ -13,6 +13,7 @@ import {
 import { formatNames } from './format.js';
 import { withoutReaders } from './readers.js';
 import type { ClusterOverview, GroupOverview } from './overview.js';
+import { isQuorum, isWorkingVoter, listVoterSets } from './voters.js';
 
 /** The numbers of nodes, of hosts or of zones that may fail at once, whichever ones they are. */
 interface ToleratedFailures {
@@ -54,33 +55,32 @@ function describeSilentZones({ nodes }: ClusterOverview): string {
   return silent.size === 0 ? '' : `; no node answers in ${formatNames('zone', [...silent])}`;
 }
 
-/** Counts the available voters beyond a majority. The result is negative without a majority or a leader. */
-function countSpareVoters({ leader, availableNodes }: GroupOverview): number {
-  const majority = Math.floor((leader?.status.voters.length ?? 0) / 2) + 1;
-  return availableNodes.length - majority;
-}
-
 /**
  * Counts the failure domains that a group can lose and still have a majority. It assumes the worst
  * case, in which those with the most voters fail first.
  */
-function countToleratedByGroup(group: GroupOverview, domains: FailureDomains): number {
-  let spare = countSpareVoters(group);
-  let tolerated = 0;
-  for (const voters of domains.countMembers(group.availableNodes)) {
-    spare -= voters;
-    if (spare >= 0) tolerated++;
-  }
-  return tolerated;
+function countToleratedByGroup(
+  { leader, availableNodes }: GroupOverview,
+  domains: FailureDomains,
+): number {
+  if (leader === undefined) return 0;
+  const counts = listVoterSets(leader.status).map((voters) => {
+    const available = voters.filter((node) => availableNodes.includes(node));
+    let spare = available.length - (Math.floor(voters.length / 2) + 1);
+    let tolerated = 0;
+    for (const members of domains.countMembers(available)) {
+      spare -= members;
+      if (spare >= 0) tolerated++;
+    }
+    return tolerated;
+  });
+  return Math.min(...counts);
 }
 
 /** Quarantined voters count towards the quorum, but a group also needs one voter that is in service. */
-function isUnavailable({ leader, replicas }: GroupOverview): boolean {
-  const voters = leader?.status.voters ?? [];
-  const running = voters.filter((node) => replicas.get(node)?.restoring === false);
-  return (
-    2 * running.length <= voters.length || running.every((node) => replicas.get(node)?.quarantine)
-  );
+function isUnavailable({ leader, replicas, availableNodes }: GroupOverview): boolean {
+  if (leader === undefined || availableNodes.length === 0) return true;
+  return !isQuorum(leader.status, (node) => isWorkingVoter(replicas.get(node), leader.status));
 }
 
 function describeTolerance(

@@ -12,6 +12,7 @@ import type {
 import { describeWrongNode, KvError } from '../runtime/errors.js';
 import { formatNames } from './format.js';
 import { isUnfinished } from './slot-moves.js';
+import { isQuorum, isVotingReplica, isWorkingVoter, listVoters, needsSnapshot } from './voters.js';
 
 /** The group id of the metadata group. Shard ids start at 1. */
 export const metadataGroupId = 0;
@@ -35,8 +36,16 @@ export interface GroupOverview {
   readonly leader: { readonly node: number; readonly status: GroupStatusMessage } | undefined;
   /** The status of each replica by node id, for the nodes that replied. */
   readonly replicas: ReadonlyMap<number, GroupStatusMessage>;
-  /** The nodes whose replica is a voter, and is neither quarantined nor being rebuilt from a snapshot. */
+  /** The nodes that still vote, although the topology no longer lists them. */
+  readonly leavingNodes: readonly number[];
+  /** The nodes, listed or leaving, whose replica votes, is not quarantined and needs no snapshot. */
   readonly availableNodes: readonly number[];
+  /**
+   * How many of the desired replicas the group has. Leaving voters stand in for a minority of the
+   * listed replicas. They do not count if the group cannot do without them, because whoever reads
+   * the list would take their nodes for dispensable.
+   */
+  readonly completeReplicas: number;
   /** The number of slots that the slot map gives to this shard, and that it does not serve. */
   readonly unservedSlots: number;
   /** A description of why the group is unhealthy, or '' if it is healthy. */
@@ -69,6 +78,23 @@ export function findLeadingReply({
   const source =
     nodes.find(({ node }) => node.nodeId === leader) ?? nodes.find(({ reply }) => reply);
   return source?.reply;
+}
+
+/** Returns true if a group needs the node: the topology lists it, or it still votes. Read replicas do not count. */
+export function holdsReplica({ nodes, leavingNodes }: GroupOverview, node: number): boolean {
+  return nodes.includes(node) || leavingNodes.includes(node);
+}
+
+/** A leader that has lost its majority still claims leadership until its next check. */
+export function hasQuorum({
+  leader,
+  replicas,
+}: Pick<GroupOverview, 'leader' | 'replicas'>): boolean {
+  if (leader === undefined) return false;
+  return isQuorum(leader.status, (node) => {
+    const replica = replicas.get(node);
+    return replica !== undefined && isVotingReplica(replica, leader.status);
+  });
 }
 
 /** Returns true if the cluster is a standby whose promotion has not finished. */
@@ -154,9 +180,15 @@ function buildGroupOverview(
 ): GroupOverview {
   const { shardId: id, nodes: wanted, replication } = shard;
   const leader = findLeader(replicas);
-  const availableNodes = (leader?.status.voters ?? [])
-    .filter((node) => replicas.get(node)?.restoring === false && !replicas.get(node)?.quarantine)
-    .sort((a, b) => a - b);
+  // Without a leader, the longest log has the best guess of the membership.
+  const latest =
+    leader?.status ?? [...replicas.values()].sort((a, b) => b.lastIndex - a.lastIndex)[0];
+  const voters = latest === undefined ? [] : listVoters(latest);
+  const availableNodes = voters.filter((node) => {
+    const replica = replicas.get(node);
+    return leader !== undefined && isWorkingVoter(replica, leader.status) && !replica?.quarantine;
+  });
+  const listed = availableNodes.filter((node) => wanted.includes(node)).length;
   const group = {
     id,
     name: id === metadataGroupId ? 'metadata' : `shard ${id}`,
@@ -164,7 +196,9 @@ function buildGroupOverview(
     replication,
     leader,
     replicas,
+    leavingNodes: voters.filter((node) => !wanted.includes(node)),
     availableNodes,
+    completeReplicas: 2 * listed > wanted.length ? availableNodes.length : listed,
     unservedSlots: 0,
   };
   return { ...group, problem: describeGroupProblem(group, silent) };
@@ -183,21 +217,20 @@ function findLeader(replicas: ReadonlyMap<number, GroupStatusMessage>): GroupOve
 }
 
 function describeGroupProblem(
-  { nodes, replication, leader, availableNodes, replicas }: Omit<GroupOverview, 'problem'>,
+  group: Omit<GroupOverview, 'problem'>,
   silent: ReadonlySet<number>,
 ): string {
+  const { nodes, leavingNodes, availableNodes, completeReplicas, replication, leader } = group;
   if (leader === undefined) return 'no reachable leader';
-  if (availableNodes.length >= replication) return '';
-  const lacking = nodes
-    .filter((node) => !availableNodes.includes(node))
-    .map((node) => {
-      const state = silent.has(node)
-        ? 'does not answer'
-        : describeReplicaState(replicas.get(node), leader.status);
-      return `node ${node} ${state}`;
-    });
+  if (completeReplicas >= replication && hasQuorum(group)) return '';
+  const states = [...nodes, ...leavingNodes].flatMap((node) => {
+    if (silent.has(node)) return `node ${node} does not answer`;
+    if (leavingNodes.includes(node)) return `node ${node} is leaving but still votes`;
+    if (availableNodes.includes(node)) return [];
+    return `node ${node} ${describeReplicaState(group.replicas.get(node), leader.status)}`;
+  });
   const few = nodes.length < replication ? [`only ${nodes.length} placed`] : [];
-  return `${availableNodes.length} of ${replication} replicas: ${[...few, ...lacking].join(', ')}`;
+  return `${completeReplicas} of ${replication} replicas: ${[...few, ...states].join(', ')}`;
 }
 
 function describeReplicaState(
@@ -207,5 +240,7 @@ function describeReplicaState(
   if (replica === undefined) return 'has no replica yet';
   if (replica.restoring) return 'is being rebuilt from a snapshot';
   if (replica.quarantine) return 'is out of service';
+  if (isVotingReplica(replica, leader) && needsSnapshot(replica, leader))
+    return 'waits for a snapshot';
   return leader.learners.length > 0 ? 'is catching up with the leader' : 'does not vote yet';
 }

@@ -4,7 +4,9 @@ import { findAutopilotStatus } from './autopilot.js';
 import { listBackupProblems } from './backups.js';
 import { listCapacityProblems } from './capacity-problems.js';
 import { listReaderProblems, withoutReaders } from './readers.js';
+import { formatNames } from './format.js';
 import {
+  hasQuorum,
   metadataGroupId,
   type ClusterOverview,
   type GroupOverview,
@@ -239,22 +241,16 @@ export function listLockProblems({ id, name, leader }: GroupOverview): Problem[]
   ];
 }
 
-/** A leader that has lost its majority still claims leadership until its next check. */
-export function hasQuorum({ leader, replicas }: GroupOverview): boolean {
-  const voters = leader?.status.voters ?? [];
-  return 2 * voters.filter((node) => replicas.has(node)).length > voters.length;
-}
-
 function suggestGroupRemedy(
   group: GroupOverview,
   silent: ReadonlySet<number>,
   isBlocked: boolean,
 ): string {
-  const { id, nodes, replication } = group;
+  const { id, nodes, leavingNodes, availableNodes, completeReplicas, replication } = group;
   const isWaitingForNodes = nodes.some((node) => silent.has(node));
   if (!hasQuorum(group)) {
     const effect = id === metadataGroupId ? 'The cluster cannot be changed' : 'Requests fail';
-    return isWaitingForNodes
+    return isWaitingForNodes || leavingNodes.some((node) => silent.has(node))
       ? `${effect} until a majority of the replicas is back. Start their nodes; if they are ` +
           'lost for good, see `quorate recover --help`.'
       : `${effect} until an election ends. If it does not, check the network between the nodes.`;
@@ -263,6 +259,8 @@ function suggestGroupRemedy(
   if (group.leader?.status.quarantine)
     return `Requests fail until an intact replica runs. Start its node, or accept the damage with \`quorate shard repair ${id} --release NODE\`.`;
   if (group.unservedSlots > 0) return unservedSlotsRemedy;
+  if (completeReplicas < availableNodes.length)
+    return `Keep ${formatNames('node', leavingNodes)} running, and delete no data directory, until the new replicas vote.`;
   if (isBlocked)
     return 'The cluster cannot rebuild the replicas by itself. A warning says what it waits for.';
   if (isWaitingForNodes)

@@ -20,10 +20,27 @@ export function findDiskPercent(reply: StatusReply | undefined): number | undefi
   return Math.ceil((100 * (reply.diskSizeBytes - reply.diskFreeBytes)) / reply.diskSizeBytes);
 }
 
-/** Returns the size of a shard's data according to its leader. */
-export function findShardBytes({ leader }: GroupOverview): number | undefined {
-  if (leader?.status.kind !== 'shard') return undefined;
-  const { bytes = 0, keys } = leader.status;
+/**
+ * Returns the intact replica that has applied the most, or else the leader. A new leader may still be
+ * applying its log, and then counts too few keys.
+ */
+export function findCurrentReplica({
+  leader,
+  replicas,
+}: GroupOverview): GroupStatusMessage | undefined {
+  let current = leader?.status;
+  for (const replica of replicas.values()) {
+    const isIntact = !replica.restoring && !replica.quarantine;
+    if (isIntact && replica.appliedIndex > (current?.appliedIndex ?? -1)) current = replica;
+  }
+  return current;
+}
+
+/** Returns the size of a shard's data, or undefined if the shard has no leader. */
+export function findShardBytes(group: GroupOverview): number | undefined {
+  const current = group.leader && findCurrentReplica(group);
+  if (current?.kind !== 'shard') return undefined;
+  const { bytes = 0, keys } = current;
   // Protobuf decodes a missing size as 0, which cannot be the size of a shard with keys.
   return bytes === 0 && keys > 0 ? undefined : bytes;
 }

@@ -32,12 +32,12 @@ function listReachablePeers(
   leader: Replica,
   canReach: Reachability,
 ): readonly Replica[] {
-  const { groupId, voters, learners, readers = [] } = leader.status;
+  const { groupId, voters, outgoingVoters = [], learners, readers = [] } = leader.status;
   return replicas.filter(
     ({ node, status }) =>
       status.groupId === groupId &&
       node !== leader.node &&
-      [...voters, ...learners, ...readers].includes(node) &&
+      [...voters, ...outgoingVoters, ...learners, ...readers].includes(node) &&
       canReach(node, leader.node),
   );
 }
@@ -48,12 +48,14 @@ export function findConfirmedLeaders(
   canReach: Reachability,
 ): ReadonlyMap<number, Replica> {
   const confirmed = replicas.filter((leader) => {
-    const { role, voters } = leader.status;
+    const { role, voters, outgoingVoters = [] } = leader.status;
     if (role !== 'leader') return false;
-    const followers = listReachablePeers(replicas, leader, canReach).filter(
-      (peer) => voters.includes(peer.node) && followsLeader(peer, leader),
+    const followers = listReachablePeers(replicas, leader, canReach).filter((peer) =>
+      followsLeader(peer, leader),
     );
-    return 1 + followers.length > voters.length / 2;
+    const isMajorityOf = (nodes: readonly number[]): boolean =>
+      2 * [leader, ...followers].filter(({ node }) => nodes.includes(node)).length > nodes.length;
+    return isMajorityOf(voters) && (outgoingVoters.length === 0 || isMajorityOf(outgoingVoters));
   });
   return new Map(confirmed.map((leader) => [leader.status.groupId, leader]));
 }
@@ -81,6 +83,7 @@ export class HealthCheck {
         listReachablePeers(replicas, leader, canReach).every(
           (peer) =>
             followsLeader(peer, leader) &&
+            !peer.status.restoring &&
             peer.status.appliedIndex >= (this.catchUpIndexByGroup.get(groupId) ?? 0),
         ),
       )

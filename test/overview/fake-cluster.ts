@@ -60,7 +60,7 @@ export function createStatus(
       slots: countSlots(slots.filter((range) => range.shardId === shardId)),
       keys: 5,
       restoring: false,
-      voterReplicas: [],
+      voterReplicas: nodes,
       learnerReplicas: [],
       membershipCommitted: true,
     }));

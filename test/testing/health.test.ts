@@ -36,6 +36,17 @@ describe('the health check of a test cluster', () => {
     expect(isHealthy(node(2), node(3))).to.equal(false);
   });
 
+  it('needs a majority of both halves of a joint configuration', () => {
+    const leader = node(1, { voters: [1], outgoingVoters: [1, 2] });
+    const withoutShard = node(2).slice(0, 1);
+    expect(isHealthy(leader, withoutShard)).to.equal(false);
+    expect(isHealthy(leader, node(2))).to.equal(true);
+  });
+
+  it('fails while a replica installs a snapshot', () => {
+    expect(isHealthy(node(1), node(2), node(3, { restoring: true }))).to.equal(false);
+  });
+
   it('fails if the shards do not own all slots', () => {
     expect(isHealthy(node(1, { slots: 8192 }), node(2))).to.equal(false);
   });

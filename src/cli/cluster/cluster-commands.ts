@@ -105,6 +105,7 @@ function addStatusAndVersionCommands(cluster: Command): void {
     .addHelpText(
       'after',
       `
+nodes: a node in parentheses is leaving the group, but still votes.
 replicas: voters with complete data, of the replicas that the shard should have.
 lag: committed entries that the slowest replica has not applied yet.
 Exit code 3 if a node is down or does not answer, or if a shard has no leader or lacks a replica.`,

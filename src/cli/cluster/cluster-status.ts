@@ -2,6 +2,7 @@
  * Implements `quorate cluster status` and `cluster version`, which summarize the whole cluster on
  * one screen.
  */
+import type { GroupStatusMessage } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
 import { decodeClusterLevel } from '../../config/level.js';
 import {
@@ -17,6 +18,7 @@ import { computeFaultTolerance } from '../../overview/fault-tolerance.js';
 import { listLoadAdvice } from '../../overview/load-advice.js';
 import {
   awaitsPromotion,
+  holdsReplica,
   type GroupOverview,
   type ClusterOverview,
 } from '../../overview/overview.js';
@@ -24,8 +26,9 @@ import { countReaderShards, isReadReplica } from '../../overview/readers.js';
 import { listProblems, makesUnhealthy, type Problem } from '../../overview/problems.js';
 import { describeRestorePoints, summarizeRestorePoints } from '../../overview/restore-points.js';
 import { describeStandby, summarizeStandby } from '../../overview/standby.js';
-import { findDiskPercent, findShardBytes } from '../../overview/sizes.js';
+import { findCurrentReplica, findDiskPercent, findShardBytes } from '../../overview/sizes.js';
 import { isUnfinished } from '../../overview/slot-moves.js';
+import { needsSnapshot } from '../../overview/voters.js';
 import { formatMovedSlots, sumProgress } from '../resharding/migration-progress.js';
 import { parseEndpoints, type ClientFlags } from '../options.js';
 import {
@@ -167,7 +170,7 @@ function printNodes({ topology, nodes, groups }: ClusterOverview): void {
       node.clientAddress,
       reply?.version ?? '',
       String(
-        groups.filter((group) => group.nodes.includes(node.nodeId)).length +
+        groups.filter((group) => holdsReplica(group, node.nodeId)).length +
           countReaderShards(topology.shards, node.nodeId),
       ),
       String(groups.filter(({ leader }) => leader?.node === node.nodeId).length),
@@ -201,17 +204,35 @@ function printGroups(overview: ClusterOverview): void {
 
 /** Formats a group's table row: name, slots, leader, nodes, available replicas, lag and keys. */
 export function formatGroupRow(group: GroupOverview, slots: string): string[] {
-  const { id, name, leader, nodes, availableNodes, replication, problem } = group;
-  const replicaCount = `${availableNodes.length} of ${replication}`;
+  const { id, name, leader, nodes, leavingNodes, completeReplicas, replication, problem } = group;
+  const keys = countKeys(group);
+  const replicaCount = `${completeReplicas} of ${replication}`;
   return [
     name,
     id === 0 ? '' : slots === '' ? 'none' : slots,
     leader === undefined ? paint.red('none') : `node ${leader.node}`,
-    nodes.join(' '),
+    [...nodes, ...leavingNodes.map((node) => `(${node})`)].join(' '),
     problem === '' ? replicaCount : paint.red(replicaCount),
     leader === undefined ? '' : formatCount(computeApplyLag(group)),
-    leader === undefined || id === 0 ? '' : formatCount(leader.status.keys),
+    id === 0 ? '' : formatIfKnown(keys, formatCount),
   ];
+}
+
+function countKeys(group: GroupOverview): number | undefined {
+  return group.leader && findCurrentReplica(group)?.keys;
+}
+
+/** Names the role of a node's replica, for `shard show` and `node show`. */
+export function formatReplicaRole(
+  { leader, leavingNodes }: GroupOverview,
+  node: number,
+  status: GroupStatusMessage,
+): string {
+  if (status.restoring) return 'restoring';
+  if (leader?.status.learners.includes(node)) return 'learner';
+  if (leader?.status.readers?.includes(node)) return 'reader';
+  if (needsSnapshot(status, leader?.status)) return 'restoring';
+  return leavingNodes.includes(node) ? `${status.role}, leaving` : status.role;
 }
 
 /** Returns the number of committed entries that the slowest replica has not applied yet. Read replicas do not count. */
@@ -310,10 +331,11 @@ function formatStatusJson(overview: ClusterOverview, problems: readonly Problem[
       slots: formatShardSlots(topology, group.id),
       leader: group.leader?.node ?? null,
       nodes: group.nodes,
+      leaving: group.leavingNodes,
       present: group.availableNodes,
       replication: group.replication,
       behind: computeApplyLag(group),
-      keys: group.leader?.status.keys ?? null,
+      keys: countKeys(group) ?? null,
       bytes: findShardBytes(group) ?? null,
       locks: formatLocksJson(group),
       problem: group.problem,

@@ -5,8 +5,8 @@ import type { QuorateClient } from '../../client/index.js';
 import { defaultPriority, priorityMax } from '../../config/labels.js';
 import { ClusterFeatures, decodeClusterLevel } from '../../config/level.js';
 import { requireNode, fetchClusterOverview, fetchTopology } from './cluster-overview.js';
-import type { NodeStatus, ClusterOverview } from '../../overview/overview.js';
-import { formatNodeState } from './cluster-status.js';
+import { holdsReplica, type NodeStatus, type ClusterOverview } from '../../overview/overview.js';
+import { formatNodeState, formatReplicaRole } from './cluster-status.js';
 import { submitMetadataChange, applyMetadataChange } from './metadata-change.js';
 import { countReaderShards, isReadReplica } from '../../overview/readers.js';
 import { followOperation, isDrained } from './metadata-change.js';
@@ -225,11 +225,13 @@ function mergeLabels(now: readonly string[], texts: readonly string[]): Record<s
 }
 
 async function listNodes(client: QuorateClient, outputFormat: string): Promise<void> {
-  const { nodes, shards, metadataNodes } = await fetchTopology(client);
   if (outputFormat === 'json') {
-    printJson(nodes);
+    printJson((await fetchTopology(client)).nodes);
     return;
   }
+  const { topology, groups } = await fetchClusterOverview(client);
+  const { nodes, shards } = topology;
+  const [metadata, ...shardGroups] = groups;
   const hasPriorities = nodes.some(({ priority }) => typeof priority === 'number');
   printTable(
     [
@@ -255,10 +257,10 @@ async function listNodes(client: QuorateClient, outputFormat: string): Promise<v
         ? [isReadReplica(node) ? '' : String(node.priority ?? defaultPriority)]
         : []),
       String(
-        shards.filter((shard) => shard.nodes.includes(node.nodeId)).length +
+        shardGroups.filter((group) => holdsReplica(group, node.nodeId)).length +
           countReaderShards(shards, node.nodeId),
       ),
-      metadataNodes.includes(node.nodeId) ? 'yes' : '',
+      metadata && holdsReplica(metadata, node.nodeId) ? 'yes' : '',
       node.labels.join(' '),
     ]),
   );
@@ -313,8 +315,11 @@ function formatProcessRows(found: NodeStatus | undefined): [string, string][] {
 }
 
 function printReplicas({ groups }: ClusterOverview, id: number): void {
-  const rows = groups.flatMap(({ name, replicas, nodes, leader }) => {
+  const rows = groups.flatMap((group) => {
+    const { name, replicas, nodes, leavingNodes, leader } = group;
     const status = replicas.get(id);
+    if (status === undefined && leavingNodes.includes(id))
+      return [[name, '', paint.yellow('voter, leaving'), '', '', '']];
     if (status === undefined)
       return nodes.includes(id) ? [[name, '', paint.yellow('to be built'), '', '', '']] : [];
     const behind = Math.max(0, (leader?.status.commitIndex ?? 0) - status.appliedIndex);
@@ -322,7 +327,7 @@ function printReplicas({ groups }: ClusterOverview, id: number): void {
       [
         name,
         String(status.replicaId),
-        status.restoring ? paint.yellow('restoring') : status.role,
+        status.restoring ? paint.yellow('restoring') : formatReplicaRole(group, id, status),
         String(status.term),
         String(behind),
         status.kind === 'shard' ? String(status.keys) : '',

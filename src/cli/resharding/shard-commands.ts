@@ -9,7 +9,7 @@ import {
   fetchClusterOverview,
 } from '../cluster/cluster-overview.js';
 import type { GroupOverview, ClusterOverview } from '../../overview/overview.js';
-import { formatGroupRow } from '../cluster/cluster-status.js';
+import { formatGroupRow, formatReplicaRole } from '../cluster/cluster-status.js';
 import { applyMetadataChange, applyWhenSafe } from '../cluster/metadata-change.js';
 import {
   parseInteger,
@@ -99,7 +99,9 @@ function showShard(overview: ClusterOverview, id: number, outputFormat: string):
   }
   const slots = formatShardSlots(overview.topology, id);
   console.log(`shard ${id}, slots ${slots === '' ? 'none' : slots}\n`);
-  const nodes = [...new Set([...group.nodes, ...group.replicas.keys()])].sort((a, b) => a - b);
+  const nodes = [
+    ...new Set([...group.nodes, ...group.leavingNodes, ...group.replicas.keys()]),
+  ].sort((a, b) => a - b);
   printTable(
     ['node', 'replica', 'role', 'term', 'last', 'commit', 'applied', 'keys'],
     nodes.map((node) => formatReplicaRow(group, node)),
@@ -107,16 +109,14 @@ function showShard(overview: ClusterOverview, id: number, outputFormat: string):
   console.log(group.problem === '' ? '\nall replicas are complete' : `\n! ${group.problem}`);
 }
 
-function formatReplicaRow({ replicas, leader }: GroupOverview, node: number): string[] {
-  const status = replicas.get(node);
+function formatReplicaRow(group: GroupOverview, node: number): string[] {
+  const status = group.replicas.get(node);
   if (status === undefined) return [String(node), '', 'missing, or no answer', '', '', '', '', ''];
   const { term, lastIndex, commitIndex, appliedIndex, keys } = status;
-  const role = leader?.status.readers?.includes(node) ? 'reader' : status.role;
-  const isLearner = leader?.status.learners.includes(node) === true;
   return [
     String(node),
     String(status.replicaId),
-    status.restoring ? 'restoring' : isLearner ? 'learner' : role,
+    formatReplicaRole(group, node, status),
     String(term),
     ...[lastIndex, commitIndex, appliedIndex].map(String),
     formatCount(keys),
@@ -129,6 +129,7 @@ function formatShardJson({ topology }: ClusterOverview, group: GroupOverview): o
     slots: topology.slots.filter(({ shardId }) => shardId === group.id),
     leader: group.leader?.node ?? null,
     nodes: group.nodes,
+    leaving: group.leavingNodes,
     present: group.availableNodes,
     replication: group.replication,
     problem: group.problem,

@@ -11,6 +11,7 @@ import type { Difference } from '../../meta/commands/check-schema.js';
 import { formatNames } from '../../overview/format.js';
 import { nameGroups, type ClusterOverview, type GroupOverview } from '../../overview/overview.js';
 import { findRebuildingNode, findVerificationStatus } from '../../overview/verification.js';
+import { listVoters } from '../../overview/voters.js';
 
 export interface Wait {
   /** What the renewal waits for, as the status shows it, such as "a leader of shard 2". */
@@ -50,7 +51,7 @@ function checkVoters(
   { node, isRequested }: Candidate,
 ): Wait | undefined {
   const name = nameGroups([id]);
-  const { voters } = leader?.status ?? own;
+  const voters = listVoters(leader?.status ?? own);
   const others = voters.filter((voter) => voter !== node);
   const isVoter = others.length < voters.length;
   const silent = others.filter((voter) => !replicas.has(voter));

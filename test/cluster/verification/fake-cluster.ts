@@ -99,6 +99,7 @@ export class FakeCluster {
         role: nodeId === 1 ? 'leader' : 'follower',
         term: 1,
         voters: this.voters,
+        voterReplicas: this.voters,
         learners: [],
         readers: id === 0 ? [] : this.readers,
         slots: 8192,

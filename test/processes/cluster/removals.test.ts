@@ -66,6 +66,7 @@ describe('the removal of a node', function () {
         const { operations } = await client.topology();
         return operations.some(({ progress }) => progress.includes(reason));
       });
+      await quorate.expect('shard show 1', 3, /node 4 is leaving but still votes/);
       cluster.startNode(target);
       const { code, out } = await decommission;
       expect(out).to.contain('node 4: removed: stop it and delete its data directory');

@@ -284,10 +284,14 @@ describe("the dashboard's API on a node without replicas", function () {
     await execute({ kind: 'addReplica', shard: 1, node: 4 });
     expect((await page.overview()).nodes[3]?.replicas).to.equal(1);
     await execute({ kind: 'removeReplica', shard: 1, node: 4 });
-    const { groups, nodes } = await page.overview();
+    const { groups } = await page.overview();
     // Slot 3300 holds most of the bytes, so the rebalance has left it alone in shard 1.
     expect(groups.slice(1).map(({ slots }) => Math.round(slots / 100))).to.deep.equal([0, 82, 82]);
-    expect(nodes[3]?.replicas).to.equal(0);
+    await cluster.waitFor(
+      'node 4 has no vote',
+      waitMsMax,
+      async () => (await page.overview()).nodes[3]?.replicas === 0,
+    );
     expect((await searchKeys(page, 'user:')).flat()).to.have.length(251);
   });
 
