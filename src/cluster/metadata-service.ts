@@ -39,7 +39,7 @@ import type { SlotWeights } from '../slots/slot-weights.js';
 import { needsShares, withShares } from './autopilot/new-shards.js';
 import type { LocalReplica, MetadataReplica } from './local-shards.js';
 import { prepareProposal, type LeaderState, type Proposal } from './proposal.js';
-import { findRemovalGuard } from './removal-guard.js';
+import { findRemovalGuard, mayGiveUpReplicas } from './removal-guard.js';
 import { findPreviousResult } from './repeated-commands.js';
 import { ReplicaCensus } from './replica-census.js';
 import { checkShardRemoval, type ReadShardUsage } from './shard-removal.js';
@@ -201,7 +201,8 @@ export class MetadataService implements MetadataReplica {
     if (command.kind === 'removeShard')
       return checkShardRemoval(command, topology, this.readShardUsage);
     const guard = findRemovalGuard(topology, command);
-    if (guard === undefined) return undefined;
+    if (guard === undefined)
+      return mayGiveUpReplicas(command) ? Promise.resolve(topology.version) : undefined;
     return this.takeCensus(guard.nodes, topology.version).then((census) => {
       const refusal = guard.findRefusal(census);
       if (refusal !== undefined) throw refusal;

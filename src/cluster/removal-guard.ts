@@ -51,6 +51,14 @@ export function findRemovalGuard(
   return result.kind === 'done' && result.changed ? guard : undefined;
 }
 
+/**
+ * Returns true if a command that needs no check now could need one after the commands that are ahead of
+ * it in the log. It must then be applied only at this version of the topology.
+ */
+export function mayGiveUpReplicas({ kind }: MetaCommand): boolean {
+  return ['removeNode', 'replaceNode', 'removeReplica', 'setMetadata'].includes(kind);
+}
+
 function chooseGuard(topology: Topology, command: MetaCommand): RemovalGuard | undefined {
   switch (command.kind) {
     case 'removeNode':

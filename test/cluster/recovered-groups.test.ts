@@ -10,80 +10,18 @@ import {
   type Membership,
   type RaftStatus,
 } from '../../raft/index.js';
-import { MemoryEngine, RaftLog } from '../../storage/index.js';
-import { baseClusterLevel } from '../../src/config/level.js';
-import { MetadataService } from '../../src/cluster/metadata-service.js';
 import { RecoveryReporter } from '../../src/cluster/recovery-reporter.js';
 import { KvError } from '../../src/runtime/errors.js';
-import { Host, type HostedGroup } from '../../src/group/host.js';
+import type { HostedGroup } from '../../src/group/host.js';
 import { applyCommand } from '../../src/meta/commands/apply-command.js';
 import { parseMetaCommand } from '../../src/meta/commands/schema.js';
 import { findShard, type Topology } from '../../src/meta/topology/topology.js';
-import { MemoryNetwork } from '../transport/memory-transport.js';
-import { quickRaft, smallLimits, tickMs } from '../group/cluster.js';
-import { SimulatedDisk } from '../storage/raft-log/simulated-disk.js';
+import { quickRaft } from '../group/cluster.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { clusterOf, firstNode, initOf, joinOf } from '../meta/clusters.js';
+import { metadataOf, outcomeOf } from './single-metadata.js';
 
 const clock = new ManualClock();
-
-/** Creates a single-member metadata group of the given generation, led by node 1. */
-async function metadataOf(generation: number): Promise<{ metadata: MetadataService; host: Host }> {
-  const fail = (error: Error): void => {
-    throw error;
-  };
-  const engine = new MemoryEngine();
-  const sizes = { segmentBytes: 65_536, tailBytesMax: 65_536, heldSegmentsMax: 4 };
-  const log = await RaftLog.open(
-    { directory: '/raft', ...sizes, onFailure: fail },
-    {
-      disk: new SimulatedDisk().mount(),
-      schedule: (run) => {
-        clock.atEndOfTick(run);
-      },
-    },
-  );
-  const host = new Host({
-    node: nodeId(1),
-    log,
-    engine,
-    transport: new MemoryNetwork({ clock }).attach(nodeId(1)),
-    clock,
-    tickMs,
-    raft: quickRaft,
-    limits: smallLimits,
-    logLine: () => undefined,
-    seed: 1,
-    onFatal: fail,
-  });
-  const metadata = new MetadataService({
-    host,
-    engine,
-    getClientAddress: () => '',
-    getNodeLevel: () => baseClusterLevel,
-    hasTls: false,
-    onTopology: () => undefined,
-  });
-  const founders = [{ replica: replicaId(1), node: nodeId(1) }];
-  await metadata.open(replicaId(1), founders, generation);
-  await host.start();
-  for (let ticks = 0; !metadata.isLeader; ticks++) {
-    if (ticks > 200) throw new Error('nobody leads');
-    await tick();
-  }
-  return { metadata, host };
-}
-
-async function tick(): Promise<void> {
-  clock.jump(tickMs);
-  await clock.settle();
-}
-
-async function outcomeOf<T>(promise: Promise<T>): Promise<T> {
-  promise.catch(() => undefined);
-  for (let ticks = 0; ticks < 20; ticks++) await tick();
-  return promise;
-}
 
 describe('D07: the metadata group after a forced recovery from the loss of its majority', () => {
   it('D01: rejects joins until it has skipped the ids that the lost majority may have issued', async () => {

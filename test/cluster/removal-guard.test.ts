@@ -8,8 +8,9 @@ import {
 } from '../../src/cluster/replica-census.js';
 import type { MetaCommand } from '../../src/meta/commands/schema.js';
 import type { Topology } from '../../src/meta/topology/topology.js';
-import { after, clusterOf, joinOf } from '../meta/clusters.js';
+import { after, clusterOf, firstNode, initOf, joinOf } from '../meta/clusters.js';
 import { ManualClock } from '../support/manual-clock.js';
+import { metadataOf, outcomeOf } from './single-metadata.js';
 
 /** The replica of shard 1 on one node. It names the members by their nodes. */
 interface Replica extends Partial<ReplicaStatus> {
@@ -260,6 +261,26 @@ describe('the guard of removals', () => {
     it(title, () => {
       expect(judge(scene)).to.match(expected);
     });
+
+  it('D830: checks a removal that becomes possible only through a command ahead of it in the log', async () => {
+    const { metadata, host } = await metadataOf(0);
+    const replace = { kind: 'replaceReplica', shard: 1, from: 1, to: 2, nowMs: 1 } as const;
+    for (const command of [initOf([firstNode(1)], { shards: 1 }), joinOf(2), replace])
+      await outcomeOf(metadata.run(command));
+    const cancel = {
+      kind: 'endOperation',
+      id: 1,
+      state: 'cancelled',
+      progress: '',
+      nowMs: 2,
+    } as const;
+    // No node answers the census, so nothing shows that the new replica has not become a voter.
+    const both = Promise.all([metadata.run(cancel), metadata.run(remove(2))]);
+    expect(await outcomeOf(both).catch((error: unknown) => error)).to.include({
+      code: 'KV_MOVING',
+    });
+    await host.close();
+  });
 
   it('takes a census that waits for a node behind the topology, and not for a hung or dead one', async () => {
     const clock = new ManualClock();
