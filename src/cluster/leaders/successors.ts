@@ -34,7 +34,7 @@ const applyLagMsMax = 500;
 const applyPollIntervalMs = 100;
 
 /** A node that takes a round trip plus this time to send its status counts as silent. */
-const answerMsMax = 500;
+const answerMsMax = 1000;
 
 /** A leader that must leave stops waiting once the smallest backlog has not shrunk for this long. */
 export const stalledMsMax = 30_000;
