@@ -48,6 +48,14 @@ export const damagedDiskMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests(groupTests, 'D758')],
   },
   {
+    name: 'vote-ignores-overwritten-records',
+    breaks: 'A participant votes for a transaction that it can never apply',
+    file: 'src/shard/apply/prefetch-planner.ts',
+    find: 'of command.prepares) this.addWholeParts(parts);',
+    replace: 'of command.prepares) this.addParts(parts, listReadRecords);',
+    checks: [tests('shard/apply/transactions/bad-blocks', 'D848')],
+  },
+  {
     name: 'snapshot-not-audited',
     breaks: "A snapshot copies a leader's damage over an intact replica",
     file: 'src/shard/checking/copy-audit.ts',

@@ -22,6 +22,7 @@ import { totalGap } from '../../src/watch/event-source.js';
 import { toKeyEvent } from '../../src/watch/key-events.js';
 import type { StringSources } from '../../src/watch/string-rebuild.js';
 import { StringVersions } from '../../src/watch/string-versions.js';
+import { KeyKind, kindRange, MemoryEngine } from '../../storage/index.js';
 import { ShardRedis } from '../resp/support/shard-redis.js';
 import { bytes, text } from '../shard/support/command-texts.js';
 import { carryOf, pinAt, sayOfPin } from '../shard/support/pinning.js';
@@ -354,6 +355,19 @@ describe('the events of an expanded string', function () {
     const page = history.read(after, Infinity);
     const events = page.kind === 'gap' ? [] : page.entries.flatMap((entry) => entry.events);
     expect(events.filter(({ kind }) => kind === 'finalValue')).to.have.length(4);
+  });
+
+  it('D848: omit a final value that is in a bad block, so that the removal can be applied', async () => {
+    const { engine, prefix, machine } = served.replica;
+    const slot = slotOf(bytes('k'));
+    const { instance } = machine.slotState(slot);
+    if (!(engine instanceof MemoryEngine)) throw new TypeError('an engine without bad blocks');
+    engine.addBadBlock(kindRange(prefix, { slot, instance }, KeyKind.element));
+    const after = served.shard.history.lastIndex;
+    expect(await client.ask('DEL k')).to.equal(1);
+    const page = served.shard.history.read(after, Infinity);
+    const events = page.kind === 'gap' ? [] : page.entries.flatMap((entry) => entry.events);
+    expect(events.map(({ kind }) => kind)).to.deep.equal(['delete']);
   });
 
   it('omit a final value that would make its log entry too large for the history', async () => {

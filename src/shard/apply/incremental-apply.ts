@@ -8,7 +8,7 @@ import { type ApplyStep, type ApplySteps, isReadStep } from './apply-steps.js';
 import type { CommandApplier } from './commands/command-applier.js';
 import type { Command } from './codecs/command-codec.js';
 import type { CommandResult } from './command.js';
-import { keysPerTick, type Overlay } from './state/overlay.js';
+import { keysPerTick, type Overlay, type RecordId } from './state/overlay.js';
 import type { PrefetchPlanner } from './prefetch-planner.js';
 import { readsLeaseMembers } from './commands/write-slot.js';
 
@@ -35,6 +35,38 @@ export function canPrefetch(command: Command): boolean {
     command.kind !== 'writes' ||
     !command.writes.some(({ operation }) => readsLeaseMembers(operation))
   );
+}
+
+/**
+ * Loads the records of a batch, and returns false if they exceed the byte budget. The records of its
+ * votes are then still read once, because a bad block among them must fail the batch before it begins.
+ */
+export async function prefetchBatch(
+  { overlay, prefetch }: Omit<ApplySources, 'applier'>,
+  commands: readonly Command[],
+  nextTick: () => Promise<void>,
+): Promise<boolean> {
+  if (await prefetchRecords(overlay, prefetch.listRecords(commands), nextTick)) return true;
+  const votes = commands.filter(({ kind }) => kind === 'prepare' || kind === 'stage');
+  for (const id of prefetch.listRecords(votes)) {
+    overlay.evictClean();
+    await overlay.load([id]);
+  }
+  return false;
+}
+
+/** Loads the records, `keysPerTick` per tick. Returns false if they exceed the byte budget. */
+async function prefetchRecords(
+  overlay: Overlay,
+  keys: readonly RecordId[],
+  nextTick: () => Promise<void>,
+): Promise<boolean> {
+  if (keys.length <= keysPerTick) return overlay.loadIfTheyFit(keys);
+  for (let at = 0; at < keys.length; at += keysPerTick) {
+    if (!(await overlay.loadIfTheyFit(keys.slice(at, at + keysPerTick)))) return false;
+    await nextTick();
+  }
+  return true;
 }
 
 /** Applies a command whose records are all loaded. Returns a promise only if it has to wait. */

@@ -2,6 +2,9 @@
  * Plans the prefetch for a batch of commands, so that one engine read can load its records. The
  * plan must include every record that the batch may read. For example, a put with a session needs
  * its value and its session record, in the key's hash slot and in each pin of that slot.
+ *
+ * The plan of a vote also includes the records that its finish will replace. A finish cannot be
+ * refused, so a bad block among them must fail the vote.
  */
 import { KeyKind } from '../../../storage/index.js';
 import { isPin } from '../../slots/pins.js';
@@ -17,11 +20,7 @@ import type { RecordId } from './state/overlay.js';
 import type { OptimisticCommit } from './commands/optimistic-commit.js';
 import type { Locks } from './transactions/lock-table.js';
 import { formatRoundId, type Part } from './transactions/part.js';
-import {
-  listReadRecords,
-  listSessionRecords,
-  listWrittenRecords,
-} from './transactions/part-applier.js';
+import { listReadRecords, listWrittenRecords } from './transactions/part-applier.js';
 import { getTombstoneId } from './state/working-state.js';
 
 const keyKindByDueKind = {
@@ -90,10 +89,9 @@ export class PrefetchPlanner {
     } else if (command.kind === 'runs') {
       for (const commit of command.commits) this.addCommit(commit);
     } else if (command.kind === 'prepare') {
-      for (const { parts } of command.prepares) this.addParts(parts, listReadRecords);
+      for (const { parts } of command.prepares) this.addWholeParts(parts);
     } else if (command.kind === 'commit') {
-      this.addParts(command.commit.parts, listReadRecords);
-      this.addParts(command.commit.parts, listWrittenRecords);
+      this.addWholeParts(command.commit.parts);
     } else if (command.kind === 'finish') {
       for (const { round, decision } of command.finishes) {
         if (decision === 'aborted') continue;
@@ -101,7 +99,7 @@ export class PrefetchPlanner {
         this.addParts(this.newParts?.get(formatRoundId(round)) ?? [], listWrittenRecords);
       }
     } else if (command.kind === 'stage' && command.stage.step.kind === 'piece') {
-      this.addParts(command.stage.step.piece.parts, listSessionRecords);
+      this.addParts(command.stage.step.piece.parts, listWrittenRecords);
     } else if (command.kind === 'finishPiece') {
       this.addParts(command.piece?.parts ?? [], listWrittenRecords);
     } else if (command.kind === 'pin' && command.step.kind === 'carry') {
@@ -163,6 +161,11 @@ export class PrefetchPlanner {
       ? [findSlotOfKey(this.states, first)]
       : this.listCandidateSlots(first))
       for (const { key } of elements) this.addRecordId(slot, KeyKind.element, key);
+  }
+
+  private addWholeParts(parts: readonly Part[]): void {
+    this.addParts(parts, listReadRecords);
+    this.addParts(parts, listWrittenRecords);
   }
 
   private addParts(parts: readonly Part[], listRecords: typeof listReadRecords): void {

@@ -51,12 +51,17 @@ import { ExpiringKeys } from './state/expiring-keys.js';
 import { readEarliestExpiries } from './state/expiry-index.js';
 import { KeyIndex } from './state/key-index.js';
 import { NextExpiryTimes } from './state/next-expiry-times.js';
-import { applyInParts, applyPrefetchedCommand, canPrefetch } from './incremental-apply.js';
+import {
+  applyInParts,
+  applyPrefetchedCommand,
+  canPrefetch,
+  prefetchBatch,
+} from './incremental-apply.js';
 import { clearOrphanedData } from '../migration/orphaned-ranges.js';
 import { importPackedChunk } from './commands/packed-import.js';
 import { PrefetchPlanner } from './prefetch-planner.js';
 import { PrefixBitmaps } from './state/prefix-bitmaps.js';
-import { keysPerTick, Overlay, type RecordId } from './state/overlay.js';
+import { Overlay } from './state/overlay.js';
 import { findSlotOfKey, findSegment, type SlotStates } from '../migration/slot-lookup.js';
 import {
   copySlotState,
@@ -415,7 +420,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     const { engine, prefix, oldBytesMax: keptBytesMax } = this;
     const needed = new PrefetchPlanner(this.live, this.locks, commands);
     const overlay = new Overlay({ engine, prefix, nextTick, keptBytesMax, plan: needed });
-    let isLoaded = await prefetchRecords(overlay, needed.listRecords(commands), nextTick);
+    let isLoaded = await prefetchBatch({ overlay, prefetch: needed }, commands, nextTick);
     this.hasUnfinishedBatch = true;
     const state = this.createWorkingState(overlay, batch);
     const run = new CommandApplier(state);
@@ -644,20 +649,6 @@ export class ShardMachine implements StateMachine<CommandResult> {
   ): Uint8Array {
     return slotKey(this.prefix, { slot, instance }, KeyKind.value, key);
   }
-}
-
-/** Loads the records, `keysPerTick` per tick. Returns false if they exceed the byte budget. */
-async function prefetchRecords(
-  overlay: Overlay,
-  keys: readonly RecordId[],
-  nextTick: () => Promise<void>,
-): Promise<boolean> {
-  if (keys.length <= keysPerTick) return overlay.loadIfTheyFit(keys);
-  for (let at = 0; at < keys.length; at += keysPerTick) {
-    if (!(await overlay.loadIfTheyFit(keys.slice(at, at + keysPerTick)))) return false;
-    await nextTick();
-  }
-  return true;
 }
 
 /** Encodes the initial slots as version u8, followed by the slot ranges. */

@@ -10,7 +10,7 @@ import type { Cancel, Clock } from '../../runtime/clock.js';
 import type { CommandResult } from '../apply/command.js';
 
 export interface ProposalBatcherOptions<Item, Result> {
-  readonly group: Pick<Group<CommandResult>, 'propose' | 'atEndOfTick'>;
+  readonly group: Pick<Group<CommandResult>, 'propose' | 'atEndOfTick' | 'readFailure'>;
   /** If this returns false when an entry is due, its items fail with `notLeader`. */
   readonly isLeading?: () => boolean;
   /** If this returns true when an item is added, the item fails with `overloaded`. */
@@ -55,10 +55,12 @@ export class ProposalBatcher<Item, Result> {
 
   /** Adds an item to the next entry, and resolves to its own outcome. */
   add(item: Item): Promise<ProposeOutcome<Result>> {
-    const { isFull, measureBytes } = this.options;
+    const { group, isFull, measureBytes } = this.options;
     if (isFull?.() === true) return Promise.resolve({ kind: 'notApplied', reason: 'overloaded' });
     const bytes = measureBytes(item);
-    if (this.pendingBytes + bytes > entryBytesMax) this.flush();
+    // A damaged leader refuses an entry that it could not apply, so each item gets its own.
+    const isDamaged = group.readFailure !== undefined;
+    if (isDamaged || this.pendingBytes + bytes > entryBytesMax) this.flush();
     this.pendingBytes += bytes;
     return new Promise((done) => {
       if (this.pending.push({ item, done }) === 1) this.scheduleFlush();

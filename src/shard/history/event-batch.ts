@@ -3,6 +3,7 @@
  * engine and `EventHistory.publish` takes them (W1).
  */
 import type { LogIndex, Term } from '../../../raft/index.js';
+import { isStateDamaged } from '../../../storage/index.js';
 import type { ByteWriter } from '../../runtime/bytes.js';
 import { MiB, noBytes } from '../../runtime/bytes.js';
 import { noKey, type Slot } from '../../slots/slot.js';
@@ -139,7 +140,14 @@ export class EventBatch {
       // The final value is omitted if it would make the entry too large for the history. Dropping
       // the whole entry would reset every watcher of the shard, and not only those of this key.
       if (this.writer.size - entryStart + bytes > this.entryBytesMax) continue;
-      const value = Buffer.concat([metadata, await state.joinString(slot, metadata)]);
+      const content = await state.joinString(slot, metadata).catch((error: unknown) => {
+        // The engine has reported the damage. The removal does not need the content, and may belong to
+        // a transaction that is already committed, so only this value is omitted.
+        if (!isStateDamaged(error)) throw error;
+        return undefined;
+      });
+      if (content === undefined) continue;
+      const value = Buffer.concat([metadata, content]);
       encodeEvent(this.writer, { kind: 'finalValue', key, value });
     }
     this.entryFinalBytes = 0;

@@ -44,7 +44,7 @@ export function listWrittenRecords(part: Part): readonly RecordName[] {
 }
 
 /** Lists the records that `areRequestsNew` reads. */
-export function listSessionRecords({ changes }: Part): RecordName[] {
+function listSessionRecords({ changes }: Part): RecordName[] {
   const ids: Uint8Array[] = [];
   for (const { receipts = [], sessionResult } of changes) {
     for (const { sessionId } of receipts) ids.push(sessionId);

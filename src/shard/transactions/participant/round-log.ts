@@ -22,7 +22,7 @@ import { ProposalBatcher } from '../../base/proposal-batcher.js';
 const finishRetryMs = 5;
 
 export interface RoundLogOptions {
-  readonly group: Pick<Group<CommandResult>, 'propose' | 'atEndOfTick'>;
+  readonly group: Pick<Group<CommandResult>, 'propose' | 'atEndOfTick' | 'readFailure'>;
   readonly clock: Clock;
   /** Returns the log time with which each command is stamped. */
   readonly nowMs: () => number;
