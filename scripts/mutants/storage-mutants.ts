@@ -75,9 +75,9 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'forgotten-replica-begins-anew',
     breaks: 'A replica missing from the Raft log keeps its data but forgets its vote (D12, R24)',
     file: 'src/group/open-replica.ts',
-    find: 'await assertNoEngineState({ group: id, replica }, engine, prefix);',
+    find: 'await assertNoEngineState({ group: id, replica }, engine, prefix)',
     replace:
-      'void assertNoEngineState({ group: id, replica }, engine, prefix).catch(() => undefined);',
+      'await assertNoEngineState({ group: id, replica }, engine, prefix).catch(() => undefined)',
     checks: [groupRecoveryTests],
   },
   {

@@ -105,22 +105,43 @@ export async function openReplica<R>(
 }
 
 /** Describes a replica whose state is unreadable. Rethrows any other error. */
-function describeFailure(error: unknown): Pick<Restored, 'hasState' | 'damage'> {
+function describeFailure(error: unknown): {
+  readonly hasState: false;
+  readonly damage: StateDamaged;
+} {
   const damage = findStateDamage(error);
   if (damage === undefined) throw error;
   return { hasState: false, damage };
 }
 
 async function createReplica<R>(
-  { log, engine }: ReplicaStorage,
+  { log, engine, logLine }: ReplicaStorage,
   { id, replica, firstMembers, generation = 0 }: GroupOptions<R>,
   prefix: Uint8Array,
 ): Promise<Restored> {
-  await assertNoEngineState({ group: id, replica }, engine, prefix);
+  const failure = await assertNoEngineState({ group: id, replica }, engine, prefix).then(
+    () => undefined,
+    describeFailure,
+  );
+  // The other founders count on this vote. But a halted learner would be promoted in place of an intact
+  // replica, and a halted sole voter would keep its node from renewing its state.
+  const isNeeded = firstMembers.length > 1 && firstMembers.some((each) => each.id === replica);
+  if (failure !== undefined && !isNeeded) {
+    const message = 'this replica cannot be created until the node has renewed its damaged state';
+    logLine('error', { group: id, replica, error: failure.damage.message }, message);
+    throw failure.damage;
+  }
   const membership = createMembership(firstMembers);
   await log.createGroup({ group: id, replica, membership, generation });
   const state = newGroupState(membership, generation);
-  return { state, isNew: true, quarantineMarker: undefined, hasState: true, damage: undefined };
+  return {
+    state,
+    isNew: true,
+    quarantineMarker: undefined,
+    hasState: true,
+    damage: undefined,
+    ...failure,
+  };
 }
 
 async function restoreReplica(

@@ -1,7 +1,13 @@
 import { expect } from 'chai';
 import { mock } from 'node:test';
-import { replicaPrefix, stateMachineRange } from '../../storage/index.js';
+import {
+  MemoryEngine,
+  replicaPrefix,
+  StateDamaged,
+  stateMachineRange,
+} from '../../storage/index.js';
 import { getNextKey } from '../../storage/keys.js';
+import { SimulatedDisk } from '../storage/raft-log/simulated-disk.js';
 import { propose, readIndex, withCluster, type Cluster, type ClusterNode } from './cluster.js';
 import { Ledger } from './ledger.js';
 
@@ -112,6 +118,46 @@ describe('a replica whose read has failed', () => {
       );
       await follower.start().finally(() => load.mock.restore());
       expect(follower.group()).to.include({ isQuarantined: true });
+    }));
+
+  /** Leaves a node with neither a replica nor a readable state. */
+  function resetToUnreadable(node: ClusterNode): void {
+    node.kill();
+    node.disk = new SimulatedDisk();
+    node.engine = new MemoryEngine();
+    node.engine.addBadBlock({ start: Buffer.of(0), end: Buffer.of(255, 255) });
+  }
+
+  it('D849: is created halted as a founder of a new group, and votes', () =>
+    withCluster({}, async (cluster) => {
+      const damaged = cluster.node(1);
+      resetToUnreadable(damaged);
+      cluster.node(3).kill();
+      await damaged.start();
+      expect(damaged.group()).to.include({ isQuarantined: true, isApplyHalted: true });
+      await cluster.until('the intact voter leads', () => cluster.node(2).group().isLeader);
+      expect((await cluster.outcome(propose(cluster.node(2), 'first'))).kind).to.equal('applied');
+      expect(damaged.fatal).to.equal(undefined);
+    }));
+
+  it('D849: is not created as the only voter', () =>
+    withCluster({ nodes: 1 }, async (cluster) => {
+      resetToUnreadable(cluster.node(1));
+      const error = await cluster
+        .node(1)
+        .start()
+        .catch((thrown: unknown) => thrown);
+      expect(error).to.be.instanceOf(StateDamaged);
+    }));
+
+  it('D849: is not created as a learner, which the leader would promote', () =>
+    withCluster({ nodes: 3, voters: 2 }, async (cluster) => {
+      resetToUnreadable(cluster.node(3));
+      const error = await cluster
+        .node(3)
+        .start()
+        .catch((thrown: unknown) => thrown);
+      expect(error).to.be.instanceOf(StateDamaged);
     }));
 
   for (const nodes of [1, 3])
