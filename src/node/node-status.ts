@@ -63,6 +63,8 @@ export class NodeStatus {
   bootstrapReason: string | undefined;
   /** Lists the options of this node that differ from the topology. The node sets this function. */
   listOptionWarnings: () => readonly string[] = () => [];
+  /** Warns of seeds that have left the cluster. The seed watcher sets this function. */
+  listSeedWarnings: () => readonly string[] = () => [];
   /** Lists the locks that are held without a lease. The node sets this function. */
   listLockWarnings: () => readonly string[] = () => [];
   /** Returns the state of verification if this node leads the metadata group. The node sets this function. */
@@ -360,6 +362,7 @@ export class NodeStatus {
         ...this.listClockWarnings(),
         ...listDistanceWarnings(transport.peers(), config),
         ...this.listOptionWarnings(),
+        ...this.listSeedWarnings(),
         ...this.listLockWarnings(),
         ...(getAutopilotMode(view.topology.settings) === 'on' || isStandby(view.topology)
           ? []

@@ -63,11 +63,14 @@ export function nextSeedStep(facts: SeedFacts): SeedStep {
   if (members.length > 0) return { kind: 'join', addresses: members.map(({ address }) => address) };
   if (config.expectCluster !== undefined)
     return wait(
-      withObstacle(`no seed belongs to cluster ${config.expectCluster} (--expect-cluster)`, facts),
+      explainMissingCluster(
+        `no seed belongs to cluster ${config.expectCluster} (--expect-cluster)`,
+        facts,
+      ),
     );
   if (!config.seeds.includes(own.node.clientAddress))
     return wait(
-      withObstacle(
+      explainMissingCluster(
         `no seed belongs to a cluster yet, and this node (${own.node.clientAddress}) is not in --seeds`,
         facts,
       ),
@@ -172,9 +175,10 @@ function explainPendingList(facts: SeedFacts): string {
     : 'waiting for all seeds to accept the list of founders';
 }
 
-function withObstacle(reason: string, { own, answers }: SeedFacts): string {
+function explainMissingCluster(reason: string, { own, answers }: SeedFacts): string {
   const problem = answers.map((answer) => describeUnusableSeed(answer, own)).find(Boolean);
-  return problem === undefined ? reason : `${reason}; ${problem}`;
+  const remedy = 'if the seeds have left a running cluster, list its current nodes in --seeds';
+  return [reason, ...(problem === undefined ? [] : [problem]), remedy].join('; ');
 }
 
 /** Describes the first seed that is not empty, or that differs from this one. */

@@ -2,9 +2,11 @@
  * The background task of a running node that was started with `--seeds`. With `--bootstrap`, a
  * founder submits `init` until the cluster exists. While a peer is unreachable, the task also asks
  * the seeds for their addresses, because the topology cannot record new ones without a quorum.
+ * Otherwise it checks that the seeds still belong to the cluster.
  */
 import { nodeId } from '../../../raft/index.js';
 import { parseAddress } from '../../config/address.js';
+import { isSecondaryInstance } from '../../config/instance-label.js';
 import { defaultReplicas, resolveBootstrapOptions } from '../../config/seed-options.js';
 import { messageOf } from '../../runtime/errors.js';
 import { findNode } from '../../meta/topology/topology.js';
@@ -16,6 +18,7 @@ import type { NodeStatus } from '../node-status.js';
 import { askSeeds } from './discovery.js';
 import { explainLostBootstrap } from './protocol.js';
 import type { NodeReport } from './report.js';
+import { SeedCheck } from './seed-check.js';
 
 const bootstrapIntervalMs = 200;
 const checkIntervalMs = 1000;
@@ -23,7 +26,8 @@ const checkIntervalMs = 1000;
 export class SeedWatcher {
   private readonly components: NodeComponents;
   private readonly admission: ClusterAdmission;
-  private readonly status: Pick<NodeStatus, 'bootstrapReason'>;
+  private readonly status: Pick<NodeStatus, 'bootstrapReason' | 'listSeedWarnings'>;
+  private readonly seedCheck: SeedCheck;
   private cancelTimer: Cancel | undefined;
   private closed = false;
 
@@ -35,6 +39,10 @@ export class SeedWatcher {
     this.status = status;
     this.components = components;
     this.admission = admission;
+    // A further instance has the seeds of its host, whose first instance reports on them.
+    const { labels, seeds } = components.config;
+    this.seedCheck = new SeedCheck(isSecondaryInstance(labels) ? [] : seeds);
+    status.listSeedWarnings = () => this.seedCheck.listWarnings(components.view.topology);
   }
 
   start(): void {
@@ -58,11 +66,18 @@ export class SeedWatcher {
       const own = this.admission.report;
       const answers = await askSeeds(link, config.seeds, own);
       if (this.closed) return;
+      this.seedCheck.record(view.topology, answers, false);
       this.learnAddresses(answers.flatMap((each) => (each.kind === 'report' ? each.report : [])));
       const reason = explainLostBootstrap({ config, own, answers }) ?? (await this.bootstrap());
       if (view.version === 0 && reason !== undefined && reason !== this.status.bootstrapReason)
         log('warn', { reason }, 'waiting for a cluster');
       this.status.bootstrapReason = reason;
+    } else {
+      const due = this.seedCheck.takeDueSeeds(view.topology, clock.monotonicMs());
+      if (due.length > 0) {
+        const answers = await askSeeds(link, due, this.admission.report);
+        this.seedCheck.record(view.topology, answers, true);
+      }
     }
     if (this.closed) return;
     this.cancelTimer = clock.after(

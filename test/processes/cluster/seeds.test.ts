@@ -109,6 +109,18 @@ describe('servers with --seeds', function () {
     expect(groups.find(({ kind }) => kind === 'shard')?.voters).to.include(4);
   });
 
+  it('D850: warn once their only seed is decommissioned', async () => {
+    const flags = argv`${nodes.seeds(1)} --bootstrap --bootstrap-shards 1`;
+    for (const node of [0, 1, 2, 3]) nodes.start(node, flags);
+    await nodes.ready(0, 1, 2, 3);
+    const client = connect(1);
+    const readWarnings = async (): Promise<string> =>
+      (await client.status(nodes.address(1))).warnings?.join() ?? '';
+    expect(await readWarnings()).not.to.include('--seeds');
+    await cli(1).expect('node decommission 1', 0, /removed/);
+    await nodes.until(1, new RegExp(`its --seeds list ${nodes.address(0)}, where`), readWarnings);
+  });
+
   it('D94, D95: create no second cluster with --expect-cluster, and report one without it', async () => {
     const flags = argv`${nodes.seeds(1)} --bootstrap`;
     for (const node of [0, 1]) nodes.start(node, flags);
