@@ -125,7 +125,7 @@ describe('D710: creating a file in a bucket', () => {
   });
 
   it('fails if the service acknowledges the file without storing it', async () => {
-    failFirstPut(() => ({ status: 200, body: '' }));
+    failFirstPut(() => ({ status: 200, body: '', headers: { etag: '"1"' } }));
     await rejects(store.create('file', mine), /does not return the new file/);
   });
 });

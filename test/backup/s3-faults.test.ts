@@ -261,6 +261,18 @@ describe('the S3 client', () => {
     }
   });
 
+  it('D773: repeats an upload that a gateway has answered with an empty 200', async () => {
+    const store = open();
+    const content = Buffer.from('content');
+    let puts = 0;
+    server.fault = ({ method }) =>
+      method === 'PUT' && puts++ % 2 === 0 ? { status: 200, body: '' } : undefined;
+    await store.write('a', content);
+    expect(await store.create('b', content)).to.equal(true);
+    expect([await store.read('a'), await store.read('b')]).to.deep.equal([content, content]);
+    expect(warnings[0]).to.include('200 without the ETag');
+  });
+
   const gatewayPages: readonly Exclude<Fault, 'reset'>[] = [
     { status: 404, body: '404 page not found' },
     { status: 403, body: '<html>Forbidden</html>' },

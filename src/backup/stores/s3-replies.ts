@@ -103,6 +103,16 @@ export function requireConfirmation(reply: S3Reply): void {
   if (reply.status >= 300 || reply.body.toString().trim() !== '') throw createServiceFailure(reply);
 }
 
+/**
+ * Throws unless the service has stored the object of a PUT. A gateway can answer with an empty 200
+ * too, but only the service knows the object's ETag.
+ */
+export function requireStored(reply: S3Reply): void {
+  requireConfirmation(reply);
+  if (!reply.headers.has('etag'))
+    throw new S3Failure(`${reply.status} without the ETag of the object: ${gatewayHint}`, true);
+}
+
 /** Only the service's own code proves that an object is absent, because gateways send 404 too (D773). */
 export function isObjectNotFound(reply: S3Reply): boolean {
   return reply.status === 404 && parseErrorCode(reply) === 'NoSuchKey';

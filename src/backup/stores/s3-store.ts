@@ -12,6 +12,7 @@ import {
   parseListingPage,
   requireConfirmation,
   requireObject,
+  requireStored,
   S3Failure,
   type S3Reply,
 } from './s3-replies.js';
@@ -135,7 +136,7 @@ export class S3Store implements BackupStore {
   }
 
   write(path: string, body: Uint8Array): Promise<void> {
-    return this.sendWithRetries(this.createPutRequest(path, body), requireConfirmation);
+    return this.sendWithRetries(this.createPutRequest(path, body), requireStored);
   }
 
   create(path: string, body: Uint8Array): Promise<boolean> {
@@ -158,7 +159,7 @@ export class S3Store implements BackupStore {
       const { status } = reply;
       if (isUnsupported(reply)) return false;
       // Status 412, or 304 on some services, means that the object exists.
-      if (status !== 412 && status !== 304) requireConfirmation(reply);
+      if (status !== 412 && status !== 304) requireStored(reply);
       return true;
     });
   }

@@ -80,6 +80,7 @@ export class BucketServer {
       end(412, formatErrorXml('PreconditionFailed'));
     else if (request.method === 'PUT') {
       this.objects.set(key, body);
+      response.setHeader('etag', `"${md5}"`);
       end(200);
     } else if (request.method === 'DELETE') {
       this.objects.delete(key);
