@@ -27,3 +27,16 @@ export function parseDurationMs(flag: string, text: string, range: DurationRange
       `a unit (${Object.keys(msPerUnit).join(', ')}), got '${text}'`,
   );
 }
+
+/**
+ * Returns the milliseconds of `--ttl`, which needs a unit. Redis and etcd count a TTL in seconds and
+ * Quorate's API in milliseconds, so either guess would be wrong by a factor of 1000 for some users.
+ */
+export function parseTtlFlagMs(text: string, range: Omit<DurationRange, 'unit'>): number {
+  const number = Number(text);
+  if (number > 0)
+    throw new UsageError(
+      `--ttl needs a unit: write ${number}s for seconds, or ${number}ms for milliseconds`,
+    );
+  return parseDurationMs('--ttl', text, { ...range, unit: 'ms' });
+}

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { parseDurationMs } from '../../src/cli/duration.js';
+import { parseDurationMs, parseTtlFlagMs } from '../../src/cli/duration.js';
 import { UsageError } from '../../src/cli/output.js';
 
 describe('a duration flag', () => {
@@ -16,6 +16,14 @@ describe('a duration flag', () => {
     const units = ['ms', 's', 'd'] as const;
     const parsed = units.map((unit) => parseDurationMs('--flag', '2', { unit, min: 1, max: 9 }));
     expect(parsed).to.deep.equal([2, 2000, 172_800_000]);
+  });
+
+  it('needs a unit for a TTL other than 0, and names both spellings', () => {
+    expect(['0', '3600s', '3600ms'].map((text) => parseTtlFlagMs(text, anyMs))).to.deep.equal([
+      0, 3_600_000, 3600,
+    ]);
+    for (const text of ['3600', ' 3600 ', '3.6e3'])
+      expect(() => parseTtlFlagMs(text, anyMs)).to.throw(UsageError, /3600s .* or 3600ms/);
   });
 
   it('rejects malformed values and fractions of a millisecond', () => {

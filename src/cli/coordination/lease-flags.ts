@@ -2,7 +2,7 @@
 import type { Command } from 'commander';
 import type { LeaseId } from '../../../proto/messages.js';
 import { decodeLeaseId } from '../../client/coordination/lease-id.js';
-import { dayMs, parseDurationMs } from '../duration.js';
+import { dayMs, parseTtlFlagMs } from '../duration.js';
 import { UsageError } from '../output.js';
 
 export interface LeaseTtlFlags {
@@ -12,13 +12,13 @@ export interface LeaseTtlFlags {
 export function withLeaseTtlFlag(command: Command): Command {
   return command.option(
     '--ttl <duration>',
-    'time from the last renewal until the lease ends, 1s to 24h (bare number: milliseconds)',
+    'time from the last renewal until the lease ends, 1s to 24h',
     '10s',
   );
 }
 
 export function parseLeaseTtlMs({ ttl }: LeaseTtlFlags): number {
-  return parseDurationMs('--ttl', ttl, { unit: 'ms', min: 1000, max: dayMs });
+  return parseTtlFlagMs(ttl, { min: 1000, max: dayMs });
 }
 
 export function parseLeaseId(text: string): LeaseId {

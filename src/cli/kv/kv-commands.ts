@@ -13,7 +13,7 @@ import {
 } from '../output.js';
 import { parseLeaseId } from '../coordination/lease-flags.js';
 import { deletePrefix } from './delete-prefix.js';
-import { parseDurationMs } from '../duration.js';
+import { parseTtlFlagMs } from '../duration.js';
 import {
   parseInteger,
   parseReadLevel,
@@ -165,10 +165,7 @@ export function putCommand(): Command {
   return withSessionTokenFlag(
     new Command('put').arguments('<key> [value]').description('write a key'),
   )
-    .option(
-      '--ttl <duration>',
-      'time to live, e.g. 60s or 5m (bare number: milliseconds; 0: no expiry)',
-    )
+    .option('--ttl <duration>', 'time to live, e.g. 60s or 5m (0: no expiry)')
     .option('--lease <id>', 'delete the key when this lease ends (see `quorate lease`)')
     .option('--if-absent', 'only if the key does not exist')
     .option('--if-revision <n>', 'only if the key has this revision')
@@ -198,13 +195,7 @@ export function putCommand(): Command {
 }
 
 function parseTtlMs({ ttl = '0' }: PutFlags): number {
-  const ttlMs = parseDurationMs('--ttl', ttl, { unit: 'ms', min: 0, max: intMax });
-  // Redis and etcd count a TTL in seconds, so their users are likely to mean those.
-  if (ttlMs === Number(ttl) && ttlMs > 0 && ttlMs < 1000)
-    console.error(
-      `warning: --ttl ${ttlMs} means ${ttlMs} milliseconds: write ${ttlMs}s or ${ttlMs}ms`,
-    );
-  return ttlMs;
+  return parseTtlFlagMs(ttl, { min: 0, max: intMax });
 }
 
 function parseOptionalRevision(text: string | undefined): number | null {
@@ -341,10 +332,7 @@ export function incrementCommand(): Command {
       .arguments('<key> [delta]')
       .description('add delta (default 1) to a counter'),
   )
-    .option(
-      '--ttl <duration>',
-      'time to live of a new counter, e.g. 60s (bare number: milliseconds; 0: no expiry)',
-    )
+    .option('--ttl <duration>', 'time to live of a new counter, e.g. 60s (0: no expiry)')
     .action((key: string, delta: string | undefined, flags: PutFlags) =>
       withClient(flags, async (client) => {
         const session = parseSessionFlags(flags);

@@ -30,7 +30,7 @@ describe('the CLI commands get, put and del', function () {
   });
 
   it('warn of a TTL that was probably meant in seconds', async () => {
-    await quorate.expect('put brief 1 --ttl 60', 0, /--ttl 60 means 60 milliseconds: write 60s/);
+    await quorate.expect('put brief 1 --ttl 60', 2, /write 60s for seconds, or 60ms/);
     expect((await quorate.expect('put brief 1 --ttl 60ms', 0, /^ok/)).err).to.equal('');
   });
 

@@ -49,7 +49,7 @@ describe('the kv commands of the CLI', function () {
   it("keep a key's expiry time through dump and load, and skip expired keys", () =>
     withCommand(async (command, { client, directory }) => {
       const file = join(directory, 'dump.jsonl');
-      await command.expect('kv put session x --ttl 600000', 0, /ok/);
+      await command.expect('kv put session x --ttl 600000ms', 0, /ok/);
       const expiry = async (): Promise<number> =>
         (await client.get({ key: bytes('session') })).kv?.expiresAtMs ?? 0;
       const before = await expiry();
