@@ -13,8 +13,8 @@ export const retryMutants: readonly Omit<Mutant, 'section'>[] = [
     checks,
   },
   {
-    name: 'unsafe-retry-not-reported',
-    breaks: 'A retried write without a session goes unnoticed (D401)',
+    name: 'unsafe-retry-served',
+    breaks: 'A retried write without a session is applied twice (D401)',
     file: 'src/api/services/kv-service.ts',
     find: "if (operation.kind !== 'transaction') return true;",
     replace: "if (operation.kind !== 'transaction') return false;",

@@ -65,7 +65,7 @@ export class Meters {
   });
   readonly retriedWritesWithoutSession = new Counter({
     name: 'quorate_retried_writes_without_session_total',
-    help: 'Writes that a gRPC library retried without a session, and that may have been applied twice',
+    help: 'Writes that were refused because a gRPC library retried them without a session',
     registers: [],
   });
   readonly droppedLogLines = new Counter({

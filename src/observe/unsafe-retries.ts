@@ -1,7 +1,6 @@
 /**
- * Reports the writes that a gRPC library has retried although they have no session, and which may
- * therefore take effect twice (D401). The node still serves them, because a program may know that
- * its writes are idempotent.
+ * Reports the writes that a node has refused because a gRPC library retried them without a session.
+ * Their client sees only an unknown outcome, and its operator should learn of the cause too.
  */
 import type { Clock } from '../runtime/clock.js';
 import { limitLogRate, type Log } from './log.js';
@@ -24,7 +23,7 @@ export function createUnsafeRetryReporter(
     limitedLog(
       'warn',
       { user },
-      'a gRPC client has retried a write that has no session, so it may be applied twice: give every write a session',
+      'a gRPC client has retried a write that has no session, which is refused: give every write a session',
     );
   };
 }

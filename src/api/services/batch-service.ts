@@ -69,6 +69,7 @@ import { coordinateWrite, isKnownToSpanSlots } from '../../router/round-writes.j
 import { readRequestOptions } from './request-header.js';
 import { batchWaves, Waves } from './waves.js';
 import { decodeRequest } from '../../wire/decode-request.js';
+import { unsafeRetryError } from './unsafe-retry.js';
 
 const { reply: replyCodec } = rpc.batch;
 
@@ -151,8 +152,11 @@ export class BatchService {
     const writes = (request.operations ?? [])
       .map(unwrapOperation)
       .map((body) => (body && isWrite(body) ? body.request : undefined));
-    for (const write of writes)
-      if (write && !write.session) this.options.onUnsafeRetry?.(call.access?.user);
+    if (writes.some((write) => write && !write.session)) {
+      this.options.onUnsafeRetry?.(call.access?.user);
+      reject(unsafeRetryError(), undefined);
+      return;
+    }
     const onReply = ({ results = [], ...reply }: BatchReply): void =>
       done({
         ...reply,

@@ -54,6 +54,7 @@ import {
 } from '../../router/memory/reply-memory.js';
 import { routeWrite } from '../../router/round-writes.js';
 import { decodeRequest } from '../../wire/decode-request.js';
+import { unsafeRetryError } from './unsafe-retry.js';
 
 /** Wraps a handler so that a synchronous exception becomes the error reply of the request. */
 export function catchErrors(method: UnaryMethod): UnaryMethod {
@@ -326,7 +327,10 @@ export class KvService {
 
   private dispatchWrite(call: Call, writeCall: WriteCall, done: UnaryDone): void {
     const { header, write, key, reply, reservation } = writeCall;
-    if (call.previousAttempts && lacksSession(write)) this.onUnsafeRetry?.(call.access?.user);
+    if (call.previousAttempts && lacksSession(write)) {
+      this.onUnsafeRetry?.(call.access?.user);
+      throw unsafeRetryError();
+    }
     if (readsLeaseMembers(write.operation)) this.router.requireLeases();
     // A write ignores the positions in a session token, but must still reject a token from another
     // cluster.
@@ -360,9 +364,12 @@ export class KvService {
   }
 }
 
-/** Returns true if a write needs a session to be retried safely. A read-only transaction needs none. */
+/**
+ * Returns true if a write needs a session to be retried safely. A read-only transaction needs none, and
+ * neither does a revocation, because a lease ends only once.
+ */
 function lacksSession({ session, operation }: Write): boolean {
-  return session === undefined && hasWrites(operation);
+  return session === undefined && operation.kind !== 'revoke' && hasWrites(operation);
 }
 
 function hasWrites(operation: Write['operation']): boolean {

@@ -100,16 +100,26 @@ describe('writes that a gRPC library retries', function () {
     ]);
   });
 
-  it('D401: are served without a session, but counted, and logged once', async () => {
+  it('D401: are refused without a session, counted, and logged once', async () => {
     const { cluster } = running;
     const node = await followerOf(cluster);
     const key = bytes('unsafe');
     const [read, write] = [{ get: { key } }, { increment: { key, delta: 1 } }];
     await sendRetry(node, rpc.txn, { else: [read] });
-    await sendRetry(node, rpc.txn, { compare: [{ key, exists: true }], else: [write] });
-    await sendRetry(node, rpc.batch, { operations: [read, write, write] });
-    expect(await increment(node, 'unsafe', createSession())).to.equal(4);
-    expect(await increment(node, 'unsafe', null)).to.equal(5);
+    await sendRetry(node, rpc.batch, { operations: [read] });
+    const refusals = await Promise.all([
+      sendRetry(node, rpc.txn, { compare: [{ key, exists: true }], else: [write] }).catch(
+        messageOf,
+      ),
+      sendRetry(node, rpc.batch, { operations: [read, write, write] }).catch(messageOf),
+      sendRetry(node, rpc.put, { key, value: bytes('7') }).catch(messageOf),
+      increment(node, 'unsafe', null),
+    ]);
+    for (const refusal of refusals)
+      expect(refusal).to.match(
+        /INVALID_ARGUMENT.*may have been applied: give every write a session/,
+      );
+    expect(await increment(node, 'unsafe', createSession())).to.equal(1);
     const metrics = await fetch(`http://${cluster.node(node).httpAddress}/metrics`);
     expect(await metrics.text()).to.match(/^quorate_retried_writes_without_session_total 4$/m);
     const findWarnings = (): unknown => cluster.logTail(node, 1000).match(/has no session/g);
