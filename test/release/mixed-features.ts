@@ -80,12 +80,14 @@ export class MixedFeatures {
     return this.withConnections(ids, async (subscribers) => {
       for (const subscriber of subscribers) await subscriber.ask('SUBSCRIBE news');
       for (const node of ids) {
-        await this.withConnections(
-          [node],
-          async ([redis]) => void (await redis.ask(`PUBLISH news ${node}`)),
-        );
+        await this.withConnections([node], async ([redis]) => {
+          await redis.ask(`PUBLISH news ${node}`);
+          // The message of a transaction is delivered with its commit.
+          await redis.askAll(['MULTI', 'INCR {e}published', 'PUBLISH news committed', 'EXEC']);
+        });
         for (const subscriber of subscribers)
-          expect(await subscriber.reply()).to.deep.equal(['message', 'news', `${node}`]);
+          for (const message of [`${node}`, 'committed'])
+            expect(await subscriber.reply()).to.deep.equal(['message', 'news', message]);
       }
     });
   }

@@ -65,7 +65,9 @@ describe("the client libraries of all releases, with today's servers", function 
       try {
         // The upgrade test does the same with the library of the previous release.
         await whileCoordinating(libraries['0.3.0'], cluster, '0.3.0', () =>
-          whileCoordinating(libraries['0.4.0'], cluster, '0.4.0', restartNodes),
+          whileCoordinating(libraries['0.4.0'], cluster, '0.4.0', () =>
+            whileCoordinating(libraries['0.5.0'], cluster, '0.5.0', restartNodes),
+          ),
         );
       } finally {
         await Promise.all([counting.stop(), transactions.stop()]);
