@@ -119,7 +119,7 @@ export function defineCiSuite(node?: NodeInstallation): readonly Unit[] {
 }
 
 function defineSimulations(seed: number): readonly Unit[] {
-  const seedsPerUnit = { core: 1000, node: 50, txn: 20, watch: 20 };
+  const seedsPerUnit = { core: 1000, node: 50, txn: 20, watch: 20, operator: 50 };
   return [
     ...Object.entries(seedsPerUnit).flatMap(([kind, seeds]) =>
       defineSlices(
@@ -130,6 +130,10 @@ function defineSimulations(seed: number): readonly Unit[] {
       ),
     ),
     defineScript('seeds/twice', `scripts/sim --kind node --seed-from ${seed} --seeds 8 --twice`),
+    defineScript(
+      'seeds/operator-twice',
+      `scripts/sim --kind operator --seed-from ${seed} --seeds 4 --twice`,
+    ),
   ];
 }
 

@@ -46,6 +46,7 @@ const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
       'sim/node/step-kills',
       'sim/node/stored-forms',
       'sim/node/wiped-disks',
+      'sim/operator/',
       'sim/txn/',
       'sim/watch/',
       'testing/linearizability',

@@ -87,6 +87,31 @@ export const membershipMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('cli/node-decommission')],
   },
   {
+    name: 'voting-node-counts-as-empty',
+    breaks: 'A node is drained and removed while a group still needs its vote or its copy (D830)',
+    file: 'src/cluster/removal-guard.ts',
+    find: 'if (needs.length === 0) return undefined;',
+    replace: 'if (needs.length >= 0) return undefined;',
+    checks: [tests('sim/operator/operator-sim')],
+  },
+  {
+    name: 'promoted-learner-deletes-itself',
+    breaks: 'A withdrawn learner deletes itself, although its leader has promoted it (D831)',
+    file: 'src/cluster/orphaned-replicas.ts',
+    find: 'membership.members.some(({ id }) => id === group.replica)',
+    replace: '[...membership.incoming, ...membership.outgoing].includes(group.replica)',
+    checks: [tests('sim/operator/operator-sim')],
+  },
+  {
+    name: 'removal-overtakes-its-check',
+    breaks:
+      'A removal is applied unchecked if a command ahead of it in the log makes it valid (D830)',
+    file: 'src/cluster/metadata-service.ts',
+    find: 'Promise.resolve(topology.version)',
+    replace: 'Promise.resolve(0)',
+    checks: [tests('cluster/removal-guard')],
+  },
+  {
     name: 'removal-believes-deposed-leader',
     breaks:
       'A node is removed on the word of a leader that lacks later changes of the members (D830)',

@@ -38,7 +38,7 @@ export const testsBySource: Readonly<Record<string, readonly string[]>> = {
   'src/cli/standby': ['processes/standby'],
   'src/cli': ['processes/cli'],
   'src/client': ['processes/client'],
-  'src/cluster': ['processes/cluster'],
+  'src/cluster': ['sim/operator', 'processes/cluster'],
   'src/config': ['processes/node'],
   'src/dashboard': ['processes/node/dashboard-api', 'browser'],
   'src/group': ['sim/node/node-sim', 'processes/cluster/catch-up'],

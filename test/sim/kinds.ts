@@ -1,8 +1,9 @@
-/** The simulators that the CLI can run: one Raft group, whole nodes, or nodes with watches or transactions. */
+/** The simulators that the CLI can run: one Raft group, whole nodes, or nodes with watches, transactions or a hasty operator. */
 import { runCoreSim } from './group/core-sim.js';
 import { covered } from './coverage.js';
 import { runNodeSim } from './node/node-sim.js';
 import { nodeCovered, nodeRare } from './node/node-coverage.js';
+import { operatorKind } from './operator/operator-sim.js';
 import { txnKind } from './txn/txn-sim.js';
 import { watchKind } from './watch/watch-sim.js';
 
@@ -56,4 +57,4 @@ export const nodeKind: SimKind = {
   run: runNodeSim,
 };
 
-export const simKinds: readonly SimKind[] = [coreKind, nodeKind, watchKind, txnKind];
+export const simKinds: readonly SimKind[] = [coreKind, nodeKind, watchKind, txnKind, operatorKind];

@@ -89,6 +89,14 @@ export class Links {
     this.timeline.after(this.delayMs(from, to), attempt);
   }
 
+  /** Delivers a chunk of a snapshot, which is slower than other messages if the plan says so. */
+  carryChunk(from: number, to: number, arrive: () => void): void {
+    const { chunkDelayMsMax } = this.plan;
+    const carry = (): void => this.carrySurely(from, to, arrive);
+    if (chunkDelayMsMax === undefined) carry();
+    else this.timeline.after(this.random.between(0, chunkDelayMsMax), carry);
+  }
+
   /** Decides whether a connection is reset after a frame. This never happens after healing. */
   resetsConnection(): boolean {
     const isReset = this.plan !== healedPlan && this.random.chance(this.plan.reset ?? 0.04);

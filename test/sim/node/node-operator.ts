@@ -15,6 +15,7 @@ import { isEnded } from '../../../src/meta/topology/migrations.js';
 import { isPinInTransition } from '../../../src/meta/topology/pins.js';
 import {
   emptyTopology,
+  findNode,
   type MigrationRecord,
   type Topology,
 } from '../../../src/meta/topology/topology.js';
@@ -108,7 +109,9 @@ export class NodeOperator {
     for (const { id, state } of this.topology.migrations)
       if (state === 'paused') await this.insist({ ...setMigration(id), action: 'resume' });
     await this.endPins();
-    const lost = this.world.nodes.find((node) => node.isDestroyed);
+    const lost = this.world.nodes.find(
+      ({ id, isDestroyed }) => isDestroyed && findNode(this.topology, id)?.state !== 'removed',
+    );
     if (lost !== undefined) await this.insist({ kind: 'removeNode', node: lost.id, force: true });
   }
 
@@ -252,7 +255,8 @@ export class NodeOperator {
     return chosen && { ...setMigration(chosen.id), action };
   }
 
-  private async change(command: object): Promise<'done' | 'refused' | 'failed'> {
+  /** Sends a command once. It counts as refused if it was rejected or had nothing to change. */
+  async change(command: object): Promise<'done' | 'refused' | 'failed'> {
     const request = changeRequest.encode({ command: JSON.stringify(command) });
     try {
       const reply = await this.ask('ChangeCluster', request);
@@ -261,6 +265,7 @@ export class NodeOperator {
       return changeReply.decode(reply).changed ? 'done' : 'refused';
     } catch (error) {
       if (!(error instanceof KvError)) throw error;
+      this.world.trace.line(`operator: ${JSON.stringify(command)} is refused: ${error.message}`);
       return 'refused';
     }
   }

@@ -60,6 +60,10 @@ export interface Script {
   play(): Promise<void>;
   /** Called after each event, once all promises that it triggered have settled. */
   afterEvent?(): void;
+  /** Called after each event for the nodes that it has reached, also once the faults have ended. */
+  afterEventAt?(node: SimNode): void;
+  /** Called when the faults have ended and all groups have leaders, before any drain is cancelled. */
+  settle?(): Promise<void>;
   /** Called when a process has opened its replicas, before they apply any entry. */
   onAssembled?(node: SimNode): void;
   /** Runs the last checks, once the cluster has healed. */
@@ -216,6 +220,8 @@ class NodeSim implements NodeWorld {
       this.convergence.leaderless(),
     );
     await this.until('the clients end', healMaxMs, Promise.all([work, formWork]));
+    if (this.script?.settle !== undefined)
+      await this.until('the script settles', scriptMaxMs, this.script.settle());
     await this.until('the operator settles', healMaxMs, this.operator.settle());
     if (companionWork) await this.until('the companion ends', healMaxMs, companionWork);
     await this.while(healMaxMs, 'whole again', () => this.convergence.missing());
@@ -379,7 +385,10 @@ class NodeSim implements NodeWorld {
   private async settle(): Promise<void> {
     await turn();
     while (compressions.size > 0) await Promise.allSettled(compressions).then(turn);
-    for (const node of this.touchedNodes) this.checks.afterEvent(node);
+    for (const node of this.touchedNodes) {
+      this.checks.afterEvent(node);
+      this.script?.afterEventAt?.(node);
+    }
     this.touchedNodes.clear();
     if (this.isStormy) this.script?.afterEvent?.();
     if (this.failure === undefined) return;

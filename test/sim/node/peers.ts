@@ -322,7 +322,7 @@ class SimTransport implements PeerTransport {
       const next = await Promise.race([iterator.next(), broke]);
       if (next.done === true) return;
       const arrived = new Promise<void>((resolve) => {
-        links.carrySurely(sender.own, this.own, () => {
+        links.carryChunk(sender.own, this.own, () => {
           this.life.enter(resolve);
         });
       });

@@ -16,6 +16,8 @@ export interface LinkPlan {
   readonly longHold: number;
   /** The probability that a call channel is reset after a frame. The default is 0.04. */
   readonly reset?: number;
+  /** The longest additional delay of each chunk of a snapshot. The default is none. */
+  readonly chunkDelayMsMax?: number;
 }
 
 export const nodeFaults = [

@@ -173,6 +173,7 @@ export class ClientCalls {
         if (!(reason instanceof KvError)) throw reason;
         const waitMs = attempts.recordFailure(endpoint, reason, deadline);
         routes.onFailure(slot, endpoint, reason);
+        this.replaceLostSeeds();
         hint = (key === undefined ? pinOf(reason) : routes.findSlotHint(key, reason)) ?? given;
         if (hint !== undefined && isPin(hint)) world.coverage.count('pin named by an error');
         if (together !== undefined) world.coverage.count('left its batch to try again');
@@ -203,6 +204,14 @@ export class ClientCalls {
         else resolve(reply ?? new Uint8Array());
       });
     });
+  }
+
+  /** Tells the client about the present nodes if none of its seeds is left, as its owner would. */
+  private replaceLostSeeds(): void {
+    const present = this.world.nodes.filter(({ isDestroyed }) => !isDestroyed);
+    if (present.some(({ host }) => host <= this.world.plan.nodes)) return;
+    const serving = present.find(({ port }) => port !== undefined);
+    if (serving !== undefined) void this.learnMap(addressOf(serving.host));
   }
 
   private async learnMap(endpoint: string): Promise<void> {
