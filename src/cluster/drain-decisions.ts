@@ -94,7 +94,7 @@ function describeMetadataWait(plan: CommandPlan, node: NodeId, hasShards: boolea
   if (rejection !== undefined) return `cannot move: ${rejection.message}`;
   const absent = describeAbsentMember(plan, topology.metadata, node);
   if (absent !== undefined) return absent;
-  if (hasShards && topology.metadata.length === 2) return 'leaves last';
+  if (hasShards && topology.metadata.length <= 2) return 'leaves last';
   // The group reports only while the controller has a change for it.
   if (!plan.input.reports.has(metadataGroup)) return 'waits for a node on another host';
   return describeGroupWait(plan, metadataGroup, topology.metadata, node) ?? 'waits for its turn';

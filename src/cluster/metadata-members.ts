@@ -73,8 +73,9 @@ export function nextMetadataNodes(facts: MetadataFacts): readonly NodeId[] | und
   );
   const substitute = choice.findSubstitute(preferred);
   if (nextToLeave !== undefined && substitute !== undefined) {
-    if (isOnlyMember) return [nextToLeave.id, substitute];
-    return present.map((node) => (node === nextToLeave ? substitute : node.id));
+    if (!isOnlyMember) return present.map((node) => (node === nextToLeave ? substitute : node.id));
+    // A group of two needs both nodes, so it is formed only for the last seconds of the drain.
+    return hasShards(topology, nextToLeave.id) ? undefined : [nextToLeave.id, substitute];
   }
   const size = choice.chooseSize();
   if (nextToLeave !== undefined) {

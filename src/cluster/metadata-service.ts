@@ -171,6 +171,8 @@ export class MetadataService implements MetadataReplica {
     for (let attempt = 1; ; attempt++) {
       const checking = this.checkRemoval(command);
       const checkedVersion = checking === undefined ? 0 : await checking;
+      // The caller's condition must not let the command reach a topology that was not checked.
+      if (checkedVersion > 0 && ifVersion > checkedVersion) throw laggingLeaderError(ifVersion);
       const { result } = await this.propose({
         command,
         ifVersion: ifVersion || checkedVersion,
@@ -322,6 +324,15 @@ function busyTopologyError(): KvError {
   return unavailableError(
     `the cluster map changed during each of ${attemptsMax} checks of this command: try again`,
     { retryAfterMs: 200 },
+  );
+}
+
+function laggingLeaderError(version: number): KvError {
+  return unavailableError(
+    `the metadata leader does not have map version ${version} yet: try again`,
+    {
+      retryAfterMs: 200,
+    },
   );
 }
 

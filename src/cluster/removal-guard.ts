@@ -223,8 +223,9 @@ function mayHaveCopy(census: ReplicaCensus, group: number, node: number): boolea
 }
 
 /**
- * Returns true if another node has a voter with the data. A disconnected voter counts too, because
- * the operator who forces a removal has accepted that the other copies may lag or be lost.
+ * Returns true if another node has a voter with the data. While the leaving node runs an intact voter,
+ * only another such voter will do. Otherwise a damaged or disconnected one counts too, because the
+ * operator who forces a removal has accepted that the other copies may lag or be lost.
  */
 function hasOtherCopy(
   topology: Topology,
@@ -233,16 +234,32 @@ function hasOtherCopy(
   leaving: number,
 ): boolean {
   const newest = census.findMostAdvanced(id);
-  const isRunning = census.listReplicas(id).some(({ node, status }) => {
+  const running = census.listReplicas(id).filter(({ status }) => {
     const votes = status.role === 'leader' || newest?.voterReplicas.includes(status.replicaId);
-    return node !== leaving && votes === true && !status.restoring;
+    return votes === true && !status.restoring;
   });
-  const isDisconnected = (node: number): boolean =>
-    node !== leaving &&
-    findNode(topology, node)?.state !== 'removed' &&
-    !census.hasAnswered(node) &&
-    !census.silentNodes.some((silent) => silent === node);
-  return isRunning || (newest?.voters ?? replicas.map(({ node }) => node)).some(isDisconnected);
+  const intact = running.filter(({ status }) => !status.quarantine);
+  if (intact.some(({ node }) => node === leaving)) return intact.length > 1;
+  if (running.some(({ node }) => node !== leaving)) return true;
+  return listPossibleVoters(replicas, newest, leaving).some(
+    (node) =>
+      node !== leaving &&
+      findNode(topology, node)?.state !== 'removed' &&
+      !census.hasAnswered(node) &&
+      !census.silentNodes.some((silent) => silent === node),
+  );
+}
+
+/** The voters that a learner knows may have left long ago, so the topology must list them too. */
+function listPossibleVoters(
+  replicas: readonly ReplicaRecord[],
+  newest: ReplicaStatus | undefined,
+  leaving: number,
+): readonly number[] {
+  if (newest !== undefined && isVoter(newest)) return newest.voters;
+  const listed = replicas.map(({ node }) => node);
+  const known = newest?.voters ?? [];
+  return known.includes(leaving) ? listed.filter((node) => known.includes(node)) : listed;
 }
 
 function isVoter({ replicaId, voterReplicas }: ReplicaStatus): boolean {

@@ -26,6 +26,7 @@ export type ReplicaStatus = Pick<
   | 'voterReplicas'
   | 'membershipCommitted'
   | 'restoring'
+  | 'quarantine'
 >;
 
 export interface NodeAnswer extends Pick<StatusReply, 'mapVersion'> {

@@ -100,6 +100,7 @@ export const rpc = {
     permission: 'operate',
     audited: true,
     leaderOf: 'groupId',
+    timeoutMs: 5000,
   }),
   repairReplica: defineRpc('Admin/RepairReplica', { permission: 'operate', audited: true }),
   renewState: defineRpc('Admin/RenewState', {

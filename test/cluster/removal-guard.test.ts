@@ -93,6 +93,7 @@ function judge({ topology, command, replicas, dead = [], silent = [], stale = []
   return refusal === undefined ? 'accepted' : `${refusal.code}: ${refusal.message}`;
 }
 
+const quarantine = {} as NonNullable<ReplicaStatus['quarantine']>;
 const unconfirmed = /^KV_MOVING: node \d is still needed by shard 1 \(it may vote until a leader/;
 const onlyCopy = /^KV_INVALID: node 4 may have the only complete copy of shard 1/;
 const accepted = /^accepted$/;
@@ -207,6 +208,30 @@ const rows: readonly (readonly [title: string, scene: Scene, expected: RegExp])[
       topology: moved,
       command: remove(4, true),
       replicas: { 4: leads([4, 5]), 5: { voters: [4, 5], restoring: true } },
+    },
+    onlyCopy,
+  ],
+  [
+    'D832: spares a running voter while the other one is damaged',
+    {
+      topology: moved,
+      command: remove(4, true),
+      replicas: { 4: leads([4, 5]), 5: { voters: [4, 5], quarantine } },
+    },
+    onlyCopy,
+  ],
+  [
+    'D832: spares a running voter while the others are down',
+    { topology: triple, command: remove(4, true), replicas: { 4: healthy[4] }, dead: [2, 3] },
+    onlyCopy,
+  ],
+  [
+    'D832: does not count a voter of long ago, of which a learner has just read',
+    {
+      topology: after(single, add(5)),
+      command: remove(4, true),
+      replicas: { 5: { voters: [2] } },
+      dead: [2, 4],
     },
     onlyCopy,
   ],

@@ -186,6 +186,15 @@ describe("the cluster controller's decisions about the members of the metadata R
       ],
     },
     {
+      title: 'keeps an only member alone while its shards move, so that it needs no other node',
+      topology: after(alone, drain(1)),
+      metadata: { voters: [1] },
+      expected: [
+        'shard 1: 1 -> 2',
+        '1 running: replicas left: 1 (shard 1), moving: 1; its metadata replica leaves last',
+      ],
+    },
+    {
       title: 'lets the former only member leave once the second one votes',
       topology: pair,
       metadata: { voters: pairVoters },
