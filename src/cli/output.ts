@@ -5,7 +5,13 @@ import type { KeyValueMessage } from '../../proto/messages.js';
 import { Unhealthy, UsageError } from '../runtime/command-errors.js';
 import { UnsupportedPlatform } from '../config/host-platform.js';
 import { KvError, messageOf } from '../runtime/errors.js';
-import { paint, escapeControls, escapeExceptColours, escapeJsonControls } from './terminal.js';
+import {
+  paint,
+  escapeControls,
+  escapeExceptColours,
+  escapeJsonControls,
+  escapeToOneLine,
+} from './terminal.js';
 
 export { countNoun, formatBytes, formatCount, formatDuration } from '../overview/format.js';
 
@@ -86,6 +92,11 @@ export function formatTextOrBase64(bytes: Uint8Array): string {
   const shown = encodeBytesField('x', bytes);
   const text = shown['x'] ?? `base64:${shown['x_base64'] ?? ''}`;
   return process.stdout.isTTY ? escapeControls(text) : text;
+}
+
+/** Formats a key or value for output that has one item on each line. */
+export function formatOneLine(bytes: Uint8Array): string {
+  return escapeToOneLine(formatTextOrBase64(bytes));
 }
 
 /** Converts a key and its value to the JSON object that `get`, `scan` and `txn` print. */

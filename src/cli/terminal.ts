@@ -71,6 +71,11 @@ export function escapeControls(text: string): string {
   return text.replaceAll(controlCharacters, escapeCharacter);
 }
 
+/** Escapes line endings too, so that a name cannot pass for a further line of the output. */
+export function escapeToOneLine(text: string): string {
+  return escapeControls(text.replaceAll('\r', escapeCharacter).replaceAll('\n', '\\n'));
+}
+
 /** Escapes control characters, but preserves the colour codes that `paint` has added. */
 export function escapeExceptColours(text: string): string {
   return text.replaceAll(controlCharactersExceptColours, escapeCharacter);

@@ -116,7 +116,7 @@ function choosePin({ pins }: TopologyReply, key: Uint8Array): PinKeys {
 }
 
 /** Uses base64 for a name that would not survive a terminal, or that would be read as an option. */
-function formatPinArguments({ key, isPrefix }: PinKeys): string {
+export function formatPinArguments({ key, isPrefix }: PinKeys): string {
   const bytes = Buffer.from(key);
   const isPlain = /^(?![-=])[ -~]+$/.test(toMapKey(bytes));
   const name = isPlain ? shellQuote(bytes.toString()) : `${bytes.toString('base64')} --base64`;

@@ -5,6 +5,7 @@ import {
   escapeControls,
   escapeExceptColours,
   escapeJsonControls,
+  escapeToOneLine,
 } from '../../src/cli/terminal.js';
 
 describe('user data on a terminal', () => {
@@ -27,6 +28,10 @@ describe('user data on a terminal', () => {
     const strange = pc.createColors(true).red('ok');
     expect(escapeExceptColours(`${text}${strange}`)).to.equal(`${text}\\x1b[31mok\\x1b[39m`);
     expect(escapeControls(text)).to.not.include('\x1b');
+  });
+
+  it('keeps a name with line endings on one line', () => {
+    expect(escapeToOneLine('a\r\nb\nc\rd\x1b')).to.equal(String.raw`a\x0d\nb\nc\x0dd\x1b`);
   });
 
   it('parses to the same JSON value after escaping', () => {

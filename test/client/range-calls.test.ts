@@ -73,7 +73,7 @@ describe('a count or deletion of a range in the client', () => {
       node.onUnary = ({ method }) =>
         method === 'DeleteRange' ? refusal('KV_UNIMPLEMENTED') : undefined;
       for (const key of ['a1', 'a2']) store.values.set(key, 'v');
-      await deletePrefix(client, bytes('a'), { onProgress: () => undefined });
+      await deletePrefix(client, bytes('a'), { onProgress: () => undefined, withLeases: false });
       expect([...store.values.keys()]).to.eql([]);
     }));
 });

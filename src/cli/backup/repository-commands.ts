@@ -23,7 +23,7 @@ import type { Manifest, ManifestSlot } from '../../backup/format/manifest.js';
 import { DirectoryStore } from '../../backup/stores/store.js';
 import { readDumpItems } from '../../backup/values/read-items.js';
 import { tuneRuntime } from '../../config/runtime.js';
-import { shellQuote } from '../../config/shell-quote.js';
+import { formatPinArguments } from '../../overview/hot-keys.js';
 
 /**
  * Opens the repository at a directory or at s3://BUCKET/PATH. Throws UsageError for any other URL.
@@ -200,12 +200,10 @@ export async function runShow(
   }
   if (pins.length === 0) return;
   console.log('\nA restore puts pinned keys into their hash slots. To pin them again:');
-  for (const { key, key_base64: coded, isPrefix } of pins)
-    console.log(
-      coded === undefined
-        ? `  quorate slot pin ${isPrefix ? '--prefix ' : ''}${shellQuote(key ?? '')} --shard ID`
-        : `  quorate cluster change '${JSON.stringify({ kind: 'pinKeys', key: coded, isPrefix, shard: 1 })}'`,
-    );
+  for (const { key, isPrefix } of manifest.slots.flatMap(({ pin }) => pin ?? [])) {
+    const name = formatPinArguments({ key: Buffer.from(key, 'base64'), isPrefix });
+    console.log(`  quorate slot pin ${name} --shard ID`);
+  }
 }
 
 function describePin({ pin }: ManifestSlot): readonly {

@@ -21,7 +21,7 @@ import {
   type ClientFlags,
 } from '../options.js';
 import { formatDuration, formatBytes, printJson, printTable, UsageError } from '../output.js';
-import { paint } from '../terminal.js';
+import { escapeToOneLine, paint } from '../terminal.js';
 
 interface RemoveFlags extends ClientFlags {
   readonly force?: boolean;
@@ -261,7 +261,7 @@ async function listNodes(client: QuorateClient, outputFormat: string): Promise<v
           countReaderShards(shards, node.nodeId),
       ),
       metadata && holdsReplica(metadata, node.nodeId) ? 'yes' : '',
-      node.labels.join(' '),
+      escapeToOneLine(node.labels.join(' ')),
     ]),
   );
 }
@@ -280,7 +280,7 @@ function showNode(overview: ClusterOverview, id: number, outputFormat: string): 
     ],
     ['clients', node.clientAddress],
     ['peers', node.peerAddress],
-    ['labels', node.labels.length === 0 ? 'none' : node.labels.join(' ')],
+    ['labels', node.labels.length === 0 ? 'none' : escapeToOneLine(node.labels.join(' '))],
     ['weight', String(node.weight)],
     ['priority', String(node.priority ?? defaultPriority)],
     ...formatProcessRows(found),

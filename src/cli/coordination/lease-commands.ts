@@ -8,7 +8,7 @@ import { formatLeaseId, type QuorateClient } from '../../client/index.js';
 import { KvError, messageOf } from '../../runtime/errors.js';
 import { detailToError } from '../../wire/status.js';
 import { withClient, withClientFlags, type ClientFlags } from '../options.js';
-import { encodeBytesField, formatTextOrBase64, printJson } from '../output.js';
+import { encodeBytesField, formatOneLine, printJson } from '../output.js';
 import {
   parseLeaseId,
   parseLeaseTtlMs,
@@ -117,7 +117,7 @@ function runShow(id: string, flags: ClientFlags): Promise<void> {
       return;
     }
     console.log(describeLease(ttlMs, keys.length, remainingMs));
-    for (const key of keys) console.log(formatTextOrBase64(key));
+    for (const key of keys) console.log(formatOneLine(key));
   });
 }
 

@@ -1,6 +1,6 @@
 /**
- * Implements `quorate del --prefix`. It calls DeleteRange, and then scans for the keys that this RPC skips:
- * leases and the keys of locks. If the cluster is below level 7, or a reply was lost, the scan deletes all keys.
+ * Implements `quorate del --prefix`. It calls DeleteRange, which skips leases and the keys of locks. A scan
+ * deletes those on request, and also the other keys if the cluster is below level 7, or a reply was lost.
  */
 import type { KeyValueMessage, LeaseId } from '../../../proto/messages.js';
 import { isTransientError } from '../../client/attempts.js';
@@ -12,6 +12,8 @@ type DeletingClient = Pick<QuorateClient, 'deleteRange' | 'scan' | 'batch' | 're
 type KeyFilter = (kv: KeyValueMessage) => boolean;
 
 export interface DeletePrefixOptions {
+  /** True to delete the keys of locks too, and to revoke leases, which deletes their keys outside the prefix. */
+  readonly withLeases: boolean;
   /**
    * A session token that is updated by every deletion, so that later reads with it see the
    * deletions.
@@ -22,19 +24,20 @@ export interface DeletePrefixOptions {
 }
 
 /**
- * Deletes every key that starts with `prefix`, including Redis collections. Leases with the prefix are revoked last,
- * which also deletes their other keys. Rejects at the first failed deletion.
+ * Deletes the keys that start with `prefix`, including Redis collections, and returns the number of leases
+ * and keys of locks that it has left in place. Rejects at the first failed deletion.
  */
 export async function deletePrefix(
   client: DeletingClient,
   prefix: Uint8Array,
-  { onProgress, ...session }: DeletePrefixOptions,
-): Promise<void> {
-  let deleted = 0;
+  { onProgress, withLeases, ...session }: DeletePrefixOptions,
+): Promise<number> {
+  let [deleted, kept] = [0, 0];
   let needsDeletion: KeyFilter = isLeaseOrTicket;
   try {
     const request = { prefix, onProgress: (count: number) => onProgress((deleted = count)) };
-    if ((await client.deleteRange(request, session)).skipped === 0) return;
+    const { skipped } = await client.deleteRange(request, session);
+    if (skipped === 0 || !withLeases) return skipped;
   } catch (thrown) {
     const error = toKvError(thrown);
     if (error.outcome === 'unknown' && isTransientError(error))
@@ -42,19 +45,24 @@ export async function deletePrefix(
         `warning: deleting the rest key by key, and the count may be too low: ${error.message}`,
       );
     else if (error.code !== 'KV_UNIMPLEMENTED') throw error;
-    needsDeletion = () => true;
+    needsDeletion = (kv) => {
+      const stays = !withLeases && isLeaseOrTicket(kv);
+      if (stays) kept++;
+      return !stays;
+    };
   }
   await deleteScannedKeys(client, prefix, needsDeletion, {
     ...session,
     onProgress: (count) => onProgress(deleted + count),
   });
+  return kept;
 }
 
 async function deleteScannedKeys(
   client: DeletingClient,
   prefix: Uint8Array,
   matches: KeyFilter,
-  { onProgress, ...session }: DeletePrefixOptions,
+  { onProgress, ...session }: Omit<DeletePrefixOptions, 'withLeases'>,
 ): Promise<void> {
   let deleted = 0;
   const leases: LeaseId[] = [];

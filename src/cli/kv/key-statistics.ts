@@ -20,11 +20,11 @@ import {
   ExitCode,
   formatBytes,
   formatCount,
-  formatTextOrBase64,
+  formatOneLine,
   printJson,
   printTable,
 } from '../output.js';
-import { escapeControls, paint } from '../terminal.js';
+import { paint } from '../terminal.js';
 
 /** A table shows this many characters of a key. The JSON output has the whole key. */
 const shownCharactersMax = 80;
@@ -169,7 +169,7 @@ function printBigKeys({ keys }: BigKeyReport): void {
 
 /** Formats a key on one line, so that its name cannot pass for a suggested command. */
 function abbreviateKey(key: Uint8Array): string {
-  const text = escapeControls(formatTextOrBase64(key).replaceAll('\n', '\\x0a'));
+  const text = formatOneLine(key);
   return text.length > shownCharactersMax ? `${text.slice(0, shownCharactersMax)}...` : text;
 }
 

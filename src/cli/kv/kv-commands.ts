@@ -8,6 +8,7 @@ import {
   formatKeyValueJson,
   printJson,
   printTable,
+  formatOneLine,
   formatTextOrBase64,
   UsageError,
 } from '../output.js';
@@ -23,7 +24,6 @@ import {
   withClientFlags,
   type ClientFlags,
 } from '../options.js';
-import { escapeControls } from '../terminal.js';
 
 const toUtf8Bytes = (text: string): Uint8Array => Buffer.from(text, 'utf8');
 const intMax = Number.MAX_SAFE_INTEGER;
@@ -56,6 +56,7 @@ interface BoundFlags {
 }
 
 interface DeleteFlags extends SessionTokenFlags, BoundFlags {
+  readonly leases?: boolean;
   readonly ifRevision?: string;
   /** If true, the deleted value is printed. */
   readonly previous?: boolean;
@@ -75,7 +76,7 @@ interface GetFlags extends ReadFlags {
 interface ScanFlags extends ReadFlags {
   readonly prefix: string;
   readonly slot?: string;
-  readonly limit: string;
+  readonly limit?: string;
   readonly keysOnly?: boolean;
   readonly sorted?: boolean;
   readonly reverse?: boolean;
@@ -241,9 +242,15 @@ export function deleteCommand(): Command {
     )
     .option('--start <key>', 'only this key and greater ones; needs --prefix or --end')
     .option('--end <key>', 'only keys less than this one; needs --prefix or --start')
+    .option(
+      '--leases',
+      "with only --prefix: also end its locks and leases, and delete those leases' keys anywhere",
+    )
     .option('--if-revision <n>', 'only if the key has this revision')
     .option('--previous', 'print the previous value')
     .action((key: string | undefined, flags: DeleteFlags) => {
+      if (flags.leases === true && (key ?? flags.start ?? flags.end) !== undefined)
+        throw new UsageError('--leases needs --prefix, without a key, --start or --end');
       const isRange = (flags.prefix ?? flags.start ?? flags.end) !== undefined;
       if (key !== undefined && !isRange) return runDeleteKey(key, flags);
       if (key === undefined && isRange) return runDeleteRange(flags);
@@ -290,10 +297,14 @@ async function runDeleteRange(flags: DeleteFlags): Promise<void> {
   };
   try {
     await withClient(flags, async (client) => {
-      if (bounds.prefix && !bounds.start && !bounds.end)
-        return deletePrefix(client, toUtf8Bytes(bounds.prefix), { ...session, onProgress });
-      const { skipped } = await client.deleteRange({ ...bounds, onProgress }, session);
-      if (skipped > 0) console.error(`leases and keys of locks left in place: ${skipped}`);
+      const { prefix, start, end } = bounds;
+      const options = { ...session, onProgress, withLeases: flags.leases ?? false };
+      const isPrefix = prefix !== undefined && (start ?? end) === undefined;
+      const skipped = isPrefix
+        ? await deletePrefix(client, toUtf8Bytes(prefix), options)
+        : (await client.deleteRange({ ...bounds, onProgress }, session)).skipped;
+      const remedy = isPrefix ? '; add --leases to end them too' : '';
+      if (skipped > 0) console.error(`leases and keys of locks left in place: ${skipped}${remedy}`);
     });
   } catch (error) {
     if (deleted > 0)
@@ -381,13 +392,18 @@ export function casCommand(): Command {
   );
 }
 
+const tableRowsDefault = 100;
+
 export function scanCommand(): Command {
   return addReadFlags(
     new Command('scan').description('print keys slot by slot, or in key order with --sorted'),
   )
     .option('--prefix <text>', 'only keys with this prefix', '')
     .option('--slot <n>', 'only this slot')
-    .option('--limit <n>', 'maximum number of keys', '100')
+    .option(
+      '--limit <n>',
+      `maximum number of keys (default: ${tableRowsDefault} in a table, all as JSON)`,
+    )
     .option('--keys-only', 'print no values')
     .option('--sorted', 'in key order; always linearizable; needs cluster level 5')
     .option('--reverse', 'in descending key order; implies --sorted')
@@ -397,10 +413,16 @@ export function scanCommand(): Command {
       withClient(flags, async (client) => {
         const rows: KeyValueMessage[] = [];
         let found = 0;
-        const limit = parseInteger('--limit', flags.limit, 1, intMax - 1);
+        // A program that reads the JSON would take the first rows for all keys.
+        const byDefault = flags.output === 'json' ? Infinity : tableRowsDefault;
+        const limit =
+          flags.limit === undefined
+            ? byDefault
+            : parseInteger('--limit', flags.limit, 1, intMax - 1);
         const session = parseSessionFlags(flags);
         // One extra key is requested to find out whether more keys exist.
-        for await (const page of readScanPages(client, flags, limit + 1, session)) {
+        const requested = limit === Infinity ? 0 : limit + 1;
+        for await (const page of readScanPages(client, flags, requested, session)) {
           const shown = (page.kvs ?? []).slice(0, limit - found);
           found += page.kvs?.length ?? 0;
           if (flags.output === 'json')
@@ -434,14 +456,12 @@ function readScanPages(
 }
 
 function printKeyValueTable(rows: readonly KeyValueMessage[], keysOnly: boolean): void {
-  const oneLine = (bytes: Uint8Array): string =>
-    escapeControls(formatTextOrBase64(bytes)).replaceAll('\n', '\\n');
   const short = (line: string): string => (line.length > 60 ? `${line.slice(0, 57)}...` : line);
   printTable(
     keysOnly ? ['key', 'revision'] : ['key', 'revision', 'value'],
     rows.map((kv) => {
-      const head = [oneLine(kv.key), String(kv.revision)];
-      return keysOnly ? head : [...head, short(oneLine(kv.value))];
+      const head = [formatOneLine(kv.key), String(kv.revision)];
+      return keysOnly ? head : [...head, short(formatOneLine(kv.value))];
     }),
   );
   console.log(`${rows.length} keys`);

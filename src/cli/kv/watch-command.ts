@@ -6,11 +6,11 @@ import { withClient, withClientFlags, type ClientFlags } from '../options.js';
 import {
   encodeBytesField,
   formatKeyValueJson,
-  formatTextOrBase64,
+  formatOneLine,
   printJson,
   UsageError,
 } from '../output.js';
-import { escapeControls, onInterrupt } from '../terminal.js';
+import { onInterrupt } from '../terminal.js';
 
 interface WatchFlags extends ClientFlags {
   readonly prefix?: string;
@@ -104,8 +104,6 @@ function formatChangeJson(event: KeyWatchEvent, keysOnly: boolean): Record<strin
 function formatChange(event: KeyWatchEvent, keysOnly: boolean): readonly string[] {
   if (event.kind === 'synced' || event.kind === 'reset') return [];
   const { key, value, revision, type } = event.kv;
-  const oneLine = (bytes: Uint8Array): string =>
-    escapeControls(formatTextOrBase64(bytes)).replaceAll('\n', '\\n');
-  const head = [oneLine(key), `(${type ? `${type}, ` : ''}revision ${revision})`];
-  return event.kind === 'put' && !keysOnly && !type ? [...head, oneLine(value)] : head;
+  const head = [formatOneLine(key), `(${type ? `${type}, ` : ''}revision ${revision})`];
+  return event.kind === 'put' && !keysOnly && !type ? [...head, formatOneLine(value)] : head;
 }

@@ -3,7 +3,7 @@ import {
   countNoun,
   encodeBytesField,
   formatCount,
-  formatTextOrBase64,
+  formatOneLine,
   printJson,
   Unhealthy,
 } from '../output.js';
@@ -147,7 +147,7 @@ function formatReportJson(result: ImportResult): object {
  */
 function formatExamples({ count, examples }: KeyCountWithExamples): string {
   const names = examples.map(
-    ({ key, detail }) => `${formatTextOrBase64(key)}${detail === '' ? '' : ` (${detail})`}`,
+    ({ key, detail }) => `${formatOneLine(key)}${detail === '' ? '' : ` (${detail})`}`,
   );
   const remaining = count - examples.length;
   return [...names, ...(remaining > 0 ? [`${formatCount(remaining)} more`] : [])].join(', ');

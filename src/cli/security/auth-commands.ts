@@ -10,7 +10,7 @@ import { messageOf } from '../../runtime/errors.js';
 import { addToken, findNodesWithoutTls } from './auth-steps.js';
 import { applyMetadataChange } from '../cluster/metadata-change.js';
 import { withClient, withClientFlags, type ClientFlags } from '../options.js';
-import { printJson, printTable, formatTextOrBase64, Unhealthy, UsageError } from '../output.js';
+import { printJson, printTable, formatOneLine, Unhealthy, UsageError } from '../output.js';
 import { dayMs, parseDurationMs } from '../duration.js';
 
 interface RoleFlags extends ClientFlags {
@@ -246,8 +246,6 @@ const toBase64 = (text: string): string => Buffer.from(text).toString('base64');
 
 function formatPrefixes(prefixes: readonly string[]): string {
   return prefixes
-    .map((prefix) =>
-      prefix === '' ? '(all keys)' : formatTextOrBase64(Buffer.from(prefix, 'base64')),
-    )
+    .map((prefix) => (prefix === '' ? '(all keys)' : formatOneLine(Buffer.from(prefix, 'base64'))))
     .join(', ');
 }

@@ -53,6 +53,18 @@ describe('the CLI commands get, put and del', function () {
     await client.command(bytes('user:hash'), ['HSET', 'user:hash', 'field', 'x']);
     await quorate.expect(['del', '--prefix', ''], 2, /--prefix must not be empty/);
     await quorate.expect('del user --prefix user:', 2, /a key or --prefix, and not both/);
+    for (const order of [[], ['--sorted']]) {
+      const { out } = await quorate.run([
+        'kv',
+        'scan',
+        '--prefix',
+        'user:',
+        '-o',
+        'json',
+        ...order,
+      ]);
+      expect(out.trimEnd().split('\n').length, 'JSON has no default limit').to.be.at.least(2500);
+    }
     await quorate.expect('del --prefix user:', 0, /^ok, 2501 keys deleted\n$/);
     const remaining: (string | undefined)[] = [];
     for await (const { kvs = [] } of client.scan({ prefix: bytes('user'), collections: true }))

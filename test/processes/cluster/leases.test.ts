@@ -259,14 +259,16 @@ describe('leases in a cluster', function () {
     expect(events).to.deep.equal(['put {w}0', 'synced', 'delete {w}0', 'put {w}end']);
   });
 
-  it('omits a lease and its keys from a dump, and revokes it with its prefix', async () => {
+  it('omits a lease and its keys from a dump, and revokes it with its prefix only on request', async () => {
     await grantWithKeys('c', hourMs, 2);
     await quorate.expect(
       argv`kv dump ${join(running.directory, 'dump')} --prefix {c}`,
       0,
       /attached to leases: 2\n0 records/,
     );
-    await quorate.expect('kv del --prefix {c}l', 0, /\b1\b/);
+    await quorate.expect('kv del --prefix {c}l', 0, /0 keys deleted\n.*in place: 1; add --leases/);
+    expect(await countKeys(client, 'c')).to.be.at.least(2);
+    await quorate.expect('kv del --prefix {c}l --leases', 0, /\b1\b/);
     expect(await countKeys(client, 'c')).to.equal(0);
   });
 
