@@ -94,6 +94,14 @@ groups:
           summary: The promotion of {{ $labels.job }} has not finished, so it neither follows nor serves
           description: Repeat `quorate standby promote`, which continues the work.
 
+      - alert: QuoratePrimaryClosed
+        expr: max by (job) (quorate_problems{kind="primary_closed"}) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: A planned promotion has closed {{ $labels.job }}, which serves no keys
+          description: If its standby is promoted, stop this cluster. Otherwise repeat `quorate standby promote --planned`, or run `quorate standby reopen`.
+
       - alert: QuorateProblemsNotReported
         expr: count by (job) (quorate_cluster_info) unless on (job) quorate_problems
         for: 5m

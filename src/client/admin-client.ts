@@ -6,6 +6,8 @@ import type {
   GetConfigurationReply,
   InitClusterRequest,
   InitStandbyRequest,
+  LogClosureReply,
+  LogClosureRequest,
   NodeInfo,
   PlanRebalanceReply,
   PlanRebalanceRequest,
@@ -184,6 +186,14 @@ export abstract class AdminClient {
     options: OperationOptions = {},
   ): Promise<AdvanceRevisionsReply> {
     return this.calls.call(rpc.advanceRevisions, request, this.createContext(options));
+  }
+
+  /** Makes a shard log whether the cluster is closed. A planned promotion uses this. */
+  async logClosure(
+    request: LogClosureRequest,
+    options: OperationOptions = {},
+  ): Promise<LogClosureReply> {
+    return this.calls.call(rpc.logClosure, request, this.createContext(options));
   }
 
   /** Starts a check of a shard's collections. `quorate cluster check --deep` uses this. */

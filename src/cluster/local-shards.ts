@@ -470,6 +470,8 @@ export class LocalShards {
     if (topology === undefined) return;
     this.leaderTransfers.observe(topology);
     this.orphans.observe(topology, this.replicas.values());
+    const closure = { mapVersion: topology.version, isClosed: topology.closure !== undefined };
+    for (const { shard } of this.shards.values()) shard.followClosure(closure);
     for (const record of listGroupRecords(topology)) {
       const group = this.replicas.get(record.id);
       const { generation = 0 } = record;

@@ -209,6 +209,7 @@ export const featureTable = {
     level: 8,
     summary: 'A standby can go back before its promotion, and can be promoted without its location',
   },
+  closure: { level: 9, summary: '`quorate standby promote --planned`, which closes the primary' },
 } as const;
 
 export type Feature = keyof typeof featureTable;

@@ -4,7 +4,6 @@
  */
 import { getPriority } from '../meta/topology/priorities.js';
 import { isPointProgress } from '../meta/topology/backup-schedule.js';
-import { isStandby } from '../meta/topology/standby.js';
 import type { RecordBackupRequest } from '../../proto/messages.js';
 import { statfsSync } from 'node:fs';
 import { buildOperatorReply } from '../api/services/admin-service.js';
@@ -135,7 +134,7 @@ export class ClientPort {
     const isReady = this.readiness.notReadyReason() === undefined;
     const reason = this.readiness.notServingReason();
     const replicas = components.shards.all().map(({ group }) => group);
-    const servesKeys = reason === undefined && !isStandby(components.view.topology);
+    const servesKeys = reason === undefined && services.findRefusal() === undefined;
     this.grpc?.health.update(isReady, replicas, servesKeys);
     if (this.wasServing && reason !== undefined) {
       const message = `this node cannot serve, so try another: ${reason}`;

@@ -3,7 +3,7 @@
  * `wire/rpc.ts`.
  */
 import { badBlockReason } from '../overview/replica-comparison.js';
-import { invalid } from '../runtime/errors.js';
+import { invalid, unavailableError } from '../runtime/errors.js';
 import { groupId, isReader } from '../../raft/index.js';
 import type { NodeComponents } from './components.js';
 import type { MigrationStatsSource, NodeStatus } from './node-status.js';
@@ -19,6 +19,8 @@ import type {
   FenceShardRequest,
   FlushShardReply,
   FlushShardRequest,
+  LogClosureReply,
+  LogClosureRequest,
   PollCollectionCheckReply,
   PollCollectionCheckRequest,
   RepairReplicaReply,
@@ -217,6 +219,20 @@ export class ReplicaAdmin implements LeaderHandlers {
     if (local === undefined) throw invalid('only shards have revisions: name one, from 1 up');
     checkSkippedSlots(skippedSlots);
     return { advancedSlots: [...(await local.shard.advanceRevisions(mergeSpans(skippedSlots)))] };
+  }
+
+  async logClosure({ shardId, mapVersion }: LogClosureRequest): Promise<LogClosureReply> {
+    const { shards, view } = this.components;
+    const local = shards.get(groupId(shardId));
+    if (local === undefined) throw invalid('only shards are closed: name one, from 1 up');
+    const { version, closure } = view.topology;
+    if (version < mapVersion)
+      throw unavailableError(
+        `the leader of shard ${shardId} has not received map version ${mapVersion} yet: try again`,
+        { retryAfterMs: 50 },
+      );
+    const isClosed = closure !== undefined;
+    return { closed: await local.shard.logClosure({ mapVersion: version, isClosed }) };
   }
 
   startCollectionCheck(request: StartCollectionCheckRequest): Promise<StartCollectionCheckReply> {

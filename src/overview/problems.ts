@@ -47,6 +47,7 @@ const severityByKind = {
   standby_diverged: 'warning',
   standby_held: 'warning',
   standby_promoting: 'warning',
+  primary_closed: 'warning',
   replica_repaired: 'warning',
   collections_damaged: 'warning',
   check_overdue: 'warning',

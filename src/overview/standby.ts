@@ -2,7 +2,7 @@
  * Describes a standby cluster, for `cluster status`, the dashboard and the metrics. Its problems are
  * only warnings, because an unhealthy status would block the upgrade that may be their remedy.
  */
-import type { StandbyInfo } from '../../proto/messages.js';
+import type { ClosureInfo, StandbyInfo } from '../../proto/messages.js';
 import { formatDuration } from './format.js';
 import { findLeadingReply, type ClusterOverview } from './overview.js';
 import { computePointAgeMsMax, formatPoint, type PointLabel } from './restore-points.js';
@@ -29,7 +29,9 @@ export interface StandbySummary extends Pick<
 }
 
 interface StandbyProblem {
-  readonly kind: `standby_${'diverged' | 'agent_down' | 'failed' | 'held' | 'lagging' | 'promoting'}`;
+  readonly kind:
+    | 'primary_closed'
+    | `standby_${'diverged' | 'agent_down' | 'failed' | 'held' | 'lagging' | 'promoting'}`;
   readonly text: string;
   readonly remedy: string;
 }
@@ -96,6 +98,8 @@ function formatApplied(applied: StandbySummary['applied']): string {
 }
 
 export function listStandbyProblems(overview: ClusterOverview): StandbyProblem[] {
+  const { closure } = overview.topology;
+  if (closure) return [reportClosure(closure)];
   const summary = summarizeStandby(overview);
   if (summary === null || summary.state === 'promoted') return [];
   if (summary.state === 'promoting') return [reportPromotion(summary)];
@@ -105,6 +109,16 @@ export function listStandbyProblems(overview: ClusterOverview): StandbyProblem[]
     checkAgent(summary),
     checkLag(summary),
   ].filter((problem) => problem !== undefined);
+}
+
+function reportClosure({ standby, sinceMs }: ClosureInfo): StandbyProblem {
+  return {
+    kind: 'primary_closed',
+    text: `this cluster serves no keys: it was closed on ${new Date(sinceMs).toISOString()} for the promotion of ${standby}`,
+    remedy:
+      'If that cluster is promoted, move the clients there, and stop this one. Otherwise repeat ' +
+      '`quorate standby promote --planned`, or abandon the move with `quorate standby reopen`.',
+  };
 }
 
 function reportPromotion({ unchangedMs }: StandbySummary): StandbyProblem {

@@ -21,8 +21,12 @@ import {
   toSortedSpans,
   type SlotSpan,
 } from '../slots/slot-spans.js';
-import { encodeCommitsCommand, encodeTimeCommand } from './apply/codecs/command-codec.js';
-import type { CommandResult, CommitResult, Write } from './apply/command.js';
+import {
+  encodeClosureCommand,
+  encodeCommitsCommand,
+  encodeTimeCommand,
+} from './apply/codecs/command-codec.js';
+import type { CommandResult, CommitResult, ShardClosure, Write } from './apply/command.js';
 import { Call } from './base/call.js';
 import { CheckRuns } from './checking/check-runs.js';
 import { CopyAudit } from './checking/copy-audit.js';
@@ -39,7 +43,12 @@ import { isFreeze, listStepSlots, type MigrationStep } from './migration/migrati
 import type { PinStep } from './migration/pin-step.js';
 import { BackupSnapshot, startScanThread } from './export/backup-snapshot.js';
 import { ReadGate, type ReadLevel } from './reads/read-gate.js';
-import { notBootstrappedError, notLeadingError, readError } from './base/shard-errors.js';
+import {
+  closedError,
+  notBootstrappedError,
+  notLeadingError,
+  readError,
+} from './base/shard-errors.js';
 import type { ShardMachine } from './apply/shard-machine.js';
 import { ShardReads, type ReadCallback } from './reads/shard-reads.js';
 import { ShardScans, type ScanCallback, type ScanPageRequest } from './reads/shard-scans.js';
@@ -228,6 +237,10 @@ export class Shard {
     machine.onSlotsMoved = () => {
       this.executor.onSlotsMoved();
     };
+    machine.onClosure = () => {
+      if (machine.isClosed) this.executor.onClosed();
+      this.resetLeaseTimers();
+    };
     machine.onLogTime = (logTimeMs) => {
       this.logTime.observeAppliedTime(logTimeMs);
     };
@@ -256,10 +269,16 @@ export class Shard {
       this.turns.onLeadershipLost();
     }
     this.expirySweep.setLeading(leading);
-    this.leaseTimers.setLeading(leading);
-    this.leases.setLeading(leading);
+    this.resetLeaseTimers();
     this.transactions.setLeading(leading);
     if (!leading) this.fences.onLeadershipLost();
+  }
+
+  /** No lease runs out while the shard is closed, because its holder cannot renew it. */
+  private resetLeaseTimers(): void {
+    const isTiming = this.leading && !this.machine.isClosed;
+    this.leaseTimers.setLeading(isTiming);
+    this.leases.setLeading(isTiming);
   }
 
   get id(): GroupId {
@@ -446,6 +465,7 @@ export class Shard {
    * the keys of skipped slots one by one, and revokes the leases.
    */
   flush(slots: readonly SlotSpan[], scope = 0): Promise<readonly SlotSpan[]> {
+    if (this.machine.isClosed) return Promise.reject(closedError());
     if (countSlots(slots) === slotCount) return this.commands.flush(slots, scope);
     const skipped = this.leaseTimers.findSlotsWithMembers();
     return this.commands.flush(subtractSpans(slots, toSortedSpans(skipped)), scope);
@@ -462,6 +482,22 @@ export class Shard {
 
   advanceRevisions(skipped: readonly SlotSpan[]): Promise<readonly SlotSpan[]> {
     return this.commands.advanceRevisions(skipped);
+  }
+
+  /** Logs a closure or a reopening, and resolves with whether the shard is closed then. Rejects with KvError. */
+  async logClosure(closure: ShardClosure): Promise<boolean> {
+    this.features.require('closure', 'closing a cluster');
+    await this.commands.propose((ms) => encodeClosureCommand(closure, ms));
+    return this.machine.isClosed;
+  }
+
+  /** Makes a leader log what a newer topology says, if its shard differs. The caller repeats this periodically. */
+  followClosure(closure: ShardClosure): void {
+    const { isClosed, closureVersion, isInitialized } = this.machine;
+    if (closure.isClosed === isClosed || closure.mapVersion <= closureVersion) return;
+    if (!this.leading || !isInitialized) return;
+    // If the entry is lost, the next call proposes it again.
+    this.group.propose(encodeClosureCommand(closure, this.nowMs), () => undefined);
   }
 
   recount(slot: Slot): Promise<void> {

@@ -136,6 +136,7 @@ export const rpc = {
     leaderOf: 'shardId',
     timeoutMs: 5000,
   }),
+  logClosure: defineRpc('Admin/LogClosure', { permission: 'operate', leaderOf: 'shardId' }),
   startCollectionCheck: defineRpc('Admin/StartCollectionCheck', {
     permission: 'operate',
     audited: true,

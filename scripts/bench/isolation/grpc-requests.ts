@@ -420,6 +420,7 @@ export const requestsByRpc: Readonly<Record<RpcKey, readonly HeavyRequest[] | st
   hotKeys: 'It returns at most 256 keys from memory.',
   bigKeys: 'It reads one page of a limited size and duration, and yields after every 256 keys.',
   advanceRevisions: 'It changes one counter for each slot of a shard.',
+  logClosure: 'It logs one entry of a few bytes.',
   startCollectionCheck: 'It only starts a check, which runs in the background at a limited pace.',
   checkReplica: 'It reads one step of 1 MiB, in a worker thread.',
   pollCollectionCheck: 'It returns at most 50 findings.',

@@ -163,10 +163,11 @@ export function buildTopologyReply(topology: Topology): TopologyReply {
 
 /** Converts a topology to a reply that has all fields except the JSON document. */
 export function buildOperatorReply(topology: Topology): TopologyReply {
-  const { operations, settings, standby, restoredFrom } = topology;
+  const { operations, settings, standby, closure, restoredFrom } = topology;
   return {
     ...buildRoutingReply(topology),
     ...(standby && { standby }),
+    ...(closure && { closure }),
     ...(restoredFrom !== undefined && { restoredFrom }),
     operations: operations.map(
       ({ id, kind, what, state, progress, sinceMs, node, reason = '' }) => ({

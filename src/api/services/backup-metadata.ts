@@ -47,7 +47,8 @@ function buildConfigurationReply({ view, permissions }: MetadataCopies): GetConf
   const { version, roles, users, tokens } = permissions.current;
   if (view.topology.version === 0 || version < rightsVersion)
     throw unavailableError('this node is still fetching the settings and permissions: try again');
-  return { document: JSON.stringify({ settings, roles, users, tokens }) };
+  const document = JSON.stringify({ settings, roles, users, tokens });
+  return { document, mapVersion: view.topology.version };
 }
 
 /** Returns the field of a node's status that describes scheduled backups, if there are any. */

@@ -38,6 +38,7 @@ export function createStandbyHandlers(
         kind: 'promoteStandby',
         targetId: request.targetId,
         finished: request.finished,
+        cancelCount: request.cancelCount ?? undefined,
         ...(features.has('standbyDetails') && buildPromotionFlags(request)),
       }),
     getStandbyDetails: async (_request, forwarded) => {

@@ -1,4 +1,4 @@
-/** Turns the options of `quorate standby promote` into its goal, and refuses those that are likely slips. It changes nothing. */
+/** Turns the options of `quorate standby promote` into its goal, and refuses those that are likely slips. It does not change the standby. */
 import type { StandbyTarget } from '../../../proto/messages.js';
 import { formatDuration } from '../../overview/format.js';
 import { Unhealthy, UsageError } from '../../runtime/command-errors.js';
@@ -6,8 +6,7 @@ import { asError } from '../../runtime/errors.js';
 import { pollUntil } from '../../runtime/retry.js';
 import type { Choice } from '../points/choose-point.js';
 import { chooseState, type GivenTime, type StateRequest } from '../points/choose-state.js';
-import { waitForFinalPoint } from './planned.js';
-import type { PrimaryCheck } from './primary-check.js';
+import { waitForFinalPoint, type PlannedMove } from './planned.js';
 import { OtherCluster, type StandbySource } from './source.js';
 import {
   askForApplied,
@@ -52,11 +51,11 @@ export async function chooseGoal(
   source: StandbySource | undefined,
   record: StandbyRecord,
   request: PromotionRequest,
-  primary?: PrimaryCheck,
+  move?: PlannedMove,
 ): Promise<Goal> {
   if (source === undefined) return { state: requireApplied(record, request) };
   const { applied, state } = record;
-  const { planned = false, force = false, point, at } = request;
+  const { planned = false, force = false, dryRun: isDryRun = false, point, at } = request;
   const isAppliedAsked = point !== undefined && point === applied?.point && request.rewind !== true;
   const isWatching = state === 'following' && !planned && !force;
   const newest = await openLocation(source, record, isAppliedAsked && !isWatching, planned);
@@ -73,7 +72,14 @@ export async function chooseGoal(
     chooseState(repository, { at, point }, ownBase);
   const intervalMs = source.intervalMs || record.intervalMs;
   const choice = await (planned && state === 'following'
-    ? waitForFinalPoint({ source, newest: newest ?? 0, intervalMs, chooseNewest: choose, primary })
+    ? waitForFinalPoint({
+        source,
+        newest: newest ?? 0,
+        intervalMs,
+        chooseNewest: choose,
+        move,
+        isDryRun,
+      })
     : choose());
   const goal = toTarget(source, choice);
   if (newest === 0 && point === undefined && !planned) rejectLostLog(goal, applied, request);
@@ -189,7 +195,7 @@ export async function rejectLiveSource(
   if ((await pollUntil(clock, polling, () => source.log.has(lastPoint + 1))) !== true) return;
   const remedy = isExact(request)
     ? `add --force to accept the loss of all writes after ${nameState(state)}`
-    : 'stop its writers and use --planned, or use --force to accept the loss of its later writes';
+    : 'use --planned with --primary, or use --force to accept the loss of its later writes';
   throw new UsageError(
     `new points still arrive, so the source cluster is running, and a promotion does not stop it: ${remedy}`,
   );

@@ -16,7 +16,7 @@ import { describeKeyDrop } from '../points/key-drop.js';
 import { describeLogTimeSpreads } from '../restoring/log-times.js';
 import { Approach, nameLimit } from './approach.js';
 import { decodeDetails, unknownDetails, type PointDetails } from './point-details.js';
-import type { PrimaryCheck } from './primary-check.js';
+import { createReopenedError, type PlannedPrimary } from './primary.js';
 import {
   chooseGoal,
   isExact,
@@ -41,7 +41,7 @@ export interface PromotionOptions {
   readonly source: StandbySource | undefined;
   readonly request: PromotionRequest;
   /** Undefined unless a planned promotion names the primary. It is used only before the commit point. */
-  readonly primary?: PrimaryCheck | undefined;
+  readonly primary?: PlannedPrimary | undefined;
   /** Prints a progress message or a warning. */
   readonly notify: (line: string) => void;
   /**
@@ -80,23 +80,25 @@ export class Promotion {
   async run(): Promise<PromotionResult> {
     const { source, request, primary } = this.options;
     let record = await this.records.read();
-    const goal = await chooseGoal(source, record, request, primary);
+    // The count must be read before the primary is closed; see primary.ts.
+    const cancelCount = request.planned === true ? (record.cancelCount ?? 0) : undefined;
+    const move = primary && { primary, standby: await this.records.fetchTopology() };
+    const goal = await chooseGoal(source, record, request, move);
     const approach = source && goal.choice && new Approach({ ...this.options, source }, goal.state);
     if (record.state === 'following') {
       await this.prepare(await this.records.read(), goal, approach);
-      if (request.dryRun === true) {
-        await primary?.confirmNoWriters();
-        return { state: goal.state };
-      }
+      if (request.dryRun === true) return { state: goal.state };
     }
     for (;;) {
       record = await this.records.read();
       if (record.state !== 'following') return this.finishFixed(record, goal);
+      if (cancelCount !== undefined && cancelCount !== (record.cancelCount ?? 0))
+        throw createReopenedError();
       if ((await approach?.step(record)) === true) continue;
       const state = approach === undefined ? requireComplete(record, goal.state) : record.applied;
       assert(state, 'a standby that has reached its goal has a state');
       const details = await this.readDetails(state);
-      if (await this.fix(state, details)) return this.activate(state, details);
+      if (await this.fix(state, details, cancelCount)) return this.activate(state, details);
     }
   }
 
@@ -150,19 +152,24 @@ export class Promotion {
     );
   }
 
-  /** The commit point. Returns false if an agent has stored a later target first. */
-  private async fix(target: StandbyTarget, { keys }: PointDetails): Promise<boolean> {
+  /** The commit point. Returns false if an agent has stored a later target first, or the promotion was cancelled. */
+  private async fix(
+    target: StandbyTarget,
+    { keys }: PointDetails,
+    cancelCount: number | undefined,
+  ): Promise<boolean> {
     const { client, request } = this.options;
     if (keys !== undefined) {
       this.hasCountedKeys ||= await this.records.confirmKeyCount(target, keys);
       if (!this.hasCountedKeys) return false;
     }
-    await this.options.primary?.confirmNoWriters();
+    await this.options.primary?.confirmClosed();
     const { standby } = await client.promoteStandby({
       targetId: target.id,
       finished: false,
       isPlanned: request.planned === true,
       isExact: isExact(request),
+      ...(cancelCount !== undefined && { cancelCount }),
     });
     // No slot may be activated unless this very target has been fixed (D736).
     return standby?.state === 'promoting' && standby.target?.id === target.id;

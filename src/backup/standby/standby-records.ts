@@ -95,7 +95,7 @@ export class StandbyRecords {
       );
   }
 
-  private async fetchTopology(): Promise<TopologyReply> {
+  async fetchTopology(): Promise<TopologyReply> {
     const topology = await this.client.topology();
     if (topology.version === 0) throw new Error('a node does not know the cluster yet');
     return topology;

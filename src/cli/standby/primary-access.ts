@@ -1,15 +1,12 @@
-/**
- * Opens the connection through which a planned promotion asks the primary cluster for its log positions and
- * writes.
- */
-import { PrimaryCheck, type PrimaryAccess } from '../../backup/standby/primary-check.js';
+/** Opens the connection through which a planned promotion closes the primary, and `standby reopen` reopens it. */
+import { configurationSchema } from '../../backup/format/configuration.js';
+import { retryCall } from '../../backup/restoring/call-retries.js';
 import { takePrimaryCut } from '../../backup/standby/primary-cut.js';
-import { streamWatchBatches } from '../../client/coordination/watch-stream.js';
+import { Primary, type PrimaryAccess } from '../../backup/standby/primary.js';
 import { QuorateClient, type ClientOptions } from '../../client/index.js';
-import { noBytes } from '../../runtime/bytes.js';
-import { systemClock } from '../../runtime/clock.js';
-import { messageOf } from '../../runtime/errors.js';
+import { messageOf, unavailableError } from '../../runtime/errors.js';
 import { createClusterAccess } from '../backup/cluster-calls.js';
+import { reportedRetries } from '../backup/new-cluster.js';
 import { fetchTopology } from '../cluster/cluster-overview.js';
 import {
   parseEndpoints,
@@ -28,26 +25,24 @@ export interface PrimaryFlags {
   readonly primaryAuthToken?: string;
 }
 
-/** Calls `run` with a check that has not contacted the primary yet, or with none if there is no `--primary`. */
-export async function withPrimaryCheck<T>(
+/** Calls `run` with a primary that has not been contacted yet, or with none if there is no `--primary`. */
+export async function withPrimary<T>(
   flags: ClientFlags & PrimaryFlags,
-  run: (primary: PrimaryCheck | undefined) => Promise<T>,
+  run: (primary: Primary | undefined) => Promise<T>,
 ): Promise<T> {
   if (flags.primary === undefined) {
     if ((flags.primaryTls ?? flags.primaryTlsName ?? flags.primaryAuthToken) === undefined)
       return run(undefined);
     throw new UsageError("the options for the primary's credentials need --primary");
   }
-  const client = new PrimaryClient({
+  const client = new QuorateClient({
     endpoints: parseEndpoints(flags.primary, '--primary'),
     timeoutMs: parseTimeoutMs(flags),
     ...readPrimaryCredentials(flags),
   });
-  const check = new PrimaryCheck(client.createAccess(), systemClock);
   try {
-    return await run(check);
+    return await run(new Primary(createAccess(client)));
   } finally {
-    await check.close();
     client.close();
   }
 }
@@ -65,25 +60,21 @@ export function readPrimaryCredentials(
   };
 }
 
-/** The library's `watch` does not say when it has caught up, so this class reads the stream below it. */
-class PrimaryClient extends QuorateClient {
-  createAccess(): PrimaryAccess {
-    const { connections, routes } = this;
-    return {
-      topology: () => fetchTopology(this).catch(blamePrimary),
-      takeCut: () => takePrimaryCut(createClusterAccess(this)),
-      watch: (token, signal) => {
-        const request = { key: noBytes, prefix: true, keysOnly: true, strict: true };
-        const { deadline } = this.createContext({});
-        return streamWatchBatches(
-          { ...request, ...(token && { resumeToken: token }) },
-          { connections, routes, deadline },
-          signal,
-        );
-      },
-      readLogTime: (key) => this.readLogTime(key),
-    };
-  }
+/** Clients are refused while the calls after the closure run, so those outlast an election. */
+function createAccess(client: QuorateClient): PrimaryAccess {
+  return {
+    topology: () => fetchTopology(client).catch(blamePrimary),
+    changeCluster: (command) => client.changeCluster(command),
+    logClosure: (request) => retryCall(() => client.logClosure(request), reportedRetries),
+    takeCut: () => takePrimaryCut(createClusterAccess(client)),
+    readConfiguration: (wanted) =>
+      retryCall(async () => {
+        const { document, mapVersion } = await client.backupConfiguration();
+        if ((mapVersion ?? 0) < wanted)
+          throw unavailableError('a node of the primary has not learned of the closure yet');
+        return configurationSchema.parse(JSON.parse(document));
+      }, reportedRetries),
+  };
 }
 
 /** The client's own message names the options for the standby. */

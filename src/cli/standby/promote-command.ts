@@ -18,13 +18,16 @@ import {
 import { openRepository } from '../backup/repository-commands.js';
 import { withClient, type ClientFlags } from '../options.js';
 import { printJson, UsageError } from '../output.js';
-import { withPrimaryCheck, type PrimaryFlags } from './primary-access.js';
+import { withPrimary, type PrimaryFlags } from './primary-access.js';
 
 export type PromoteFlags = ClientFlags &
   ConfigurationFlags &
   PrimaryFlags &
   StateFlags &
   Omit<PromotionRequest, keyof StateFlags>;
+
+const closedAdvice =
+  'the primary may still be closed: repeat this command to finish the move, or abandon it with quorate standby reopen';
 
 export async function runPromote(path: string | undefined, flags: PromoteFlags): Promise<void> {
   const { at, point } = parseStateFlags(flags);
@@ -48,13 +51,22 @@ export async function runPromote(path: string | undefined, flags: PromoteFlags):
     };
     const needsTokens = flags.withTokens === true;
     const options = { source, request, configure, needsTokens, notify: console.error };
-    const result = await withPrimaryCheck(flags, (primary) =>
-      new Promotion({ ...options, client: withRetries(client), primary }).run(),
+    const result = await withPrimary(flags, (primary) =>
+      new Promotion({ ...options, client: withRetries(client), primary })
+        .run()
+        .catch((error: unknown) => {
+          if (primary?.mayBeClosed === true) console.error(closedAdvice);
+          throw error;
+        }),
     );
     if (flags.output === 'json') printResult(topology.clusterId, result, request);
     else console.log(describeResult(result, request));
-    if (flags.dryRun !== true)
-      console.error('the old primary is not stopped by this command: keep clients away from it');
+    if (flags.dryRun === true) return;
+    console.error(
+      flags.planned === true
+        ? 'move the clients to this cluster, and then stop the old primary'
+        : 'the old primary is not stopped by this command: keep clients away from it',
+    );
   });
 }
 

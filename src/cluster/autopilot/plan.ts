@@ -78,9 +78,15 @@ const rules: readonly Rule[] = [
   { listActions: mergeSmallShards, undoes: ['slotsMs'] },
 ];
 
-/** Returns the rules that apply to the cluster. The shards and slots of a standby are fixed. */
+function hasFixedSlots(topology: Topology): boolean {
+  return isStandby(topology) || topology.closure !== undefined;
+}
+
+/** Returns the rules that apply to the cluster. The shards and slots of a standby or a closed primary are fixed. */
 function listRules(topology: Topology): readonly Rule[] {
-  return isStandby(topology) ? rules.filter(({ undoes }) => !undoes.includes('slotsMs')) : rules;
+  return hasFixedSlots(topology)
+    ? rules.filter(({ undoes }) => !undoes.includes('slotsMs'))
+    : rules;
 }
 
 /** The next action, or what the autopilot needs before it can choose one. */
@@ -275,7 +281,7 @@ export function toCommand(
 /** Lists the shards whose slot sizes the sampler must fetch, because a rule may split them. */
 export function listShardsNeedingSlots(cluster: MeasuredCluster): readonly ShardRecord[] {
   const { topology } = cluster;
-  if (getAutopilotMode(topology.settings) === 'off' || isStandby(topology)) return [];
+  if (getAutopilotMode(topology.settings) === 'off' || hasFixedSlots(topology)) return [];
   return [...new Set(listSplitCandidates(cluster))];
 }
 

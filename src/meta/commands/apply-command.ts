@@ -11,6 +11,11 @@ import { emptyPermissions, type Permissions } from '../../auth/permissions.js';
 import { applyRecordBackup } from './backup-command.js';
 import { recordAutomaticChange, recordManualChange } from './change-origin.js';
 import { validateCheckCommand } from './check-commands.js';
+import {
+  applyCloseCluster,
+  applyReopenCluster,
+  checkAllowedWhileClosed,
+} from './closure-commands.js';
 import { applyInit } from './init-command.js';
 import {
   commandVersion,
@@ -59,6 +64,7 @@ import {
 } from './shard-commands.js';
 import { applyMergeShard, applyRemoveShard, applySplitShard } from './merge-split-commands.js';
 import { applyStandbyCommand, checkAllowedOnStandby } from './standby-commands.js';
+import { isStandbyCommand, type StandbyCommand } from './standby-schema.js';
 import type { Topology } from '../topology/topology.js';
 
 type TopologyCommand = Exclude<MetaCommand, PermissionCommand>;
@@ -103,6 +109,7 @@ export function applyCommand(
   const effect =
     checkMapVersion(topology, ifVersion) ??
     checkAllowedOnStandby(topology, command) ??
+    checkAllowedWhileClosed(topology, command) ??
     (isPermissionCommand(command)
       ? applyPermissionCommand(topology, rights, command)
       : applyWithOrigin(topology, command, encodedVersion));
@@ -187,6 +194,7 @@ function applyTopologyCommand(
   if (command.kind === 'init') return applyInit(topology, command);
   if (topology.version === 0) return noClusterRejection;
   if (command.kind === 'hash') return unchanged();
+  if (isStandbyCommand(command)) return applyToStandbyOrPrimary(topology, command);
   switch (command.kind) {
     case 'addNode':
     case 'replaceNode':
@@ -238,14 +246,17 @@ function applyTopologyCommand(
       return applyPinCommand(topology, command);
     case 'recordBackup':
       return applyRecordBackup(topology, command);
-    case 'updateStandby':
-    case 'promoteStandby':
-      return applyStandbyCommand(topology, command);
     case 'setLevel':
       return applySetLevel(topology, command.level);
     default:
       return validateCheckCommand(topology, command);
   }
+}
+
+function applyToStandbyOrPrimary(topology: Topology, command: StandbyCommand): CommandEffect {
+  if (command.kind === 'closeCluster') return applyCloseCluster(topology, command);
+  if (command.kind === 'reopenCluster') return applyReopenCluster(topology, command);
+  return applyStandbyCommand(topology, command);
 }
 
 function applyPinCommand(

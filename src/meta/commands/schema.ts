@@ -28,9 +28,10 @@ import { messageOf } from '../../runtime/errors.js';
  * Version 6 added `recordBackup`, `manualChange`, `automaticChange`, more settings, and the fields
  * with which the proposer chooses the nodes and slots of new shards. Version 7 added the verification
  * of replicas, leader priorities, read replicas and standby clusters. Version 8 added `requestCheck`,
- * the turns of renewals, and a standby's limit, details and kind of promotion.
+ * the turns of renewals, and a standby's limit, details and kind of promotion. Version 9 added the
+ * closure of a primary, and the cancellation of a planned promotion.
  */
-export const commandVersion = 8;
+export const commandVersion = 9;
 
 const numberSchema = z.number();
 const stringSchema = z.string();
@@ -471,7 +472,7 @@ const commandsAddedInVersion4: ReadonlySet<string> = new Set<MetaCommand['kind']
 
 const envelopeSchema = z
   .strictObject({
-    version: z.literal([1, 2, 3, 4, 5, 6, 7, commandVersion]),
+    version: z.literal([1, 2, 3, 4, 5, 6, 7, 8, commandVersion]),
     /** If set, the command is applied only while the topology has exactly this map version. */
     ifVersion: numberSchema.int().nonnegative().exactOptional(),
     command: commandSchema,
@@ -545,6 +546,8 @@ export type RejectionReason =
   | 'tooManyRights'
   | 'isStandby'
   | 'notStandby'
+  | 'promotionBegun'
+  | 'isClosed'
   | 'versionMoved'
   | 'futureVersion';
 
@@ -597,6 +600,7 @@ export function encodeMetaCommand(command: MetaCommand, ifVersion?: number): Uin
 
 /** Returns the lowest format version that can express the command. */
 export function requiredCommandVersion(command: MetaCommand): number {
+  if (requiresVersion9(command)) return 9;
   if (requiresVersion8(command)) return 8;
   if (requiresVersion7(command)) return 7;
   if (requiresVersion6(command)) return 6;
@@ -606,6 +610,11 @@ export function requiredCommandVersion(command: MetaCommand): number {
   if (command.kind === 'recoverGroup' && command.group === 0) return 3;
   if (commandsAddedInVersion2.has(command.kind)) return 2;
   return command.kind === 'setSetting' ? getSettingVersion(command.name) : 1;
+}
+
+function requiresVersion9(command: MetaCommand): boolean {
+  if (command.kind === 'promoteStandby') return command.cancelCount !== undefined;
+  return ['closeCluster', 'reopenCluster', 'cancelPromotion'].includes(command.kind);
 }
 
 function requiresVersion8(command: MetaCommand): boolean {
@@ -687,7 +696,8 @@ export function decodeMetaCommand(bytes: Uint8Array): DecodedCommand {
       (received.version < 5 && requiresVersion5(received.command)) ||
       (received.version < 6 && requiresVersion6(received.command)) ||
       (received.version < 7 && requiresVersion7(received.command)) ||
-      (received.version < 8 && requiresVersion8(received.command));
+      (received.version < 8 && requiresVersion8(received.command)) ||
+      (received.version < 9 && requiresVersion9(received.command));
     if (isKindTooNew) throw new Error(`version ${received.version} has no command ${kind}`);
     return received;
   } catch (error) {

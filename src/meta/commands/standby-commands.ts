@@ -16,7 +16,7 @@ type Update = CommandOf<'updateStandby'>;
 
 export function applyStandbyCommand(
   topology: Topology,
-  command: CommandOf<'updateStandby' | 'promoteStandby'>,
+  command: CommandOf<'updateStandby' | 'promoteStandby' | 'cancelPromotion'>,
 ): CommandEffect {
   const { standby: before, next, clusterId } = topology;
   if (before === undefined)
@@ -24,6 +24,7 @@ export function applyStandbyCommand(
       'notStandby',
       `cluster '${clusterId}' is not a standby: run quorate standby follow on nodes with empty data directories`,
     );
+  if (command.kind === 'cancelPromotion') return cancelPromotion(topology, before);
   if (before.state === 'promoted' && command.kind === 'updateStandby') return unchanged();
   const standby =
     command.kind === 'updateStandby'
@@ -32,6 +33,16 @@ export function applyStandbyCommand(
   if (isDeepStrictEqual(standby, before)) return unchanged();
   const migration = next.migration + (standby.target === before.target ? 0 : 1);
   return changed({ ...topology, standby, next: { ...next, migration } });
+}
+
+/** Keeps every planned promotion that has read the record from beginning, so that its primary may be reopened. */
+function cancelPromotion(topology: Topology, standby: StandbyRecord): CommandEffect {
+  const { state, cancelCount = 0 } = standby;
+  if (state === 'following')
+    return changed({ ...topology, standby: { ...standby, cancelCount: cancelCount + 1 } });
+  const progress =
+    state === 'promoted' ? 'has finished' : 'has begun, and quorate standby promote finishes it';
+  return rejected('promotionBegun', `the promotion of cluster '${topology.clusterId}' ${progress}`);
 }
 
 function updateRecord(before: StandbyRecord, update: Update, freshId: number): StandbyRecord {
@@ -74,8 +85,10 @@ function equalsTarget({ target, applied, divergence }: StandbyRecord): boolean {
 /** Begins or finishes the promotion. It begins only while all slots are at the target (D721). */
 function advancePromotion(
   standby: StandbyRecord,
-  { targetId, finished, isPlanned, isExact, isDataOnly, nowMs }: CommandOf<'promoteStandby'>,
+  command: CommandOf<'promoteStandby'>,
 ): StandbyRecord {
+  const { targetId, finished, isPlanned, isExact, isDataOnly, cancelCount, nowMs } = command;
+  if (cancelCount !== undefined && cancelCount !== (standby.cancelCount ?? 0)) return standby;
   if (targetId !== standby.target?.id || !equalsTarget(standby)) return standby;
   if (standby.state === 'promoted' && finished && isDataOnly === false) {
     const { isDataOnly: _, ...configured } = standby;
@@ -115,7 +128,7 @@ export function markStandbyRecovered(effect: CommandEffect, group: number): Comm
 }
 
 /** These commands need slots that serve requests, or prepare for moving such slots. */
-const commandsNeedingPromotion = new Set<MetaCommand['kind']>([
+const commandsMovingKeys = new Set<MetaCommand['kind']>([
   'createShard',
   'splitShard',
   'mergeShard',
@@ -123,14 +136,17 @@ const commandsNeedingPromotion = new Set<MetaCommand['kind']>([
   'pinKeys',
 ]);
 
+export function movesKeys(command: MetaCommand): boolean {
+  const isWrapped = command.kind === 'manualChange' || command.kind === 'automaticChange';
+  return commandsMovingKeys.has((isWrapped ? command.change : command).kind);
+}
+
 /** Rejects a command that would change which shard holds a key of a standby. */
 export function checkAllowedOnStandby(
   topology: Topology,
   command: MetaCommand,
 ): Rejection | undefined {
-  const isWrapped = command.kind === 'manualChange' || command.kind === 'automaticChange';
-  const { kind } = isWrapped ? command.change : command;
-  if (!isStandby(topology) || !commandsNeedingPromotion.has(kind)) return undefined;
+  if (!isStandby(topology) || !movesKeys(command)) return undefined;
   return rejected(
     'isStandby',
     `cluster '${topology.clusterId}' is a standby, whose shards and slots are fixed: ` +

@@ -1,6 +1,11 @@
-/** The metadata commands of a standby cluster. Their requests in admin.proto describe the fields. */
+/** The metadata commands of a standby cluster and of its primary. The requests in admin.proto describe the fields. */
 import { z } from 'zod';
-import { standbyReportSchema, standbySchema, standbyTargetSchema } from '../topology/standby.js';
+import {
+  standbyReportSchema,
+  standbySchema,
+  standbySourceSchema,
+  standbyTargetSchema,
+} from '../topology/standby.js';
 
 const uintSchema = z.number().int().nonnegative();
 
@@ -25,6 +30,24 @@ export const standbyCommandSchemas = [
     isPlanned: z.boolean().exactOptional(),
     isExact: z.boolean().exactOptional(),
     isDataOnly: z.boolean().exactOptional(),
+    cancelCount: uintSchema.exactOptional(),
     nowMs: uintSchema,
   }),
+  z.strictObject({ kind: z.literal('cancelPromotion') }),
+  z.strictObject({
+    kind: z.literal('closeCluster'),
+    standby: standbySourceSchema,
+    nowMs: uintSchema,
+  }),
+  z.strictObject({ kind: z.literal('reopenCluster'), lastVersion: uintSchema }),
 ] as const;
+
+export type StandbyCommand = Readonly<z.output<(typeof standbyCommandSchemas)[number]>>;
+
+const standbyCommandKinds: ReadonlySet<string> = new Set(
+  standbyCommandSchemas.map(({ shape }) => shape.kind.value),
+);
+
+export function isStandbyCommand(command: { readonly kind: string }): command is StandbyCommand {
+  return standbyCommandKinds.has(command.kind);
+}

@@ -41,6 +41,7 @@ export const standbySchema = z.strictObject({
   isPlanned: z.literal(true).exactOptional(),
   isExact: z.literal(true).exactOptional(),
   isDataOnly: z.literal(true).exactOptional(),
+  cancelCount: uintSchema.exactOptional(),
 });
 
 export type StandbyRecord = Readonly<z.output<typeof standbySchema>>;

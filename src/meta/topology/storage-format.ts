@@ -20,6 +20,7 @@ import { baseClusterLevel } from '../../config/level.js';
 import { toSlotOrPin, slotCount } from '../../slots/slot.js';
 import type { SlotRange } from '../../slots/slot-map.js';
 import { backupScheduleSchema } from './backup-schedule.js';
+import { closureSchema } from './closure.js';
 import { standbySchema } from './standby.js';
 import {
   emptyTopology,
@@ -76,6 +77,7 @@ const headerSchema = z.strictObject({
   stableVersion: uintSchema.exactOptional(),
   backups: backupScheduleSchema.exactOptional(),
   standby: standbySchema.exactOptional(),
+  closure: closureSchema.exactOptional(),
   restoredFrom: z.string().exactOptional(),
 });
 const nodeSchema = z.strictObject({
@@ -303,6 +305,7 @@ function encodeHeader(topology: Topology): string {
     // Parsing puts the fields into the order of the schema.
     ...(topology.backups && { backups: backupScheduleSchema.parse(topology.backups) }),
     ...(topology.standby && { standby: standbySchema.parse(topology.standby) }),
+    ...(topology.closure && { closure: closureSchema.parse(topology.closure) }),
     restoredFrom: topology.restoredFrom,
   });
 }

@@ -15,6 +15,7 @@ import type { SlotMap, SlotRange } from '../../slots/slot-map.js';
 import { slotCount, type Slot } from '../../slots/slot.js';
 import type { SlotSpan } from '../../slots/slot-spans.js';
 import type { BackupSchedule } from './backup-schedule.js';
+import type { ClosureRecord } from './closure.js';
 import type { StandbyRecord } from './standby.js';
 
 /**
@@ -318,6 +319,8 @@ export interface Topology {
   readonly restoredFrom?: string;
   /** The standby record is present if the cluster was created as a standby, even once promoted. */
   readonly standby?: StandbyRecord;
+  /** The closure is present while the cluster refuses clients for a planned promotion of its standby. */
+  readonly closure?: ClosureRecord;
   /** The next id to allocate for each kind of object. Ids are never reused. */
   readonly next: {
     readonly node: number;

@@ -4,7 +4,7 @@ import { KvError } from '../../runtime/errors.js';
 import { leaseKeyBytesMax, leaseKeysMax } from '../../shard/apply/leases/lease-codec.js';
 import { resultBytesMax } from '../../shard/apply/sessions/sessions.js';
 import type { Slot } from '../../slots/slot.js';
-import { movingRetryMs, wrongTypeText } from '../../shard/base/shard-errors.js';
+import { closedText, movingRetryMs, wrongTypeText } from '../../shard/base/shard-errors.js';
 
 /** Maps the state machine's rejections to the errors that clients see. */
 const rejectionErrors: Readonly<
@@ -20,6 +20,7 @@ const rejectionErrors: Readonly<
     outcome: 'notApplied',
     message: 'the slot of this key is moving to another shard: try again in a moment',
   },
+  closed: { code: 'KV_UNAVAILABLE', outcome: 'notApplied', message: closedText },
   notInteger: {
     code: 'KV_NOT_INTEGER',
     outcome: 'notApplied',

@@ -171,6 +171,7 @@ export type ValueOrigin = 'read' | 'applied' | 'notApplied';
 export type RejectionReason =
   | 'wrongShard' // this shard does not own the slot
   | 'moving' // the slot is changing owner; retry shortly
+  | 'closed' // a planned promotion has closed the cluster
   | 'notInteger' // the value to increment is not a decimal integer
   | 'outOfRange' // the sum exceeds +-(2^53 - 1)
   | 'wrongType' // the value to increment is a collection
@@ -234,6 +235,12 @@ export interface CommandResult {
   readonly emptiedSlots?: readonly SlotSpan[];
   /** The slots whose change numbers an `advance` command has raised. */
   readonly advancedSlots?: readonly SlotSpan[];
+}
+
+/** Whether the cluster was closed at a map version; see apply-closure.ts. */
+export interface ShardClosure {
+  readonly mapVersion: number;
+  readonly isClosed: boolean;
 }
 
 /** Stores or removes the checkpoint of a lease. */

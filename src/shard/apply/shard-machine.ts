@@ -20,7 +20,6 @@ import {
 } from '../../../storage/index.js';
 import { applyRecount } from './commands/apply-recount.js';
 import type { SlotTotals } from './codecs/slot-totals.js';
-import { ByteReader, ByteWriter } from '../../runtime/bytes.js';
 import type {
   Applied,
   AwaitTask,
@@ -44,7 +43,7 @@ import {
 import { applyFlush } from './commands/apply-flush.js';
 import { CommandApplier } from './commands/command-applier.js';
 import { decodeCommand, type Command } from './codecs/command-codec.js';
-import { decodeSlotSpans, encodeSlotSpans } from './codecs/slot-span-codec.js';
+import { decodeInitialSlots, encodeInitialSlots } from './codecs/slot-span-codec.js';
 import type { CommandResult } from './command.js';
 import { StoredCheckpoints } from './leases/stored-checkpoints.js';
 import { ExpiringKeys } from './state/expiring-keys.js';
@@ -112,7 +111,6 @@ const resolveImmediately = (): Promise<void> => Promise.resolve();
 const unlimitedBudget: ResultBudget = () => true;
 
 const noPins: readonly Slot[] = [];
-const bootstrapVersion = 1;
 const bootstrapKeyName = 'founding';
 
 /** Learns what a batch has done to the shard's leases, once the batch is in the engine. */
@@ -170,6 +168,8 @@ export class ShardMachine implements StateMachine<CommandResult> {
   onOwnership: (slot: Slot, state: SlotState) => void = () => undefined;
   /** Called once per batch that changed ownership, after the `onOwnership` calls. */
   onSlotsMoved: () => void = () => undefined;
+  /** Called after a batch that has closed or reopened the shard. */
+  onClosure: () => void = () => undefined;
   /** Called after a batch that deleted the streams at these keys, or with 'any' after a flush. */
   onStreamsDropped: (keys: readonly Uint8Array[] | 'any') => void = () => undefined;
   /** Called when a migration, a snapshot or a backup finds that these slots do not match their checksums. */
@@ -250,6 +250,16 @@ export class ShardMachine implements StateMachine<CommandResult> {
 
   get logTimeMs(): number {
     return this.summary.logTimeMs;
+  }
+
+  /** True while the shard refuses the writes of clients; see apply-closure.ts. */
+  get isClosed(): boolean {
+    return this.summary.closure.isClosed;
+  }
+
+  /** The map version from which `isClosed` comes. */
+  get closureVersion(): number {
+    return this.summary.closure.mapVersion;
   }
 
   get hasSlotJournal(): boolean {
@@ -442,7 +452,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
         results.push(
           await applyInParts({ applier: run, overlay, prefetch: needed }, command, room),
         );
-      if (command.kind === 'flush') {
+      if (command.kind === 'flush' && !state.closure.isClosed) {
         if (commands.length > 1) throw new Error('a flush shares its batch with other commands');
         results[n] = await this.flush(state, command, nextTick);
       }
@@ -558,7 +568,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     const { logTimeMs, keys, hasLevel4Records, hasSlotJournal, initialSlots, changed, dueTimes } =
       this.unwrittenState;
     const dropped = this.isFlushing ? 'any' : this.unwrittenState.droppedStreams;
-    const { events, leaseChanges, hasLevel5Records, entryTerm, mismatchedSlots } =
+    const { events, leaseChanges, hasLevel5Records, closure, entryTerm, mismatchedSlots } =
       this.unwrittenState;
     const roundEvents = this.rounds.publish();
     for (const slot of this.unwrittenState.repairedSlots) this.ranks.dropSlot(slot);
@@ -566,7 +576,8 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.expiringKeys.apply(this.unwrittenState.tallyChanges);
     this.unwrittenState = undefined;
     this.isFlushing = false;
-    this.summary = { logTimeMs, keys, hasLevel4Records, hasSlotJournal, hasLevel5Records };
+    const wasClosed = this.isClosed;
+    this.summary = { logTimeMs, keys, hasLevel4Records, hasSlotJournal, hasLevel5Records, closure };
     this.onLogTime(logTimeMs);
     if (this.initialSlots !== initialSlots) this.layoutVersion++;
     this.initialSlots = initialSlots;
@@ -590,6 +601,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
       this.onSlotsMoved();
       this.leaseListener?.onSlotsMoved(moved);
     }
+    if (closure.isClosed !== wasClosed) this.onClosure();
     if (dropped.length > 0) this.onStreamsDropped(dropped);
     if (mismatchedSlots.length > 0) this.onMismatch(mismatchedSlots);
     this.dueTimes.mergeFrom(dueTimes);
@@ -649,19 +661,4 @@ export class ShardMachine implements StateMachine<CommandResult> {
   ): Uint8Array {
     return slotKey(this.prefix, { slot, instance }, KeyKind.value, key);
   }
-}
-
-/** Encodes the initial slots as version u8, followed by the slot ranges. */
-function encodeInitialSlots(slots: readonly SlotSpan[]): Uint8Array {
-  const writer = new ByteWriter();
-  writer.u8(bootstrapVersion);
-  encodeSlotSpans(writer, slots);
-  return writer.finish();
-}
-
-function decodeInitialSlots(stored: Uint8Array): readonly SlotSpan[] {
-  const reader = new ByteReader(stored);
-  const version = reader.u8();
-  if (version !== bootstrapVersion) throw new RangeError(`shard founding of version ${version}`);
-  return decodeSlotSpans(reader);
 }

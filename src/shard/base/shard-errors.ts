@@ -81,6 +81,15 @@ export const lockedAtFollowerError = notAppliedError(
   'a transaction has locked the slot of this key, so only the leader of the shard can read it',
 );
 
+export const closedText =
+  'this cluster is closed for a planned promotion of its standby, and serves no keys: ' +
+  'connect to the promoted cluster, or run quorate standby reopen';
+
+/** Clients retry this error, and so continue by themselves if the cluster is reopened. */
+export function closedError(): KvError {
+  return unavailableError(closedText, { retryAfterMs: 500 });
+}
+
 export function notBootstrappedError(): KvError {
   return unavailableError('the shard is still being created: try again', { retryAfterMs });
 }

@@ -21,6 +21,7 @@ import type { ShardMachine } from '../apply/shard-machine.js';
 import { Call } from '../base/call.js';
 import { KeySnapshot, type KeysToRead } from './key-snapshot.js';
 import {
+  closedError,
   abandonedError,
   crossSlotError,
   notLeadingError,
@@ -218,6 +219,12 @@ export class OptimisticExecutor {
   onLeadershipLost(): void {
     this.routingVersion++;
     this.blockedJobs.rejectWhere(notLeadingError);
+  }
+
+  /** Rejects all blocked jobs, because no write can wake them on a closed shard. */
+  onClosed(): void {
+    this.routingVersion++;
+    this.blockedJobs.rejectWhere(closedError);
   }
 
   /** Rejects the blocked jobs whose keys have moved, so that this shard no longer serves them. */
@@ -422,8 +429,9 @@ export class OptimisticExecutor {
     const { keys, call, reject } = job;
     // The request was cancelled or has timed out, so it needs no reply.
     if (call.ended) return false;
+    const { machine } = this.options;
     const error =
-      findRoutingError(this.options.machine, keys) ??
+      (machine.isClosed ? closedError() : findRoutingError(machine, keys)) ??
       (job.isHeavy === true && this.canRestartInRound(job) ? new HeavyJobError() : undefined);
     if (error !== undefined) reject(error);
     return error === undefined;

@@ -21,7 +21,12 @@ import {
 import type { Call } from '../base/call.js';
 import type { ReadGate } from '../reads/read-gate.js';
 import { fillSessionDeadlines } from './session-deadlines.js';
-import { notBootstrappedError, notLeadingError, writeError } from '../base/shard-errors.js';
+import {
+  closedError,
+  notBootstrappedError,
+  notLeadingError,
+  writeError,
+} from '../base/shard-errors.js';
 import type { SlotLoad } from '../base/slot-load.js';
 import type { ShardTime } from '../base/time-scale.js';
 import type { WriteBatcher } from './write-batcher.js';
@@ -86,6 +91,10 @@ export class ShardWrites {
     }
     if (!this.machine.isInitialized) {
       done(notBootstrappedError(), undefined);
+      return;
+    }
+    if (this.machine.isClosed) {
+      done(closedError(), undefined);
       return;
     }
     if (this.turns.hasBlockedSlots && this.deferIfBlocked({ writes, call, done })) return;

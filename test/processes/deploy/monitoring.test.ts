@@ -61,6 +61,7 @@ const cases: Readonly<Record<string, readonly [firing: Series, silent: Series]>>
   }),
   StandbyDiverged: vary('quorate_problems{kind="standby_diverged"}', '0x8 1', '0x9'),
   PromotionUnfinished: vary('quorate_problems{kind="standby_promoting"}', '1x9', '0x6 1 1 1'),
+  PrimaryClosed: vary('quorate_problems{kind="primary_closed"}', '1x9', '0x6 1 1 1'),
   ProblemsNotReported: vary('quorate_problems{job="a"}', '0 stale', '0x9', {
     'quorate_cluster_info{job="a"}': '1x9',
     'quorate_problems{job="b"}': '0x9',

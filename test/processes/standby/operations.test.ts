@@ -138,7 +138,7 @@ describe('the operation of a standby of three nodes', function () {
     await put(standby, 'abroad', '1');
     await waitUntilApplied(home, agent, 1);
     await home.quorate.expect(
-      argv`standby promote ${sites.location} --planned --timeout 45s`,
+      argv`standby promote ${sites.location} --planned --primary ${standby.cluster.endpoints.join()} --timeout 45s`,
       0,
       /^promoted/,
     );

@@ -68,7 +68,7 @@ describe('the options of a standby', function () {
       await primary.client.changeCluster({ kind: 'setSetting', name: 'repairsMax', value: 7 });
       const key = bytes('shop/a');
       await primary.client.put({ key, value: bytes('1') });
-      const promote = argv`standby promote ${sites.location} --planned --with-tokens --timeout 45s ${tls}`;
+      const promote = argv`standby promote ${sites.location} --planned --primary ${primary.cluster.node(1).clientAddress} --with-tokens --timeout 45s ${tls}`;
       await standby.quorate.expect(promote, 0, /restored tokens: 1/);
 
       const connection = { endpoints: standby.cluster.endpoints, tls: anonymous };

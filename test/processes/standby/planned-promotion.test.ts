@@ -1,9 +1,9 @@
 import { expect } from 'chai';
 import { rejects } from 'node:assert/strict';
 import type { GrantReply } from '../../../proto/messages.js';
-import { processClock } from '../../../src/runtime/clock.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { bytes } from '../support/fixture.js';
+import { withLoad } from '../support/background-load.js';
 import { argv } from '../support/quorate-command.js';
 import { RecoverySites, type Site } from '../support/recovery-sites.js';
 import type { RunningCommand } from '../support/running-command.js';
@@ -95,24 +95,33 @@ describe('a standby of real nodes', function () {
     }
   });
 
-  it('refuses a planned promotion while a client deletes, or if --primary is another cluster', async () => {
-    const promote = (site: Site): readonly string[] =>
-      argv`standby promote ${sites.location} --planned --primary ${site.cluster.node(1).clientAddress} --timeout 45s`;
+  const namePrimary = (site = primary): readonly string[] =>
+    argv`--primary ${site.cluster.node(1).clientAddress} --timeout 45s`;
+  const promote = (site?: Site): readonly string[] => [
+    ...argv`standby promote ${sites.location} --planned`,
+    ...namePrimary(site),
+  ];
+  const reopen = (): readonly string[] => ['standby', 'reopen', ...namePrimary()];
+
+  it('lets a closed primary take points and name the way forward, and reopens it', async () => {
     await standby.quorate.expect(promote(standby), 2, /--primary names another cluster/);
-    const keys = Array.from({ length: 500 }, (_, n) => `{doomed}${n}`);
-    await askRedis(primary, [`MSET ${keys.join(' 1 ')} 1`]);
-    const stop = processClock.every(250, () => void askRedis(primary, [`DEL ${keys.pop()}`]));
-    const refusal = /clients still write to the primary, in shard \d \(key "\{doomed\}\d+"\)/;
-    await standby.quorate.expect(promote(primary), 2, refusal).finally(stop);
+    const { identity } = await standby.client.topology();
+    await primary.client.changeCluster({ kind: 'closeCluster', standby: identity });
+    for (const reply of await askRedis(primary, ['GET early', 'SET early 2']))
+      expect(reply).to.match(/^-CLUSTERDOWN this cluster is closed/);
+    await primary.quorate.expect('cluster status', 0, /was closed on [^]*quorate standby reopen/);
+    await sites.waitForFreshPoint(points);
+    await standby.quorate.expect(reopen(), 0, /^the primary serves clients again/);
+    await put(primary, 'reopened', '1');
   });
 
-  it('loses no acknowledged write in a planned promotion, and continues the fencing tokens', async () => {
+  it('loses no acknowledged write in a planned promotion under writes, and continues the fencing tokens', async () => {
     const lock = await primary.client.lock('lock');
     await lock.release();
     ({ lease } = await primary.client.grant({ key: bytes('lease'), ttlMs: 600_000 }));
     await primary.client.put({ key: bytes('leased'), value: bytes('1'), lease });
     await put(primary, 'last', 'write');
-    // Keys, fields and leases go on expiring while the command runs, and are no writers.
+    // Keys, fields and leases go on expiring while the command runs.
     for (let n = 1; n <= 8; n++) {
       const [key, ttlMs] = [bytes(`lease${n}`), 1000 * (n + 1)];
       const { lease } = await primary.client.grant({ key, ttlMs });
@@ -127,9 +136,26 @@ describe('a standby of real nodes', function () {
         1,
       ]);
     }
-    const address = primary.cluster.node(1).clientAddress;
-    const promote = argv`standby promote ${sites.location} --planned --primary ${address} --timeout 45s`;
-    await standby.quorate.expect(promote, 0, /^promoted at point \d+, taken at /);
+    // The counters are in both shards. A refused write must have had no effect either.
+    const writes = [
+      'INCR {a}n',
+      'HINCRBY all n 1',
+      'EVAL redis.call("INCR",KEYS[1]);return(redis.call("INCR",KEYS[2])) 2 {a}t {b}t',
+    ];
+    const acknowledged = [0, 0, 0];
+    const write = async (): Promise<void> => {
+      for (const [n, reply] of (await askRedis(primary, writes)).entries())
+        if (typeof reply === 'number') acknowledged[n] = reply;
+    };
+    await withLoad({ perSecond: 20 }, write, async (load) => {
+      await load.waitForSteps();
+      await standby.quorate.expect(promote(), 0, /^promoted at point \d+, taken at /);
+      await load.waitForSteps();
+    });
+    expect(acknowledged).not.to.include(0);
+    const counters = await askRedis(standby, ['GET {a}n', 'HGET all n', 'GET {a}t', 'GET {b}t']);
+    expect(counters.map(Number)).to.eql([...acknowledged, acknowledged[2]]);
+    await standby.quorate.expect(reopen(), 2, /has finished\. The primary stays closed/);
     const replies = await askRedis(standby, ['MGET early removed last leased', 'LRANGE list 0 -1']);
     expect(replies).to.eql([
       ['1', null, 'write', '1'],

@@ -62,6 +62,7 @@ const expected: Readonly<Record<string, RpcPermission>> = {
   'Admin/StepMigration': 'operate',
   'Admin/ReplicaSlots': 'node',
   'Admin/AdvanceRevisions': 'operate',
+  'Admin/LogClosure': 'operate',
   'Admin/RepairReplica': 'operate',
   'Admin/RenewState': 'operate',
   'Admin/RecountSlot': 'node',

@@ -18,6 +18,7 @@ import {
   findCompleteState,
   nameState,
 } from '../../../src/backup/standby/targets.js';
+import { supportedClusterLevel } from '../../../src/config/level.js';
 import { withChosenState } from '../../../src/cli/backup/choose-state.js';
 import type { Clock } from '../../../src/runtime/clock.js';
 import { Unhealthy, UsageError } from '../../../src/runtime/command-errors.js';
@@ -291,11 +292,11 @@ export class OperatorSimulation {
       const remedy = needsUpgrade ? command : this.random.pick(listRemedies(command, message));
       if (remedy === undefined && followed === 0) break;
       if (remedy === undefined || followed === remediesMax) expect.fail('the advice does not work');
-      if (needsUpgrade) this.setLevel(8);
+      if (needsUpgrade) this.setLevel(supportedClusterLevel);
       const { target, applied = target } = this.cluster.record;
       const own = remedy.point === applied?.point ? applied : target;
       if (own !== undefined) this.source.locations.advised = this.source.findState(own).location;
-      // An operator who asks for a planned promotion on advice knows that the source runs, and has right clocks.
+      // An operator who asks for a planned promotion on advice knows that the source runs.
       if (remedy.planned === true && command.planned !== true) break;
       this.seen.add('followed advice');
       [command, outcome] = [remedy, await this.promote(remedy)];
@@ -332,6 +333,7 @@ export class OperatorSimulation {
       notify,
       request: command,
       source: command.location && process.source,
+      primary: command.planned === true ? source.createPrimary() : undefined,
       configure: () => Promise.resolve(),
     };
     const error = await this.runProcess(
@@ -436,9 +438,6 @@ export class OperatorSimulation {
   }
 
   private checkPlanned(command: PromoteCommand, isFirst: boolean, hasAllWrites: boolean): void {
-    // Only the times of the points show that a copy lags, so this case needs right clocks.
-    if (command.location === 'lagging' && (command.clockErrorMs < 0 || this.source.wasClockAhead))
-      return;
     const { command: first = command, level = 0 } = this.fixedBy ?? {};
     if (!isFirst && (level < 8 || first.planned === true)) return;
     expect(hasAllWrites, 'a planned promotion has all acknowledged writes').to.equal(true);

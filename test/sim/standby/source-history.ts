@@ -4,6 +4,9 @@
  */
 import { expect } from 'chai';
 import type { StandbyTarget } from '../../../proto/messages.js';
+import type { PlannedPrimary } from '../../../src/backup/standby/primary.js';
+import { decodeClusterLevel, hasFeature } from '../../../src/config/level.js';
+import { UsageError } from '../../../src/runtime/command-errors.js';
 import { ManualClock } from '../../support/manual-clock.js';
 import type { Content } from '../../backup/points/point-model.js';
 import { PointSite } from '../../backup/retention/point-site.js';
@@ -69,8 +72,6 @@ export class SourceHistory {
   writes: Writes = [];
   /** The clock of `backup run` is ahead by this much. */
   clockErrorMs = 0;
-  /** True if any cut has got a time that was too late. */
-  wasClockAhead = false;
   /** The true times of all cuts. */
   readonly cutTimesMs: number[] = [];
   private site = new PointSite(this.locations.current, this.clock);
@@ -103,6 +104,23 @@ export class SourceHistory {
 
   findWrites(state: StateId): Writes {
     return this.findState(state).writes;
+  }
+
+  /** Returns a primary that takes no writes while a command runs, and whose end is its acknowledged writes. */
+  createPrimary(): PlannedPrimary {
+    const succeed = (): Promise<void> => Promise.resolve();
+    return {
+      check: (_, { level }) =>
+        hasFeature(decodeClusterLevel(level), 'closure')
+          ? succeed()
+          : Promise.reject(new UsageError('--planned needs level 9: run quorate cluster upgrade')),
+      close: succeed,
+      confirmClosed: succeed,
+      readEnd: () =>
+        Promise.resolve(({ point: { hash } }) =>
+          includesWrites(this.findWrites({ hash, backup: '' }), this.writes),
+        ),
+    };
   }
 
   writeKeys(): this {
@@ -181,7 +199,6 @@ export class SourceHistory {
     const { clock, locations, unsent } = this;
     // The model adds an interval to the time of each cut.
     this.site.nowMs = clock.wallMs() + this.clockErrorMs;
-    this.wasClockAhead ||= this.clockErrorMs > 0;
     clock.jump(intervalMs);
     this.cutTimesMs.push(clock.wallMs());
     this.states.set(await take(), { writes: this.writes, location: locations.current });

@@ -24,6 +24,7 @@
  *                 key whose checkpoint is cleared
  *   verify (20)   (empty)
  *   recount (21)  slot u16, which may be a pin
+ *   closure (22)  map version u64, is closed u8
  *   operation   = kind u8: put (1) key, value, ttl u64, condition, flags u8 (1: return previous)
  *                          delete (2) key, condition, flags
  *                          increment (3) key, delta as f64, ttl u64
@@ -54,6 +55,7 @@ import type {
   Condition,
   OnePhaseReceipt,
   Operation,
+  ShardClosure,
   Transaction,
   Write,
   WriteOperation,
@@ -63,6 +65,7 @@ import { decodeSession, encodeSession } from '../sessions/sessions.js';
 import { decodeRoundCommand, type RoundCommand } from '../transactions/part-codec.js';
 import { decodeStagedCommand } from '../transactions/stage-codec.js';
 import type { StagedCommand } from '../transactions/stage.js';
+import { decodeClosure, encodeClosure } from './closure-codec.js';
 import { decodeLeaseId, encodeLeaseId } from './value-codec.js';
 import { findReceiptKey, isOnePhase } from '../commands/write-slot.js';
 
@@ -89,6 +92,7 @@ export const commandKind = {
   checkpoints: 19,
   verify: 20,
   recount: 21,
+  closure: 22,
 } as const;
 const operationKind = {
   put: 1,
@@ -164,6 +168,8 @@ export type Command =
   | { readonly kind: 'verify'; readonly logTimeMs: number }
   /** Derives a slot's totals and indexes from its records (apply-recount.ts). Requires cluster level 8. */
   | { readonly kind: 'recount'; readonly logTimeMs: number; readonly slot: Slot }
+  /** Closes or reopens the shard (apply-closure.ts). Requires cluster level 9. */
+  | { readonly kind: 'closure'; readonly logTimeMs: number; readonly closure: ShardClosure }
   | { readonly kind: 'step'; readonly logTimeMs: number; readonly step: MigrationStep }
   | { readonly kind: 'pin'; readonly logTimeMs: number; readonly step: PinStep }
   /**
@@ -345,6 +351,12 @@ export function encodeRecountCommand(slot: Slot, logTimeMs: number): Uint8Array 
   return writer.finish();
 }
 
+export function encodeClosureCommand(closure: ShardClosure, logTimeMs: number): Uint8Array {
+  const writer = beginCommand(commandKind.closure, logTimeMs);
+  encodeClosure(writer, closure);
+  return writer.finish();
+}
+
 export function encodeMigrationStep(step: MigrationStep, logTimeMs: number): Uint8Array {
   const writer = beginCommand(commandKind.step, logTimeMs);
   encodeStep(writer, step);
@@ -407,6 +419,8 @@ function decodeBody(reader: ByteReader, kind: number, logTimeMs: number): Comman
       return { kind: 'verify', logTimeMs };
     case commandKind.recount:
       return { kind: 'recount', logTimeMs, slot: toSlotOrPin(reader.u16()) };
+    case commandKind.closure:
+      return { kind: 'closure', logTimeMs, closure: decodeClosure(reader) };
     case commandKind.step:
       return { kind: 'step', logTimeMs, step: decodeStep(reader) };
     case commandKind.pin:

@@ -32,6 +32,7 @@ const rejectionCodes: readonly RejectionReason[] = [
   'holdsLease',
   'leaseGone',
   'leaseFull',
+  'closed',
 ];
 
 export function encodeResult(result: WriteResult): Uint8Array {

@@ -1,5 +1,5 @@
 /** Encodes ranges of slots: their count as u32, and then the first and the last slot of each as u16. */
-import type { ByteReader, ByteWriter } from '../../../runtime/bytes.js';
+import { ByteReader, ByteWriter } from '../../../runtime/bytes.js';
 import type { SlotSpan } from '../../../slots/slot-spans.js';
 
 export function encodeSlotSpans(writer: ByteWriter, slots: readonly SlotSpan[]): void {
@@ -17,4 +17,21 @@ export function decodeSlotSpans(reader: ByteReader): readonly SlotSpan[] {
     if (last < first) throw new RangeError(`slots from ${first} to ${last}`);
     return { first, last };
   });
+}
+
+const bootstrapVersion = 1;
+
+/** Encodes a shard's initial slots as version u8, followed by the slot ranges. */
+export function encodeInitialSlots(slots: readonly SlotSpan[]): Uint8Array {
+  const writer = new ByteWriter();
+  writer.u8(bootstrapVersion);
+  encodeSlotSpans(writer, slots);
+  return writer.finish();
+}
+
+export function decodeInitialSlots(stored: Uint8Array): readonly SlotSpan[] {
+  const reader = new ByteReader(stored);
+  const version = reader.u8();
+  if (version !== bootstrapVersion) throw new RangeError(`shard founding of version ${version}`);
+  return decodeSlotSpans(reader);
 }

@@ -2,16 +2,20 @@
  * Binary encoding of a shard's summary. Its version also keeps an older binary from opening a shard
  * whose records it would misread.
  *
- *   summary = version u8, log time u64, key count u64, and from version 4: has journal u8
+ *   summary = version u8, log time u64, key count u64, and from version 4: has journal u8,
+ *             and from version 5: the closure, as map version u64, is closed u8
  *
  * Version 2 means that the shard has records of cluster level 4, such as collections. Version 3
  * means that it also has a slot journal, and version 4 that it has taken part in a round or
- * buffered a session.
+ * buffered a session. Version 5 means that it has ever been closed.
  */
 import { ByteReader, ByteWriter } from '../../../runtime/bytes.js';
+import type { ShardClosure } from '../command.js';
 import type { ShardSummary } from '../state/working-state.js';
+import { decodeClosure, encodeClosure } from './closure-codec.js';
 
-const summaryVersions = [1, 2, 3, 4] as const;
+const summaryVersions = [1, 2, 3, 4, 5] as const;
+const neverClosed: ShardClosure = { mapVersion: 0, isClosed: false };
 
 export const emptySummary: ShardSummary = {
   logTimeMs: 0,
@@ -19,16 +23,25 @@ export const emptySummary: ShardSummary = {
   hasLevel4Records: false,
   hasSlotJournal: false,
   hasLevel5Records: false,
+  closure: neverClosed,
 };
 
 export function encodeSummary(summary: ShardSummary): Uint8Array {
-  const { hasLevel4Records, hasSlotJournal, hasLevel5Records } = summary;
+  const version = chooseVersion(summary);
   const writer = new ByteWriter();
-  writer.u8(summaryVersions[hasLevel5Records ? 3 : hasSlotJournal ? 2 : hasLevel4Records ? 1 : 0]);
+  writer.u8(version);
   writer.u64(summary.logTimeMs);
   writer.u64(summary.keys);
-  if (hasLevel5Records) writer.bool(hasSlotJournal);
+  if (version > 3) writer.bool(summary.hasSlotJournal);
+  if (version > 4) encodeClosure(writer, summary.closure);
   return writer.finish();
+}
+
+function chooseVersion(summary: ShardSummary): (typeof summaryVersions)[number] {
+  if (summary.closure.mapVersion > 0) return 5;
+  if (summary.hasLevel5Records) return 4;
+  if (summary.hasSlotJournal) return 3;
+  return summary.hasLevel4Records ? 2 : 1;
 }
 
 export function decodeSummary(stored: Uint8Array): ShardSummary {
@@ -42,5 +55,6 @@ export function decodeSummary(stored: Uint8Array): ShardSummary {
     hasLevel4Records: version > 1,
     hasSlotJournal: version > 3 ? reader.bool() : version > 2,
     hasLevel5Records: version > 3,
+    closure: version > 4 ? decodeClosure(reader) : neverClosed,
   };
 }

@@ -7,6 +7,7 @@ import { KeyKind } from '../../../../storage/index.js';
 import type { ResultBudget } from '../../../group/state-machine.js';
 import { noKey, type Slot } from '../../../slots/slot.js';
 import { applyAdvance } from './apply-advance.js';
+import { applyClosure, refuseWhileClosed } from './apply-closure.js';
 import { applyPinStep } from './apply-pin.js';
 import { applyStandbyStep } from './apply-standby.js';
 import type { ApplySteps } from '../apply-steps.js';
@@ -72,6 +73,8 @@ export class CommandApplier {
     this.state.logTimeMs = Math.max(this.state.logTimeMs, command.logTimeMs);
     const { logTimeMs } = this.state;
     this.state.sessionBuffer.dropExpired(logTimeMs, this.state.batch);
+    const refusal = this.state.closure.isClosed ? refuseWhileClosed(command, logTimeMs) : undefined;
+    if (refusal !== undefined) return refusal;
     switch (command.kind) {
       case 'writes': {
         const results: WriteResult[] = [];
@@ -91,12 +94,7 @@ export class CommandApplier {
         return { logTimeMs, results };
       }
       case 'expire':
-        for (const [n, due] of command.due.entries()) {
-          // Yield between records, so that a long command cannot block the event loop. The first
-          // record is already loaded.
-          if (n > 0) yield due.key;
-          this.removeIfExpired(due);
-        }
+        yield* this.applyExpiry(command.due);
         return { logTimeMs, results: [] };
       case 'time':
       case 'hash':
@@ -107,6 +105,9 @@ export class CommandApplier {
       case 'journal':
         this.state.hasLevel4Records = true;
         this.state.hasSlotJournal = true;
+        return { logTimeMs, results: [] };
+      case 'closure':
+        applyClosure(this.state, command.closure);
         return { logTimeMs, results: [] };
       case 'found':
         // Only the first bootstrap command counts, even if a later leader proposes it again (D30).
@@ -138,6 +139,15 @@ export class CommandApplier {
       case 'decide':
       case 'finishPiece':
         return { logTimeMs, results: [], votes: [yield* applyStagedCommand(this.state, command)] };
+    }
+  }
+
+  private *applyExpiry(records: readonly DueRecord[]): ApplySteps<void> {
+    for (const [n, due] of records.entries()) {
+      // Yield between records, so that a long command cannot block the event loop. The first
+      // record is already loaded.
+      if (n > 0) yield due.key;
+      this.removeIfExpired(due);
     }
   }
 

@@ -17,6 +17,7 @@ import {
   type Pair,
   type SlotInstance,
 } from '../../../../storage/index.js';
+import type { ShardClosure } from '../command.js';
 import { noBytes } from '../../../runtime/bytes.js';
 import { isPin } from '../../../slots/pins.js';
 import { slotOf, type Slot } from '../../../slots/slot.js';
@@ -79,6 +80,7 @@ export interface ShardSummary {
   readonly hasSlotJournal: boolean;
   /** Whether the shard may have locks or buffered sessions, which older binaries would ignore. */
   readonly hasLevel5Records: boolean;
+  readonly closure: ShardClosure;
 }
 
 export interface WorkingStateOptions {
@@ -136,6 +138,7 @@ export class WorkingState {
   hasLevel4Records: boolean;
   hasSlotJournal: boolean;
   hasLevel5Records: boolean;
+  closure: ShardClosure;
   /** The Raft term of the entry that is being applied. */
   entryTerm = 0;
   /** The log index of the entry that is being applied. */
@@ -196,6 +199,7 @@ export class WorkingState {
     this.hasLevel4Records = summary.hasLevel4Records;
     this.hasSlotJournal = summary.hasSlotJournal;
     this.hasLevel5Records = summary.hasLevel5Records;
+    this.closure = summary.closure;
     this.rounds = options.rounds;
     this.keyIndex = options.keyIndex;
     this.sessionBuffer = options.sessionBuffer;

@@ -78,6 +78,8 @@ export class UnloggedRenewals {
     const [stored] = await machine.engine.getMany([machine.valueKey(slot, key, state)]);
     // A read index also succeeds on a deposed leader, through the new one.
     if (!group.isLeader || group.term !== term) return undefined;
+    // The promoted cluster would not know of this renewal.
+    if (machine.isClosed) return undefined;
     if (checkOwnershipAfterRead(machine, { key, slot, state }) !== undefined) return undefined;
     return findLeaseIn(stored && decodeValue(stored), revision)?.ttlMs;
   }

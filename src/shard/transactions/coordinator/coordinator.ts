@@ -25,7 +25,7 @@ import {
 } from '../../apply/transactions/part.js';
 import { findRoutingError } from '../../executor/optimistic-executor.js';
 import { isServing } from '../../migration/slot-state.js';
-import { notBootstrappedError, notLeadingError } from '../../base/shard-errors.js';
+import { closedError, notBootstrappedError, notLeadingError } from '../../base/shard-errors.js';
 import { confirmReadIndex } from '../../reads/read-gate.js';
 import type { TransactionLink } from '../calls.js';
 import type { RoundExecutor, RoundJob, RoundRunner } from '../job.js';
@@ -214,7 +214,9 @@ export class Coordinator implements RoundRunner {
     const queue = this.queues[lane];
     // A round's id includes the term, so only that term's leader may start one, or ids could collide.
     if (!this.isLeading || !isLeader) queue.rejectWaiting(notLeadingError(), []);
-    const entries = this.isLeading && isLeader ? queue.selectJobs() : [];
+    const { isClosed } = this.options.machine;
+    if (isClosed) queue.rejectWaiting(closedError(), []);
+    const entries = this.isLeading && isLeader && !isClosed ? queue.selectJobs() : [];
     const [first] = entries;
     if (first === undefined) return undefined;
     const counter = ++this.rounds + (lane === 'heavy' ? firstHeavyCounter : 0);
