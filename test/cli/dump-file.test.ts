@@ -7,6 +7,7 @@ import {
   readFileSync,
   realpathSync,
   rmSync,
+  statSync,
   writeFileSync,
 } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -21,6 +22,21 @@ async function writeDump(path: string, text: string, resume = false): Promise<vo
     output.appendFile(text),
   );
 }
+
+describe('a dump file', () => {
+  for (const older of ['other', 'dump', 'dump.partial'])
+    it(`D868: is private, also beside a public file named ${older}`, async () => {
+      const directory = mkdtempSync(join(tmpdir(), 'quorate-test-'));
+      try {
+        writeFileSync(join(directory, older), '');
+        chmodSync(join(directory, older), 0o644);
+        await writeDump(join(directory, 'dump'), 'secret');
+        expect(statSync(join(directory, 'dump')).mode & 0o777).to.equal(0o600);
+      } finally {
+        rmSync(directory, { recursive: true });
+      }
+    });
+});
 
 describe('a dump that fails', () => {
   it('keeps the older dump, and names the partial file', async () => {

@@ -1,7 +1,8 @@
 import { expect } from 'chai';
 import { Readable } from 'node:stream';
 import { decodeUtf8 } from '../../src/cli/kv/json-input.js';
-import { formatDumpLine, readLines, parseDumpLine } from '../../src/cli/kv/load-dump.js';
+import { formatDumpLine, parseDumpLine } from '../../src/cli/kv/load-dump.js';
+import { readLines } from '../../src/cli/kv/read-input.js';
 import { UsageError } from '../../src/cli/output.js';
 import { parseTxn } from '../../src/cli/kv/txn-command.js';
 

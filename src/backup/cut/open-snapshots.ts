@@ -129,6 +129,9 @@ export function createSlotSources(
       skip: () => {
         reader.skip(metadata.slot);
       },
+      rewind: () => {
+        reader.add(metadata.slot);
+      },
     }));
   });
   return sources.sort((a, b) => a.metadata.slot - b.metadata.slot);

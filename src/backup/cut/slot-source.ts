@@ -35,6 +35,8 @@ export interface SlotSource {
   readChunks(): AsyncIterable<Uint8Array>;
   /** Declares that the slot's records will not be read, so that they are not prefetched. */
   skip?(): void;
+  /** Declares that they will be read again, so that they are prefetched again. Call it in ascending slot order. */
+  rewind?(): void;
 }
 
 /** A snapshot of the whole cluster, made of one open storage engine snapshot for each shard. */

@@ -43,6 +43,11 @@ export interface DumpItem {
   readonly ttlMs?: number;
 }
 
+/** Returns true if the item is the last or only line of its key. */
+export function isLastItemOfKey({ part }: DumpItem): boolean {
+  return part?.isLast !== false;
+}
+
 /** Encodes each buffer as a RESP bulk string, `$LENGTH\r\nBYTES\r\n`. */
 export function encodeBulkStrings(strings: readonly Buffer[]): Buffer {
   return Buffer.concat(

@@ -1,14 +1,16 @@
 /**
- * Converts the values of a backup to the dump items that `quorate backup cat` prints and `quorate
- * kv load` reads.
+ * Converts the values of a backup or a cut to the dump items that `quorate backup cat` and `quorate kv dump`
+ * write, and `quorate kv load` reads.
  */
-import { noBytes } from '../../runtime/bytes.js';
+import { KeyKind } from '../../../storage/index.js';
+import { noBytes, startsWith } from '../../runtime/bytes.js';
 import { slotOf } from '../../slots/slot.js';
 import { AttachedKeys } from './attached-keys.js';
 import { addFieldExpiries, encodeBulkStrings, type DumpItem } from './dump-item.js';
 import { findHashSlot, type Manifest, type ManifestSlot } from '../format/manifest.js';
 import { readValues, type ValuePart } from './read-values.js';
-import { listBackupRuns } from './record-runs.js';
+import { findSourceHashSlot, listBackupRuns, listCutRuns, type RecordRun } from './record-runs.js';
+import type { Cut } from '../cut/slot-source.js';
 import { decodeRecords } from '../format/records.js';
 import type { BackupRepository } from '../format/repository.js';
 
@@ -29,7 +31,36 @@ export async function* readDumpItems(
       for await (const block of run.read())
         for (const record of decodeRecords(block)) attachedKeys.addRecord(record);
   const slots = manifest.slots.filter((each) => mayContainPrefix(each, prefix));
-  const runs = listBackupRuns(store, { packs: manifest.packs, slots });
+  yield* readItems(listBackupRuns(store, { packs: manifest.packs, slots }), prefix, attachedKeys);
+}
+
+/** Works like `readDumpItems`, for the cut of a running cluster. */
+export async function* readCutItems(
+  cut: Pick<Cut, 'sources'>,
+  prefix: Uint8Array,
+  attachedKeys: AttachedKeys,
+): AsyncGenerator<DumpItem> {
+  // The pass that reads the leases also finds the slots that are worth a second one.
+  const hashSlots = new Set<number>();
+  for (const source of cut.sources) {
+    const hashSlot = findSourceHashSlot(source);
+    for await (const block of source.readChunks())
+      for (const record of decodeRecords(block)) {
+        attachedKeys.addRecord(record);
+        if (record.kind === KeyKind.value && startsWith(record.key, prefix))
+          hashSlots.add(hashSlot);
+      }
+  }
+  const sources = cut.sources.filter((source) => hashSlots.has(findSourceHashSlot(source)));
+  for (const source of sources) source.rewind?.();
+  yield* readItems(listCutRuns({ sources }), prefix, attachedKeys);
+}
+
+async function* readItems(
+  runs: readonly RecordRun[],
+  prefix: Uint8Array,
+  attachedKeys: AttachedKeys,
+): AsyncGenerator<DumpItem> {
   let number = 1;
   for await (const part of readValues(runs, { attachedKeys, prefix })) {
     yield toDumpItem(part, number);

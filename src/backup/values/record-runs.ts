@@ -10,7 +10,7 @@ import { groupBy } from '../../runtime/collections.js';
 import { slotOf } from '../../slots/slot.js';
 import { findHashSlot, type Manifest, type ManifestSlot } from '../format/manifest.js';
 import { mergeRuns, SlotChainReader } from '../format/slot-chain-reader.js';
-import type { Cut } from '../cut/slot-source.js';
+import type { Cut, SlotSource } from '../cut/slot-source.js';
 import type { BackupStore } from '../stores/store.js';
 
 export interface RecordRun {
@@ -38,14 +38,16 @@ export function listBackupRuns(
 export function listCutRuns({ sources }: Pick<Cut, 'sources'>): readonly RecordRun[] {
   // A pin is read with its hash slot, and not in the order of slot numbers that prefetching assumes.
   for (const source of sources) if (source.metadata.pin !== undefined) source.skip?.();
-  return groupSlots(
-    sources,
-    ({ metadata: { slot, pin } }) => (pin === undefined ? slot : slotOf(pin.key)),
-    ({ metadata }) => metadata.logTimeMs,
-  ).map(({ logTimeMs, members }) => ({
-    logTimeMs,
-    read: () => mergeAll(members.map((source) => source.readChunks())),
-  }));
+  return groupSlots(sources, findSourceHashSlot, ({ metadata }) => metadata.logTimeMs).map(
+    ({ logTimeMs, members }) => ({
+      logTimeMs,
+      read: () => mergeAll(members.map((source) => source.readChunks())),
+    }),
+  );
+}
+
+export function findSourceHashSlot({ metadata: { slot, pin } }: SlotSource): number {
+  return pin === undefined ? slot : slotOf(pin.key);
 }
 
 function groupSlots<T>(

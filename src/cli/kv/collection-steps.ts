@@ -209,19 +209,11 @@ export function buildRenameCommands(
       ? ['PERSIST', temporaryKey]
       : ['PEXPIREAT', temporaryKey, String(expiresAtMs)],
     ['RENAME', temporaryKey, key],
-    ...(type === 'hash' ? [['HDEL', key, placeholderField] as const] : []),
+    ...buildCleanupCommands(key, type),
   ];
 }
 
-/** Works like `buildRenameCommands`, with the DUMP payload of a temporary key in another slot. */
-export function buildRestoreCommands(
-  key: Buffer,
-  payload: Buffer,
-  type: CollectionType,
-  expiresAtMs: number,
-): readonly Argv[] {
-  return [
-    ['RESTORE', key, String(expiresAtMs), payload, 'REPLACE', 'ABSTTL'],
-    ...(type === 'hash' ? [['HDEL', key, placeholderField] as const] : []),
-  ];
+/** Builds the commands that remove what `buildAppendCommands` has added besides the elements. */
+export function buildCleanupCommands(key: Buffer, type: CollectionType): readonly Argv[] {
+  return type === 'hash' ? [['HDEL', key, placeholderField]] : [];
 }

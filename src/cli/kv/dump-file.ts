@@ -1,14 +1,15 @@
 /**
  * The output file of `kv dump` and `redis export`. The dump is written to FILE.partial and renamed at
  * the end, so FILE is always complete. Devices, named pipes, and files in a read-only directory are
- * written in place instead.
+ * written in place instead, and keep their modes. Any other file is readable only by its owner.
  */
 import { existsSync, realpathSync, statSync } from 'node:fs';
-import { open, rename, type FileHandle } from 'node:fs/promises';
+import { chmod, open, rename, type FileHandle } from 'node:fs/promises';
 import { onInterrupt } from '../terminal.js';
 
 /** Error codes that mean that a file cannot be created or renamed in a directory. */
 const readOnlyErrorCodes = new Set(['EACCES', 'EPERM', 'EROFS']);
+const privateMode = 0o600;
 
 export interface DumpOptions {
   /** The file to append to, as `findInterruptedDump` has returned it. By default, the dump starts empty. */
@@ -23,10 +24,10 @@ export class DumpFile {
   /** False for devices and named pipes, which cannot be read back. */
   readonly isResumable: boolean;
   /** The file that is written until the dump is complete. */
-  private partialPath: string;
+  partialPath: string;
   private readonly path: string;
 
-  constructor(path: string) {
+  constructor(path: string, partialSuffix = '.partial') {
     const stats = statSync(path, { throwIfNoEntry: false });
     // Paths such as /dev/stdout count as streams even when they are redirected to a regular file.
     // The shell keeps that file open, so it must not be replaced.
@@ -34,7 +35,7 @@ export class DumpFile {
     this.isResumable = !isStream;
     // Renaming onto a symbolic link would replace the link, and not its target.
     this.path = isStream || stats === undefined ? path : realpathSync(path);
-    this.partialPath = isStream ? path : `${this.path}.partial`;
+    this.partialPath = isStream ? path : `${this.path}${partialSuffix}`;
   }
 
   /** Finds the file that `--resume` continues: FILE.partial if it exists, otherwise FILE, which may be truncated. */
@@ -77,16 +78,17 @@ export class DumpFile {
 
   private async open({ interrupted, isReadable = false }: DumpOptions): Promise<FileHandle> {
     const flags = (interrupted === undefined ? 'w' : 'a') + (isReadable ? '+' : '');
-    // The dump must not be readable by more users than the file that it replaces.
-    const mode = statSync(this.path, { throwIfNoEntry: false })?.mode;
     try {
       if (interrupted !== undefined) await rename(interrupted, this.partialPath);
-      return await open(this.partialPath, flags, mode);
+      // The mode of `open` does not apply to a file that exists.
+      if (this.isResumable && existsSync(this.partialPath))
+        await chmod(this.partialPath, privateMode);
+      return await open(this.partialPath, flags, privateMode);
     } catch (error) {
       const isReadOnly = readOnlyErrorCodes.has((error as NodeJS.ErrnoException).code ?? '');
       // Do not fall back to writing FILE in place if FILE.partial exists, because a later
       // `--resume` would continue FILE.partial instead.
-      if (!isReadOnly || mode === undefined || existsSync(this.partialPath)) throw error;
+      if (!isReadOnly || !existsSync(this.path) || existsSync(this.partialPath)) throw error;
       this.partialPath = this.path;
       return open(this.path, flags);
     }

@@ -13,6 +13,8 @@ const strictUtf8 = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true });
  */
 export function decodeUtf8(bytes: Uint8Array, where: string): string {
   const [first, second] = bytes;
+  if (first === 0x1f && second === 0x8b)
+    throw new UsageError(`${where} is compressed with gzip: pipe the file through zcat`);
   const isUtf16 = (first === 0xff && second === 0xfe) || (first === 0xfe && second === 0xff);
   if (isUtf16 || first === 0 || second === 0) {
     throw new UsageError(
@@ -32,14 +34,14 @@ export function decodeUtf8(bytes: Uint8Array, where: string): string {
 
 /**
  * Parses JSON. Throws a UsageError that starts with `where` if the text is invalid or an object has
- * a duplicate field.
+ * a duplicate field. `advice` follows the message about invalid text.
  */
-export function parseJson(text: string, where: string): unknown {
+export function parseJson(text: string, where: string, advice = ''): unknown {
   let parsed: unknown;
   try {
     parsed = JSON.parse(text);
   } catch {
-    throw new UsageError(`${where} is not JSON: ${text.slice(0, 80)}`);
+    throw new UsageError(`${where} is not JSON: ${text.slice(0, 80)}${advice}`);
   }
   const duplicate = findDuplicateField(text);
   if (duplicate !== undefined) throw new UsageError(`${where} has ${duplicate} twice`);

@@ -1,5 +1,4 @@
 /** Defines the basic key-value commands. `get`, `put` and `del` exist both at the top level and under `quorate kv`. */
-import { readFileSync } from 'node:fs';
 import { Command } from 'commander';
 import type { KeyValueMessage } from '../../../proto/messages.js';
 import type { QuorateClient, SessionToken } from '../../client/index.js';
@@ -13,6 +12,7 @@ import {
   UsageError,
 } from '../output.js';
 import { parseLeaseId } from '../coordination/lease-flags.js';
+import { readInputFile } from './read-input.js';
 import { deletePrefix } from './delete-prefix.js';
 import { parseTtlFlagMs } from '../duration.js';
 import {
@@ -180,10 +180,7 @@ export function putCommand(): Command {
         const session = parseSessionFlags(flags);
         const put = {
           key: toUtf8Bytes(key),
-          value:
-            flags.file === undefined
-              ? toUtf8Bytes(value ?? '')
-              : readFileSync(flags.file === '-' ? 0 : flags.file),
+          value: flags.file === undefined ? toUtf8Bytes(value ?? '') : readInputFile(flags.file),
           ttlMs: parseTtlMs(flags),
           lease: flags.lease === undefined ? null : parseLeaseId(flags.lease),
           ifAbsent: flags.ifAbsent ?? false,

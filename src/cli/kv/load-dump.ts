@@ -1,6 +1,6 @@
 /**
- * Implements `quorate kv load` and `kv dump`, which read and write JSON Lines. Both show progress
- * and can resume after a key.
+ * Implements `quorate kv load` and `kv dump`, which read and write JSON Lines. Both show progress.
+ * A load and a scanning dump can resume after a key.
  *
  * A line is {"key": ..., "value": ...} for text, or {"key_base64": ..., "value_base64": ...}, plus
  * "expires_at_ms" if the key expires. A Redis collection has "type" and "dump_base64" instead of a
@@ -19,43 +19,39 @@ import {
 import { once } from 'node:events';
 import type { Readable } from 'node:stream';
 import type { Command } from 'commander';
-import type { KeyValueMessage, OperationMessage } from '../../../proto/messages.js';
+import type { KeyValueMessage } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
 import {
   requireSuccessReply,
   isCollectionType,
   isLargeCollection,
   readCollectionParts,
-  CollectionPartWriter,
 } from './collection-parts.js';
+import { BatchLoader, replaceAdvice } from './batch-loader.js';
+import { readLines } from './read-input.js';
+import type { Outcome } from './collection-writer.js';
 import { DumpFile } from './dump-file.js';
 import { JsonFields, parseJson, decodeUtf8 } from './json-input.js';
 import { createLeasedKeyTest } from './leased-keys.js';
-import { formatCount, encodeBytesField, UsageError } from '../output.js';
+import { formatCount, encodeBytesField, Unhealthy, UsageError } from '../output.js';
 import { withClient, withClientFlags, type ClientFlags } from '../options.js';
 import { onInterrupt, startProgressBar, escapeControls } from '../terminal.js';
-import { detailToError } from '../../wire/status.js';
 import {
   addFieldExpiries,
-  clockToleranceMs,
+  isLastItemOfKey,
   type DumpItem,
   type CollectionPart,
 } from '../../backup/values/dump-item.js';
-import { decodeClusterLevel, hasFeature } from '../../config/level.js';
 import { recordValueBytesMax } from '../../config/limits.js';
-import { asBuffer, noBytes } from '../../runtime/bytes.js';
-import { addToGroup } from '../../runtime/collections.js';
-import { KvError } from '../../runtime/errors.js';
-import { slotOf, type Slot } from '../../slots/slot.js';
+import { toMapKey } from '../../runtime/bytes.js';
 
 const batchItemsMax = 100;
 const batchBytesMax = 512 * 1024;
 const batchesInFlightMax = 4;
-/**
- * The timeout of the SET command that writes a string too long for a gRPC put. Replicating many
- * megabytes can take longer than --timeout, so that every attempt would fail.
- */
-const longStringTimeoutMs = 45_000;
+/** A dump collects lines until they have this many characters, and writes them together. */
+const writeLengthMin = 64 * 1024;
+/** A cut has another order than a scan, so its file has a name that `--resume` does not continue. */
+const cutSuffix = '.cut.partial';
 const newline = 0x0a;
 const initialTailReadBytes = 64 * 1024;
 /**
@@ -84,14 +80,20 @@ const dumpLineFields = [
   'more',
 ];
 
+const lineAdvice = '\nEach line must be one object, such as {"key": "a", "value": "1"}';
+
+function refuseArray(lineStart: string, number: number): void {
+  if (lineStart.trimStart().startsWith('['))
+    throw new UsageError(
+      `line ${number} starts a JSON array, but each line must be one object: convert the file with jq -c '.[]'`,
+    );
+}
+
 /** Parses one line of a dump. Throws a UsageError with the line number if it is invalid. */
 export function parseDumpLine(line: string, number: number): DumpItem {
   const where = `line ${number}`;
-  if (line.trimStart().startsWith('['))
-    throw new UsageError(
-      `${where} starts a JSON array, but each line must be one object: convert the file with jq -c '.[]'`,
-    );
-  const fields = new JsonFields(parseJson(line, where), where, dumpLineFields);
+  refuseArray(line, number);
+  const fields = new JsonFields(parseJson(line, where, lineAdvice), where, dumpLineFields);
   const item = { key: fields.requiredBytes('key'), ...parseValueFields(fields, where) };
   if (fields.has('field_expiries_ms') && item.part?.type !== 'hash')
     throw new UsageError(`${where} has "field_expiries_ms", but is not a part of a hash`);
@@ -141,35 +143,13 @@ function formatCollectionContent(value: Uint8Array, part: CollectionPart | undef
   };
 }
 
-/** Returns true if the item is the last or only line of its key. */
-function isLastItemOfKey({ part }: DumpItem): boolean {
-  return part?.isLast !== false;
-}
-
-/**
- * Splits a stream at newline bytes only. `node:readline` is unsuitable, because from Node 24 on it
- * also splits at U+2028.
- */
-export async function* readLines(input: Readable): AsyncGenerator<Buffer> {
-  let pending: Buffer[] = [];
-  for await (const chunk of input as AsyncIterable<Buffer>) {
-    let from = 0;
-    for (let end = chunk.indexOf(newline); end >= 0; end = chunk.indexOf(newline, from)) {
-      yield Buffer.concat([...pending, chunk.subarray(from, end)]);
-      pending = [];
-      from = end + 1;
-    }
-    pending.push(chunk.subarray(from));
-  }
-  const last = Buffer.concat(pending);
-  if (last.length > 0) yield last;
-}
-
 export interface LoadProgress {
-  /** The number of records that the cluster has acknowledged so far. */
+  /** The number of records that have been written, or that the cluster had already. */
   readonly records: number;
   /** The number of records that were skipped because they had already expired. */
   readonly expired: number;
+  /** The number of records that were not written, because their key has another value. */
+  readonly conflicts: number;
   readonly bytesRead: number;
   /** All lines up to and including this key have been written, so a load can resume after it. */
   readonly lastKey: Uint8Array | undefined;
@@ -178,63 +158,95 @@ export interface LoadProgress {
 export interface LoadOptions {
   /** Skips all lines up to and including the one with this key. */
   readonly after?: Uint8Array | undefined;
+  /** If true, keys that exist are overwritten. */
+  readonly replaces?: boolean | undefined;
   readonly onProgress?: (progress: LoadProgress) => void;
+  /** Called in input order for each record whose key has another value. */
+  readonly onConflict?: (key: Uint8Array) => void;
+}
+
+/** Consecutive lines, among which only the parts of a collection share a key. */
+interface LineBatch {
+  readonly items: readonly DumpItem[];
+  readonly keys: ReadonlySet<string>;
+  readonly bytesRead: number;
 }
 
 /**
- * Loads every line of a dump, with several batches in flight. Progress is reported in input order.
- * Rejects at the first failure.
+ * Loads every line of a dump, with several batches in flight. The lines of one key take effect in
+ * input order, and progress is reported in that order. Rejects at the first failure.
  */
 export async function loadDump(
   client: QuorateClient,
   input: Readable,
   options: LoadOptions = {},
 ): Promise<LoadProgress> {
-  let progress: LoadProgress = { records: 0, expired: 0, bytesRead: 0, lastKey: undefined };
-  const inFlight: Promise<void>[] = [];
-  const writer = new BatchLoader(client);
-  const startBatch = (items: readonly DumpItem[], bytesRead: number): void => {
-    const before = inFlight.at(-1) ?? Promise.resolve();
-    const written = writer.write(items);
-    const reported = Promise.all([before, written]).then(([, count]) => {
-      progress = {
-        records: progress.records + count,
-        expired: progress.expired + items.filter(isLastItemOfKey).length - count,
-        bytesRead,
-        lastKey: items.findLast(isLastItemOfKey)?.key ?? progress.lastKey,
-      };
-      options.onProgress?.(progress);
-    });
+  let progress: LoadProgress = {
+    records: 0,
+    expired: 0,
+    conflicts: 0,
+    bytesRead: 0,
+    lastKey: undefined,
+  };
+  const inFlight: { readonly keys: ReadonlySet<string>; readonly reported: Promise<void> }[] = [];
+  const loader = new BatchLoader(client, options.replaces === true);
+  const report = (
+    { items, bytesRead }: LineBatch,
+    outcomes: ReadonlyMap<Uint8Array, Outcome>,
+  ): void => {
+    const select = (outcome: Outcome): readonly DumpItem[] =>
+      items.filter(({ key }) => outcomes.get(key) === outcome);
+    for (const { key } of select('conflict')) options.onConflict?.(key);
+    progress = {
+      records: progress.records + select('loaded').length,
+      expired: progress.expired + select('expired').length,
+      conflicts: progress.conflicts + select('conflict').length,
+      bytesRead,
+      lastKey: items.findLast(isLastItemOfKey)?.key ?? progress.lastKey,
+    };
+    options.onProgress?.(progress);
+  };
+  const startBatch = (batch: LineBatch): Promise<void> => {
+    const keys = [...batch.keys];
+    const overlapping = inFlight.findLast((earlier) => keys.some((key) => earlier.keys.has(key)));
+    const written = Promise.resolve(overlapping?.reported).then(() => loader.write(batch.items));
+    const reported = Promise.all([inFlight.at(-1)?.reported, written]).then(([, outcomes]) =>
+      report(batch, outcomes),
+    );
     // A batch may fail while the loop waits for input, which from a pipe can take any time.
     // Destroying the input ends that wait.
     reported.catch(() => input.destroy());
-    inFlight.push(reported);
+    inFlight.push({ keys: batch.keys, reported });
+    return reported;
   };
   try {
-    for await (const { items, bytesRead } of readBatches(input, options.after)) {
-      startBatch(items, bytesRead);
+    for await (const batch of readBatches(input, options.after)) {
+      const reported = startBatch(batch);
       // A node has memory for only a few strings of the largest size, so they are sent one at a time.
-      if (items.some(({ value }) => value.length > recordValueBytesMax)) await inFlight.at(-1);
-      if (inFlight.length >= batchesInFlightMax) await inFlight.shift();
+      if (batch.items.some(({ value }) => value.length > recordValueBytesMax)) await reported;
+      if (inFlight.length >= batchesInFlightMax) await inFlight.shift()?.reported;
     }
   } finally {
     // The batches in flight complete even after an invalid line, so that the reported progress is
     // accurate. The error of a batch takes precedence, because it concerns an earlier line.
-    await Promise.all(inFlight);
+    await Promise.all(inFlight.map(({ reported }) => reported));
   }
+  loader.requireCompleteCollections();
   return progress;
 }
 
 async function* readBatches(
   input: Readable,
   after: Uint8Array | undefined,
-): AsyncGenerator<{ items: readonly DumpItem[]; bytesRead: number }> {
+): AsyncGenerator<LineBatch> {
   let items: DumpItem[] = [];
+  let keys = new Set<string>();
   let bytes = 0;
   let bytesRead = 0;
   let number = 0;
   let skipping = after !== undefined;
-  for await (const line of readLines(input)) {
+  const lines = readLines(input, (start, at) => refuseArray(start.toString('utf8', 0, 100), at));
+  for await (const line of lines) {
     number += 1;
     bytesRead += line.length + 1;
     const text = decodeUtf8(line, `line ${number}`);
@@ -245,129 +257,21 @@ async function* readBatches(
       continue;
     }
     const size = item.key.byteLength + item.value.byteLength;
-    if (items.length >= batchItemsMax || (items.length > 0 && bytes + size > batchBytesMax)) {
-      yield { items, bytesRead };
+    const isFull =
+      items.length >= batchItemsMax || (items.length > 0 && bytes + size > batchBytesMax);
+    const repeatsKey = keys.has(toMapKey(item.key)) && (item.part?.number ?? 1) === 1;
+    if (isFull || repeatsKey) {
+      yield { items, keys, bytesRead };
       items = [];
+      keys = new Set();
       bytes = 0;
     }
     items.push(item);
+    keys.add(toMapKey(item.key));
     bytes += size;
   }
   if (skipping) throw new UsageError('--after: no line has this key; nothing was loaded');
-  if (items.length > 0) yield { items, bytesRead };
-}
-
-/**
- * Returns true for a collection, for a Redis string that is too long for a put, and for a key with an expiry
- * time. A put takes only a TTL, which would postpone that time by the latency of the write (D749).
- */
-function needsRedisCommand({ type, value, expiresAtMs = 0 }: DumpItem): boolean {
-  return type !== undefined || value.length > recordValueBytesMax || expiresAtMs > 0;
-}
-
-function buildWriteCommand(item: DumpItem): readonly (Uint8Array | string)[] {
-  const { key, type, value, expiresAtMs = 0, ttlMs = 0 } = item;
-  if (expiresAtMs > 0)
-    return type === undefined
-      ? ['SET', key, value, 'PXAT', String(expiresAtMs)]
-      : ['RESTORE', key, String(expiresAtMs), value, 'REPLACE', 'ABSTTL'];
-  return type === undefined
-    ? ['SET', key, value, ...(ttlMs > 0 ? ['PX', String(ttlMs)] : [])]
-    : ['RESTORE', key, String(ttlMs), value, 'REPLACE'];
-}
-
-/** Writes batches of dump items. */
-class BatchLoader {
-  private readonly client: QuorateClient;
-  private readonly partWriter: CollectionPartWriter;
-  /** The cluster's time minus this process's monotonic clock. It is fetched once. */
-  private clockOffsetMs: Promise<number> | undefined;
-  /** The cluster level is fetched once, at the first key with an expiry. */
-  private level: Promise<number> | undefined;
-
-  constructor(client: QuorateClient) {
-    this.client = client;
-    this.partWriter = new CollectionPartWriter(client);
-  }
-
-  /**
-   * Writes a batch and returns the number of keys written, which excludes expired keys. A write that
-   * fails with a transient error is retried once.
-   */
-  async write(items: readonly DumpItem[]): Promise<number> {
-    const parts = items.flatMap(({ part, ...item }) =>
-      part === undefined ? [] : [this.partWriter.write({ ...item, part })],
-    );
-    const whole = items.filter(({ part }) => part === undefined);
-    const [count, ends] = await Promise.all([this.writeSingleLineItems(whole), Promise.all(parts)]);
-    return count + ends.filter((isWritten) => isWritten).length;
-  }
-
-  private async writeSingleLineItems(items: readonly DumpItem[]): Promise<number> {
-    const expiring = items.find(({ expiresAtMs = 0 }) => expiresAtMs > 0);
-    const now = expiring === undefined ? 0 : await this.getClusterTimeMs(expiring.key);
-    // A dump has log times, but Redis commands take wall-clock times. If they differ, a TTL is closer.
-    const isLogTimeAhead = now - Date.now() > clockToleranceMs;
-    const usesTtls = isLogTimeAhead || (expiring !== undefined && !(await this.hasRedisCommands()));
-    const unexpired = items.flatMap(({ expiresAtMs = 0, ttlMs = 0, ...item }): DumpItem[] => {
-      if (expiresAtMs === 0) return [{ ...item, ttlMs }];
-      const remainingMs = Math.floor(expiresAtMs - now);
-      if (remainingMs <= 0) return [];
-      return [usesTtls ? { ...item, ttlMs: remainingMs } : { ...item, expiresAtMs }];
-    });
-    // Commands precede puts, so only the last line of each key is written.
-    const byKey = new Map(unexpired.map((item) => [asBuffer(item.key).toString('latin1'), item]));
-    const latest = [...byKey.values()];
-    await this.writeWithCommands(latest.filter(needsRedisCommand));
-    const puts = latest.filter((each) => !needsRedisCommand(each));
-    const results = await this.client.batch(puts.map((put): OperationMessage => ({ put })));
-    for (const [at, result] of results.entries()) {
-      if (!result.error) continue;
-      const put = puts[at];
-      const error = detailToError(result.error);
-      if (put === undefined || error.code === 'KV_TOO_LARGE' || error.code === 'KV_INVALID')
-        throw error;
-      // Repeating a put of the same value is safe, whatever the outcome of the first attempt.
-      await this.client.put(put);
-    }
-    return unexpired.length;
-  }
-
-  /** Sends one call for each hash slot, because a dump lists the keys of a slot together. */
-  private async writeWithCommands(items: readonly DumpItem[]): Promise<void> {
-    const itemsBySlot = new Map<Slot, DumpItem[]>();
-    for (const item of items) addToGroup(itemsBySlot, slotOf(item.key), item);
-    await Promise.all(
-      Array.from(itemsBySlot.values(), (together) =>
-        // A call can fail because one of its keys is pinned to another slot, or because its reply was
-        // lost. The commands are safe to repeat, so each is then sent again alone.
-        this.sendCommands(together).catch(async (error: unknown) => {
-          if (!(error instanceof KvError)) throw error;
-          await Promise.all(together.map((item) => this.sendCommands([item])));
-        }),
-      ),
-    );
-  }
-
-  private async sendCommands(items: readonly DumpItem[]): Promise<void> {
-    const key = items[0]?.key ?? noBytes;
-    const hasLongString = items.some(({ value }) => value.length > recordValueBytesMax);
-    const options = hasLongString ? { timeoutMs: longStringTimeoutMs } : {};
-    const replies = await this.client.commands(key, items.map(buildWriteCommand), options);
-    for (const [at, reply] of replies.entries()) requireSuccessReply(items[at]?.key ?? key, reply);
-  }
-
-  private async hasRedisCommands(): Promise<boolean> {
-    this.level ??= this.client.topology().then(({ level }) => decodeClusterLevel(level));
-    return hasFeature(await this.level, 'redis');
-  }
-
-  private async getClusterTimeMs(key: Uint8Array): Promise<number> {
-    this.clockOffsetMs ??= this.client
-      .readLogTime(key)
-      .then((timeMs) => timeMs - performance.now());
-    return (await this.clockOffsetMs) + performance.now();
-  }
+  if (items.length > 0) yield { items, keys, bytesRead };
 }
 
 /**
@@ -383,16 +287,50 @@ export interface DumpOptions {
   readonly onLeasedKeys?: (count: number) => void;
 }
 
-/**
- * Writes every key and value as a dump line. Each scan page is a consistent snapshot, but the dump
- * as a whole is not.
- */
-export async function writeDump(
+/** Writes a dump line for every key of a consistent cut. */
+async function writeCut(
   client: QuorateClient,
   write: WriteText,
   options: DumpOptions,
 ): Promise<number> {
+  // The implementation is imported lazily, so that the other `kv` commands start fast.
+  const { withCutItems } = await import('../backup/with-cut.js');
+  return withCutItems(client, options, (items) => writeItems(items, write, options));
+}
+
+/** Returns the number of keys that it has written. */
+async function writeItems(
+  items: AsyncIterable<DumpItem>,
+  write: WriteText,
+  { onProgress }: DumpOptions,
+): Promise<number> {
   let records = 0;
+  let lines = '';
+  for await (const item of items) {
+    lines += `${formatDumpLine(item)}\n`;
+    if (isLastItemOfKey(item)) records += 1;
+    if (lines.length < writeLengthMin) continue;
+    await write(lines);
+    lines = '';
+    onProgress?.(records);
+  }
+  if (lines !== '') await write(lines);
+  return records;
+}
+
+/**
+ * Writes a dump line for every key of a scan. Each scan page is a consistent snapshot, but the dump
+ * as a whole is not.
+ */
+export function writeDump(
+  client: QuorateClient,
+  write: WriteText,
+  options: DumpOptions,
+): Promise<number> {
+  return writeItems(scanItems(client, options), write, options);
+}
+
+async function* scanItems(client: QuorateClient, options: DumpOptions): AsyncGenerator<DumpItem> {
   const afterKey = options.afterKey === undefined ? {} : { afterKey: options.afterKey };
   const request = { prefix: options.prefix, collections: true, ...afterKey };
   const isLeased = await createLeasedKeyTest(client, options.prefix);
@@ -400,21 +338,9 @@ export async function writeDump(
   for await (const { kvs = [] } of client.scan(request)) {
     const dumped = kvs.filter((kv) => !isLeased(kv));
     leasedCount += kvs.length - dumped.length;
-    let lines = '';
-    for (const items of await Promise.all(dumped.map((kv) => readItems(client, kv))))
-      for await (const item of items) {
-        lines += `${formatDumpLine(item)}
-`;
-        if (isLastItemOfKey(item)) records += 1;
-        if (lines.length < batchBytesMax) continue;
-        await write(lines);
-        lines = '';
-      }
-    if (lines !== '') await write(lines);
-    options.onProgress?.(records);
+    for (const items of await Promise.all(dumped.map((kv) => readItems(client, kv)))) yield* items;
   }
   if (leasedCount > 0) options.onLeasedKeys?.(leasedCount);
-  return records;
 }
 
 /**
@@ -440,6 +366,7 @@ async function readItems(
 interface LoadFlags extends ClientFlags {
   /** The key after whose line the load starts. */
   readonly after?: string;
+  readonly replace?: boolean;
 }
 
 interface DumpFlags extends ClientFlags {
@@ -447,14 +374,18 @@ interface DumpFlags extends ClientFlags {
   /** The key after which the dump starts. */
   readonly after?: string;
   readonly resume?: boolean;
+  readonly scan?: boolean;
 }
 
 export function addLoadAndDumpCommands(kv: Command): void {
   withClientFlags(
-    kv
-      .command('load [file]')
-      .description('write JSON lines from a file or standard input (-), overwriting existing keys'),
+    kv.command('load [file]').description('write JSON lines from a file or standard input (-)'),
   )
+    .addHelpText(
+      'after',
+      '\nWithout --replace, a key that has another value keeps it. The command names such keys, loads the others, and exits with code 3.',
+    )
+    .option('--replace', 'overwrite keys that exist; the last line of a key wins')
     .option('--after <key>', 'start after the line with this key')
     .action((file: string | undefined, flags: LoadFlags) =>
       withClient(flags, (client) => runLoad(client, file === '-' ? undefined : file, flags)),
@@ -462,15 +393,19 @@ export function addLoadAndDumpCommands(kv: Command): void {
   withClientFlags(
     kv
       .command('dump [file]')
-      .description('write all keys and values as JSON lines to a file or standard output (-)'),
+      .description('write a snapshot of all keys as JSON lines to a file or standard output (-)'),
   )
     .addHelpText(
       'after',
       '\nLeases and their keys, including locks, are omitted, because kv load would make them permanent.',
     )
     .option('--prefix <text>', 'only keys with this prefix', '')
-    .option('--after <key>', 'start after this key')
-    .option('--resume', 'continue an interrupted dump after the last line of the file')
+    .option(
+      '--scan',
+      'read the keys page by page, and take no snapshot: keys that are written meanwhile may be missing or disagree',
+    )
+    .option('--after <key>', 'with --scan, start after this key')
+    .option('--resume', 'with --scan, continue an interrupted scan after the last line of the file')
     .action((file: string | undefined, flags: DumpFlags) =>
       withClient(flags, (client) =>
         runDump(client, stdoutNames.has(file ?? '-') ? undefined : file, flags),
@@ -484,8 +419,8 @@ function parseAfterKey(text: string): Uint8Array {
   return encoded === undefined ? Buffer.from(text, 'utf8') : Buffer.from(encoded, 'base64');
 }
 
-/** Formats a key as a shell-quoted value for `--after`. */
-function formatAfterKey(key: Uint8Array): string {
+/** Formats a key on one line, as a shell-quoted value that `--after` accepts. */
+function quoteKey(key: Uint8Array): string {
   const text = Buffer.from(key).toString('utf8');
   const isText = Buffer.from(text, 'utf8').equals(key) && escapeControls(text) === text;
   return isText
@@ -518,28 +453,38 @@ async function runLoad(
     if (last?.lastKey === undefined) return;
     const records = last.records + last.expired;
     console.error(
-      `${records} records were loaded; continue with --after ${formatAfterKey(last.lastKey)}`,
+      `${records} records were loaded; continue with --after ${quoteKey(last.lastKey)}`,
     );
   };
   const release = onInterrupt(printResumeHint);
+  let result: LoadProgress;
   try {
-    const { records, expired } = await loadDump(client, input, {
+    result = await loadDump(client, input, {
       after: flags.after === undefined ? undefined : parseAfterKey(flags.after),
+      replaces: flags.replace,
       onProgress: (progress) => {
         last = progress;
         bar?.update(progress.bytesRead, { records: progress.records });
       },
+      onConflict: (key) =>
+        console.error(`${bar === undefined ? '' : '\r\x1b[K'}has another value: ${quoteKey(key)}`),
     });
-    bar?.update(bar.getTotal(), { records });
-    bar?.stop();
-    console.log(`${records} records loaded`);
-    if (expired > 0) console.error(`${formatCount(expired)} expired records were skipped`);
   } catch (error) {
     printResumeHint();
     throw error;
   } finally {
     release();
   }
+  const { records, expired, conflicts } = result;
+  bar?.update(bar.getTotal(), { records });
+  bar?.stop();
+  console.log(`${records} records loaded`);
+  if (expired > 0) console.error(`${formatCount(expired)} expired records were skipped`);
+  if (conflicts > 0)
+    throw new Unhealthy(
+      `${formatCount(conflicts)} records were not loaded, because their keys have other values: ` +
+        `to overwrite those, ${replaceAdvice}`,
+    );
 }
 
 /**
@@ -596,23 +541,36 @@ async function runDump(
       `${process.stderr.isTTY ? '\r' : ''}keys omitted because they are attached to leases: ${count}`,
     );
   };
+  const { scan: scans = false, resume: resumes = false } = flags;
+  if (resumes && file === undefined)
+    throw new UsageError('--resume needs the file of the interrupted dump');
+  if (!scans && (resumes || after !== undefined))
+    throw new UsageError(
+      '--after and --resume continue a scan, which is no snapshot: add --scan, also to the first run (upgrade step "Dumps" of 0.7.0 in the changelog)',
+    );
+  const dump = scans ? writeDump : writeCut;
   if (file === undefined) {
-    if (flags.resume === true)
-      throw new UsageError('--resume needs the file of the interrupted dump');
     const write: WriteText = async (text) => {
       if (!process.stdout.write(text)) await once(process.stdout, 'drain');
     };
-    await writeDump(client, write, { prefix, afterKey: after, onLeasedKeys });
+    await dump(client, write, { prefix, afterKey: after, onLeasedKeys });
     return;
   }
-  const target = new DumpFile(file);
-  const interrupted = flags.resume === true ? target.findInterruptedDump() : undefined;
+  const cutFile = new DumpFile(file, cutSuffix);
+  if (resumes && cutFile.isResumable && existsSync(cutFile.partialPath))
+    throw new UsageError(
+      `${cutFile.partialPath} is an interrupted snapshot, which cannot be continued: delete it, and dump again without --resume`,
+    );
+  const target = scans ? new DumpFile(file) : cutFile;
+  const interrupted = resumes ? target.findInterruptedDump() : undefined;
   const afterKey =
     (interrupted === undefined ? undefined : truncateToLastCompleteKey(interrupted)) ?? after;
-  const describeIncomplete = (partialPath: string): string =>
-    `the dump is incomplete${target.isResumable ? `: --resume continues ${partialPath}` : ''}`;
+  const describeIncomplete = (partialPath: string): string => {
+    if (!target.isResumable) return 'the dump is incomplete';
+    return `the dump is incomplete: ${scans ? '--resume continues' : 'run it again, or delete'} ${partialPath}`;
+  };
   const records = await target.write({ interrupted, describeIncomplete }, (output, showProgress) =>
-    writeDump(client, (text) => output.appendFile(text), {
+    dump(client, (text) => output.appendFile(text), {
       prefix,
       afterKey,
       onLeasedKeys,

@@ -75,6 +75,6 @@ function createReadExecutor(client: QuorateClient): ExecuteCommand {
 
 function toPlainReply(reply: RedisReply<Uint8Array>): PlainReply {
   if (Array.isArray(reply)) return reply.map(toPlainReply);
-  if (reply instanceof Uint8Array) return Buffer.from(reply);
+  if (reply instanceof Uint8Array || typeof reply === 'string') return Buffer.from(reply);
   return typeof reply === 'number' || typeof reply === 'bigint' ? reply : null;
 }

@@ -5,7 +5,7 @@
 import { createInterface } from 'node:readline/promises';
 import { CommanderError, type Command } from 'commander';
 import { decodeUtf8 } from './json-input.js';
-import { readLines } from './load-dump.js';
+import { readLines } from './read-input.js';
 import { reportError } from '../output.js';
 import type { ClientFlags } from '../options.js';
 import { paint } from '../terminal.js';

@@ -1,10 +1,10 @@
 /** Implements `quorate kv txn`, which executes a transaction that is given as JSON. */
-import { readFileSync } from 'node:fs';
 import type { Command } from 'commander';
 import type { OperationMessage, OperationResultMessage } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
 import { parseLeaseId } from '../coordination/lease-flags.js';
 import { JsonFields, parseJson, decodeUtf8 } from './json-input.js';
+import { readInputFile } from './read-input.js';
 import { withClient, withClientFlags, type ClientFlags } from '../options.js';
 import { ExitCode, formatKeyValueJson, printJson, UsageError } from '../output.js';
 
@@ -29,7 +29,7 @@ export function addTxnCommand(kv: Command): void {
     .addHelpText('after', txnHelp)
     .action((json: string, flags: ClientFlags) =>
       withClient(flags, async (client) => {
-        const text = json === '-' ? decodeUtf8(readFileSync(0), 'the transaction') : json;
+        const text = json === '-' ? decodeUtf8(readInputFile('-'), 'the transaction') : json;
         const reply = await client.txn(parseTxn(text));
         const results = (reply.results ?? []).map(formatResultJson);
         printJson({ succeeded: reply.succeeded, revision: reply.revision, results });

@@ -4,14 +4,14 @@ import { DumpFile } from '../kv/dump-file.js';
 import { printJson, UsageError } from '../output.js';
 import type { ExportCounts, ExportOutput } from './export/output.js';
 import { exportScan } from './export/scan-export.js';
-import { exportBackup, tryExportCut, type BackupChoice } from './export/snapshot-export.js';
+import { exportBackup, exportCut, type BackupChoice } from './export/snapshot-export.js';
 import { formatKeyCount } from './report.js';
 
 export interface ExportRequest {
   readonly path: string;
   readonly isForValkey: boolean;
   readonly isJson: boolean;
-  /** If true, the keys are scanned even if the user may take a snapshot. */
+  /** If true, the keys are scanned, and no snapshot is taken. */
   readonly scans?: boolean;
 }
 
@@ -20,12 +20,9 @@ const scanWarning =
 
 export async function runExport(client: QuorateClient, request: ExportRequest): Promise<void> {
   const output = prepareOutput(request);
-  const counts = request.scans === true ? undefined : await tryExportCut(client, output);
-  if (counts !== undefined) return printResult(counts, request);
-  const remedy =
-    request.scans === true ? 'leave out --scan' : 'export as a user with the permission backup';
+  if (request.scans !== true) return printResult(await exportCut(client, output), request);
   console.error(
-    `warning: this export is no snapshot, ${scanWarning}: stop the writers, or ${remedy}`,
+    `warning: this export is no snapshot, ${scanWarning}: stop the writers, or leave out --scan`,
   );
   printResult(await exportScan(client, output), request);
 }

@@ -166,7 +166,7 @@ describe('hashes with expiring fields on three nodes', function () {
     await expectSamples(restored);
     // Changing the earliest expiry needs the score index, which the restore must have rebuilt.
     expect(await restored.hdel('large', 'field1')).to.equal(1);
-    for (const dump of [argv`backup cat ${backups}`, 'kv dump -']) {
+    for (const dump of [argv`backup cat ${backups}`, 'kv dump -', 'kv dump - --scan']) {
       const file = join(source.directory, 'dump.jsonl');
       writeFileSync(file, (await quorate.expect(dump, 0, /field_expiries_ms/)).out);
       await restored.del('small', 'large');

@@ -1,4 +1,5 @@
 import { expect } from 'chai';
+import { rejects } from 'node:assert/strict';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -8,6 +9,7 @@ import {
   writeDump,
   loadDump,
   parseDumpLine,
+  type LoadProgress,
 } from '../../../src/cli/kv/load-dump.js';
 import type { QuorateClient } from '../../../src/client/index.js';
 import { RedisClient } from '../../support/redis-client.js';
@@ -76,7 +78,9 @@ describe('dump and load of large Redis collections', function () {
       expect(readFileSync(file, 'utf8') + rest).to.equal(text);
 
       expect(await target.ask('DEL hash list set zset text small')).to.equal(6);
-      const { lastKey } = await loadDump(client, input(begun));
+      let lastKey: Uint8Array | undefined;
+      const onProgress = (progress: LoadProgress): void => void ({ lastKey } = progress);
+      await rejects(loadDump(client, input(begun), { onProgress }), /the input lacks its part 5$/);
       expect(await target.ask(`EXISTS ${Buffer.from(key).toString()}`)).to.equal(0);
       const { records } = await loadDump(client, input(text), { after: lastKey });
       expect(records).to.be.within(1, 6);

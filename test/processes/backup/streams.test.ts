@@ -53,6 +53,12 @@ describe('streams and numbered databases', function () {
     if (target === undefined) throw new Error('no cluster was restored');
     await askAll(target, 1, ['FLUSHALL', 'XADD large 1-0 old value']);
     await new QuorateCommand(target.endpoints).expect(
+      argv`kv load ${file} --replace`,
+      0,
+      /^6 records loaded/,
+    );
+    // The streams now compare as equal to their lines.
+    await new QuorateCommand(target.endpoints).expect(
       argv`kv load ${file}`,
       0,
       /^6 records loaded/,
@@ -126,9 +132,9 @@ describe('streams and numbered databases', function () {
     expectSame(await load(file), expected);
   });
 
-  it('are loaded from kv dump, with about the same delivery times', async () => {
+  it('are loaded from kv dump --scan, with about the same delivery times', async () => {
     const file = join(source.directory, 'dump.jsonl');
-    await quorate.expect(argv`kv dump ${file}`, 0, /6 records dumped/);
+    await quorate.expect(argv`kv dump ${file} --scan`, 0, /6 records dumped/);
     expectSame(blurReply(await load(file)), blurReply(expected));
   });
 });

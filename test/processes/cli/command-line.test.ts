@@ -82,13 +82,15 @@ describe('the command line', function () {
         code: 0,
         out: '500 records loaded\n',
       });
-      const dumped = await run(['kv', 'dump', at('out.jsonl')]);
+      const dumped = await run(['kv', 'dump', at('out.jsonl'), '--scan']);
       expect(dumped).to.include({ code: 0 });
       const whole = readFileSync(at('out.jsonl'), 'utf8');
       expect(whole.trim().split('\n').sort()).to.deep.equal([...lines].sort());
 
       writeFileSync(at('cut.jsonl'), whole.slice(0, whole.length / 2));
-      expect(await run(['kv', 'dump', at('cut.jsonl'), '--resume'])).to.include({ code: 0 });
+      expect(await run(['kv', 'dump', at('cut.jsonl'), '--scan', '--resume'])).to.include({
+        code: 0,
+      });
       expect(readFileSync(at('cut.jsonl'), 'utf8')).to.equal(whole);
 
       const broken = [...lines.slice(0, 250), 'not JSON', ...lines.slice(250)].join('\n');

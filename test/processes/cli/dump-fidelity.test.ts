@@ -1,11 +1,10 @@
 import { join } from 'node:path';
-import { Readable } from 'node:stream';
 import { expect } from 'chai';
-import { formatDumpLine, loadDump } from '../../../src/cli/kv/load-dump.js';
 import { parsePort } from '../../../src/testing/ports.js';
 import { laterMs } from '../../rdb/samples.js';
 import { RedisClient } from '../../support/redis-client.js';
-import { bytes, shareCluster, text } from '../support/fixture.js';
+import { bytes, shareCluster } from '../support/fixture.js';
+import { parseDump } from '../support/point-contents.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
 
 /** A stream of this length takes several lines of a dump, so it is read with XRANGE, XINFO and XPENDING. */
@@ -36,10 +35,14 @@ describe('kv dump followed by kv load', function () {
           await quorate.expect(`slot pin ${pinnedKey} --shard 1 --wait`, 0, /pin/);
         const expected = await redis.askAll(queries);
         const deleteKeys = `DEL ${((await redis.ask('KEYS *')) as string[]).join(' ')}`;
-        await quorate.expect(argv`kv dump ${file} --timeout 45s`, 0, /records dumped/);
-        await redis.ask(deleteKeys);
-        await quorate.expect(argv`kv load ${file} --timeout 45s`, 0, /records loaded/);
-        expect(await redis.askAll(queries)).to.deep.equal(expected);
+        for (const dump of [argv`kv dump`, argv`kv dump --scan`]) {
+          await quorate.expect(argv`${dump} ${file} --timeout 45s`, 0, /records dumped/);
+          await redis.ask(deleteKeys);
+          // The second load finds every key equal to its line.
+          for (let round = 0; round < 2; round++)
+            await quorate.expect(argv`kv load ${file} --timeout 45s`, 0, /records loaded/);
+          expect(await redis.askAll(queries)).to.deep.equal(expected);
+        }
         await redis.ask(deleteKeys);
       } finally {
         redis.close();
@@ -63,16 +66,30 @@ describe('kv dump followed by kv load', function () {
       ['XINFO STREAM jobs FULL COUNT 0'],
     ));
 
-  it('keeps the last line of a key, also if only that one has an expiry', () =>
-    withCluster(async ({ client }) => {
-      const key = bytes('twice');
-      const items = [
-        { key, value: bytes('first') },
-        { key, value: bytes('second'), expiresAtMs: laterMs },
-      ];
-      await loadDump(client, Readable.from([bytes(items.map(formatDumpLine).join('\n'))]));
-      expect(text((await client.get({ key })).kv?.value)).to.equal('second');
-      await client.delete({ key });
+  it('D867: dumps the state of one moment while keys are renamed', () =>
+    withCluster(async ({ cluster, client }) => {
+      const redis = new RedisClient(parsePort(cluster.node(1).redisPlainAddress ?? ''));
+      const names = Array.from({ length: 300 }, (_, n) => `job${n}`);
+      const padding = 'x'.repeat(4000);
+      const renames = names.map((name) => `RENAME ${name}:0 ${name}:1`);
+      await redis.askAll(names.map((name) => `SET ${name}:0 ${padding}`));
+      // The dump is larger than its pipe, so it has not ended when the keys are renamed.
+      let renamed: Promise<unknown> | undefined;
+      const dump = argv`kv dump --prefix job --timeout 45s`;
+      const { code, out } = await new QuorateCommand(cluster.endpoints).run(
+        dump,
+        '',
+        (text, child) => {
+          if (text === '' || renamed !== undefined) return;
+          child.stdout?.pause();
+          renamed = redis.askAll(renames).finally(() => child.stdout?.resume());
+        },
+      );
+      expect(await renamed).to.deep.equal(names.map(() => 'OK'));
+      redis.close();
+      expect(code).to.equal(0);
+      expect([...parseDump(out).keys()]).to.have.members(names.map((name) => `${name}:0`));
+      await Promise.all(names.map((name) => client.delete({ key: bytes(`${name}:1`) })));
     }));
 
   it("keeps pending entries above a large stream's last id", () =>

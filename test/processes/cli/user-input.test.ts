@@ -95,6 +95,10 @@ describe('the kv commands of the CLI', function () {
       }
       await command.expect(argv`kv load ${directory}`, 2, /is a directory/);
       await command.expect('kv dump --resume', 2, /--resume needs the file/);
+      await command.expect('kv dump --after a', 2, /add --scan.*upgrade step "Dumps"/);
+      const file = join(directory, 'dump');
+      writeFileSync(`${file}.cut.partial`, '');
+      await command.expect(argv`kv dump ${file} --scan --resume`, 2, /cannot be continued/);
     }));
 
   it('leave the terminal usable after Ctrl-C, and when a value contains control bytes', () =>

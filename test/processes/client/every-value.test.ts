@@ -136,7 +136,7 @@ describe('edge-case values (empty, binary or of maximum size)', function () {
     const items = makeItems('resumed', edgeValues);
     await loadItems(items);
     const file = join(directory, 'failed.jsonl');
-    const args = ['kv', 'dump', file, '--prefix', 'resumed'];
+    const args = ['kv', 'dump', file, '--scan', '--prefix', 'resumed'];
     const [closed] = await freePorts(1);
     const nowhere = new QuorateCommand([`127.0.0.1:${closed}`]);
     const { code, err } = await nowhere.run([...args, '--timeout', '100']);

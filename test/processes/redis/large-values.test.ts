@@ -166,6 +166,9 @@ describe('large values, through a node that does not lead', function () {
       ] as const) {
         for (const key of [...expected.keys(), '{v}job']) await client.delete({ key: bytes(key) });
         await command.expect(argv`kv load ${file} --timeout 45s`, 0, /4/, input);
+        // Long strings compare as equal to their lines.
+        if (file === dump)
+          await command.expect(argv`kv load ${file} --timeout 45s`, 0, /^4 records/);
         await expectStrings(client);
         const length = await client.command(bytes('{v}job'), ['HSTRLEN', '{v}job', 'data']);
         expect(Buffer.from(length).toString()).to.equal(`:${4 * MiB}\r\n`);

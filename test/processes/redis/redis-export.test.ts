@@ -111,7 +111,7 @@ describe('quorate redis export', function () {
 describe('quorate redis export by a user who may only read', function () {
   this.timeout(300_000);
 
-  it('scans with a warning, although the fields of a large hash keep expiring', async () => {
+  it('needs --scan, which succeeds although the fields of a large hash keep expiring', async () => {
     const directory = mkdtempSync(join(tmpdir(), 'quorate-export-'));
     const certificates = await createCertificates(directory);
     const flags = { tls: certificates.node };
@@ -146,10 +146,17 @@ describe('quorate redis export by a user who may only read', function () {
       await admin.command(bytes('jobs'), 'XGROUP CREATE jobs g 0 MKSTREAM'.split(' '));
       const [path, trusted] = [join(directory, 'dump.rdb'), join(directory, 'trusted')];
       cpSync(join(certificates.user, 'ca.crt'), join(trusted, 'ca.crt'));
-      await new QuorateCommand(cluster.endpoints, { QUORATE_TOKEN: token }).expect(
-        argv`redis export ${path} --tls ${trusted}`,
+      const reader = new QuorateCommand(cluster.endpoints, { QUORATE_TOKEN: token });
+      for (const command of [argv`redis export`, argv`kv dump`])
+        await reader.expect(
+          argv`${command} ${path} --tls ${trusted}`,
+          3,
+          /permission backup.*--scan/,
+        );
+      await reader.expect(
+        argv`redis export ${path} --scan --tls ${trusted}`,
         0,
-        /^2 keys exported.*\nwarning: this export is no snapshot.*permission backup\n$/,
+        /^2 keys exported.*\nwarning: this export is no snapshot.*leave out --scan\n$/,
       );
       const fields = (await decodeFile(readFileSync(path)))['0 online'] ?? [];
       expect(fields.filter((field) => String(field).startsWith('user'))).to.deep.equal(

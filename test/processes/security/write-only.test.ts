@@ -85,9 +85,13 @@ describe('a user with only write permission', function () {
     expect((await writer.delete({ key: bytes('in/2') })).applied).to.equal(true);
   });
 
-  it('loads keys with a TTL', async () => {
-    const line = { key: 'in/3', value: '', expires_at_ms: Date.now() + 3_600_000 };
-    const { records } = await loadDump(writer, Readable.from([bytes(JSON.stringify(line))]));
-    expect(records).to.equal(1);
+  it('loads keys with and without a TTL, but only with --replace, which the refusal names', async () => {
+    for (const expiry of [{}, { expires_at_ms: Date.now() + 3_600_000 }]) {
+      const line = bytes(JSON.stringify({ key: 'in/3', value: '', ...expiry }));
+      const load = (replaces: boolean): Promise<unknown> =>
+        loadDump(writer, Readable.from([line]), { replaces });
+      expect(await load(false).catch(String)).to.include('add --replace');
+      expect(await load(true)).to.include({ records: 1 });
+    }
   });
 });

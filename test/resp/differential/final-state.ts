@@ -19,7 +19,7 @@ import { farFutureMs, range } from './words.js';
 const partLength = 1000;
 /** `redis export --scan` reads a shorter collection with one command. */
 const atomicLength = 10_000;
-/** `kv dump` writes a collection of up to this size as one line. */
+/** `kv dump --scan` writes a collection of up to this size as one line. */
 const singleLineBytes = 5000;
 /** A backup's reader ends a part at this size. */
 const partBytes = 512 * KiB;
@@ -119,7 +119,7 @@ function buildOddValues(prefix: string): string[] {
     'XADD %last-id 18446744073709551615-18446744073709551615 f v f again',
     'XADD %counters 1-1 f v',
     'XSETID %counters 9-9 ENTRIESADDED 9007199254740993 MAXDELETEDID 5-5',
-    // These streams have pending entries above their last id. `kv dump` reads the second in pages.
+    // These streams have pending entries above their last id. `kv dump --scan` reads the second in pages.
     ...[3, 300].flatMap((length) => [
       ...addElements('stream', `%rewound${length}`, range(length), 8),
       `XGROUP CREATE %rewound${length} g 0`,

@@ -81,10 +81,11 @@ class WaysOut {
 
     // The promoted standby is an ordinary cluster, so it serves as the target of the loads.
     const file = join(sites.directory, 'dump.jsonl');
-    await this.checkLoad('kv dump and kv load', standby, async () => {
-      await run(source, argv`kv dump ${file}`);
-      await run(standby, argv`kv load ${file}`);
-    });
+    for (const dump of [argv`kv dump`, argv`kv dump --scan`])
+      await this.checkLoad(`${dump.join(' ')} and kv load`, standby, async () => {
+        await run(source, argv`${dump} ${file}`);
+        await run(standby, argv`kv load ${file}`);
+      });
     await this.checkLoad('backup cat and kv load', standby, async () => {
       const lines = await run(source, argv`backup cat ${backups}`, []);
       await standby.quorate.expect(argv`kv load ${patience}`, 0, /records loaded/, lines);

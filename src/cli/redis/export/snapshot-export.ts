@@ -4,26 +4,16 @@
  * Invariant: the file holds the state of one moment, whatever is written or expires meanwhile (D607). A job
  * that moves between two lists is in exactly one of them.
  */
-import { setTimeout as sleep } from 'node:timers/promises';
 import { AttachedKeys } from '../../../backup/values/attached-keys.js';
-import { cutMsMax, retryClusterSnapshot, TransientCutFailure } from '../../../backup/cut/cut.js';
+import { cutMsMax } from '../../../backup/cut/cut.js';
 import { readValues, type ValuePart } from '../../../backup/values/read-values.js';
 import { listBackupRuns, listCutRuns, type RecordRun } from '../../../backup/values/record-runs.js';
-import type { Cut } from '../../../backup/cut/slot-source.js';
 import type { QuorateClient } from '../../../client/index.js';
-import { tuneRuntime } from '../../../config/runtime.js';
-import { KvError } from '../../../runtime/errors.js';
 import type { Element } from '../../../rdb/format.js';
 import { withChosenState, type ChosenState, type StateRequest } from '../../backup/choose-state.js';
-import { createClusterAccess } from '../../backup/cluster-calls.js';
+import { withCut } from '../../backup/with-cut.js';
 import { openRepository } from '../../backup/repository-commands.js';
-import { Unhealthy } from '../../output.js';
 import { fillOutput, type ExportCounts, type ExportOutput, type KeyWriter } from './output.js';
-import { endWithSignal, stopSignals } from '../../../runtime/signals.js';
-
-/** A failed cut is repeated for this long, which covers an election. */
-const retryForMs = 60_000;
-const scanAdvice = 'or export with --scan, which takes no snapshot';
 
 export interface BackupChoice extends StateRequest {
   /** A directory, or s3://BUCKET/PATH. */
@@ -58,62 +48,10 @@ function exportState(
   return exportSnapshot({ runs, wallMs: cutEndMs, isConsistent }, output);
 }
 
-/** Takes a cut and exports it. Resolves to undefined if the user lacks the permission `backup`. */
-export async function tryExportCut(
-  client: QuorateClient,
-  output: ExportOutput,
-): Promise<ExportCounts | undefined> {
-  tuneRuntime();
-  const cut = await tryTakeCut(client);
-  if (cut === undefined) return undefined;
-  const snapshot = { runs: listCutRuns(cut), wallMs: cut.cutEndMs, isConsistent: true };
-  return closeAfter(cut, () => exportSnapshot(snapshot, output));
-}
-
-async function tryTakeCut(client: QuorateClient): Promise<Cut | undefined> {
-  try {
-    return await retryClusterSnapshot(createClusterAccess(client), {
-      perShard: false,
-      retryForMs,
-      pause: (ms, { problem }) => {
-        console.error(`warning: ${problem}; retrying in ${Math.ceil(ms / 1000)} s`);
-        return sleep(ms);
-      },
-    });
-  } catch (cause) {
-    if (cause instanceof KvError && cause.code === 'KV_FORBIDDEN') return undefined;
-    if (cause instanceof KvError && cause.code === 'KV_DISK_FULL')
-      throw new Unhealthy(`${cause.message}, ${scanAdvice}`, { cause });
-    if (!(cause instanceof TransientCutFailure)) throw cause;
-    throw new Unhealthy(
-      `${cause.problem}: try again when the leaders are stable (quorate cluster check), ${scanAdvice}`,
-      { cause },
-    );
-  }
-}
-
-/**
- * Closes the cut after `work`, or before a signal ends the process. A shard keeps only three snapshots
- * open, so those of interrupted exports could otherwise displace that of a running backup.
- */
-async function closeAfter<T>(cut: Cut, work: () => Promise<T>): Promise<T> {
-  let closing: Promise<void> | undefined;
-  let received: NodeJS.Signals | undefined;
-  const close = (): Promise<void> =>
-    (closing ??= cut.close().finally(() => {
-      for (const signal of stopSignals) process.off(signal, onSignal);
-      if (received !== undefined) endWithSignal(received);
-    }));
-  const onSignal = (signal: NodeJS.Signals): void => {
-    received = signal;
-    void close();
-  };
-  for (const signal of stopSignals) process.on(signal, onSignal);
-  try {
-    return await work();
-  } finally {
-    await close();
-  }
+export function exportCut(client: QuorateClient, output: ExportOutput): Promise<ExportCounts> {
+  return withCut(client, (cut) =>
+    exportSnapshot({ runs: listCutRuns(cut), wallMs: cut.cutEndMs, isConsistent: true }, output),
+  );
 }
 
 function exportSnapshot(

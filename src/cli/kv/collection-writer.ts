@@ -1,0 +1,243 @@
+/**
+ * Writes the collections of `kv load`. Parts are appended to a temporary copy (collection-steps.ts), which
+ * the last one renames. Unless the load replaces keys, that is a RENAMENX. If the key exists, it is then
+ * compared with the copy, in which the server has already normalized scores and repeated elements.
+ */
+import type { CollectionPart, CollectionType, DumpItem } from '../../backup/values/dump-item.js';
+import type { QuorateClient } from '../../client/index.js';
+import { hasFeature } from '../../config/level.js';
+import { toBytes } from '../../rdb/format.js';
+import { asBuffer, KiB, noBytes, toMapKey } from '../../runtime/bytes.js';
+import { messageOf } from '../../runtime/errors.js';
+import { UsageError } from '../output.js';
+import { mayHaveExpired } from '../redis/expiry.js';
+import { encodePayload } from '../redis/restore-payload.js';
+import {
+  createElementServer,
+  formatKey,
+  parseBulkStrings,
+  requireSuccessReply,
+} from './collection-parts.js';
+import {
+  buildAppendCommands,
+  buildCleanupCommands,
+  deriveTemporaryKey,
+  groupIntoBatches,
+  hasActiveTime,
+  removeActiveTimes,
+  splitIntoElements,
+  temporaryKeyExpiredMessage,
+  temporaryKeyTtlMs,
+  type Argv,
+  type Batch,
+} from './collection-steps.js';
+import { haveSameContents } from './compare-keys.js';
+import type { ElementServer } from './element-reader.js';
+
+/** What has become of a record. It counts as loaded also if its key had the same contents already. */
+export type Outcome = 'loaded' | 'expired' | 'conflict';
+
+type Expiry = Pick<DumpItem, 'expiresAtMs' | 'ttlMs'>;
+
+/** The temporary key of a collection whose last part is yet to come. */
+interface Copy {
+  readonly key: Uint8Array;
+  readonly name: Buffer;
+  partCount: number;
+  elementCount: number;
+}
+
+/** Each element takes at least six bytes of a part, so one of this size has few enough for a single RESTORE. */
+const packedBytesMax = 16 * KiB;
+const absentCopyReply = '-ERR no such key';
+
+/** The calls for one key must not overlap. */
+export class CollectionWriter {
+  private readonly client: QuorateClient;
+  private readonly replaces: boolean;
+  private readonly copiesByKey = new Map<string, Copy>();
+  private server: Promise<ElementServer> | undefined;
+
+  constructor(client: QuorateClient, replaces: boolean) {
+    this.client = client;
+    this.replaces = replaces;
+  }
+
+  async append(
+    { key, value }: DumpItem,
+    { type, number, fieldExpiriesMs }: CollectionPart,
+  ): Promise<void> {
+    const copy =
+      number === 1
+        ? { key, name: deriveTemporaryKey(key), partCount: 0, elementCount: 0 }
+        : this.copiesByKey.get(toMapKey(key));
+    if (copy?.partCount !== number - 1)
+      throw new UsageError(`${formatKey(key)}: part ${number} does not follow part ${number - 1}`);
+    this.copiesByKey.set(toMapKey(key), copy);
+    const strings = parseBulkStrings(asBuffer(value));
+    if (fieldExpiriesMs !== undefined && 2 * fieldExpiriesMs.length !== strings.length)
+      throw new UsageError(`${formatKey(key)}: part ${number} needs one expiry for each field`);
+    const elements = splitIntoElements(type, strings).map((element, at) =>
+      fieldExpiriesMs?.[at] ? [...element, toBytes(fieldExpiriesMs[at])] : element,
+    );
+    for await (const step of groupIntoBatches(type, elements)) {
+      const adapted = type === 'stream' ? await this.adaptRows(step) : step;
+      const commands = buildAppendCommands(copy.name, type, adapted, copy.elementCount);
+      const [found] = await this.execute(key, copy.name, commands);
+      if (copy.elementCount > 0 && found !== ':1')
+        throw new UsageError(`${formatKey(key)}: ${temporaryKeyExpiredMessage}`);
+      copy.elementCount += step.length;
+    }
+    copy.partCount = number;
+  }
+
+  /** Gives a complete copy its key. `expiry` is undefined if the collection has expired. */
+  async finish(
+    key: Uint8Array,
+    type: CollectionType,
+    expiry: Expiry | undefined,
+  ): Promise<Outcome> {
+    const copy = this.copiesByKey.get(toMapKey(key));
+    if (copy === undefined) throw new RangeError('a collection without parts');
+    this.copiesByKey.delete(toMapKey(key));
+    const { name, elementCount } = copy;
+    // Without elements, no step has replaced the copy that an interrupted load may have left.
+    if (expiry === undefined || elementCount === 0) {
+      await this.client.delete({ key: name });
+      return 'expired';
+    }
+    const reply = await this.rename(copy, type, expiry).catch((error: unknown) => {
+      if (!messageOf(error).startsWith('the keys lie in more than one slot')) throw error;
+      return this.moveToPin(copy, type, expiry);
+    });
+    if (reply === absentCopyReply) return 'expired';
+    return reply === '+OK' || reply === ':1' ? 'loaded' : this.compareAndDelete(key, name, expiry);
+  }
+
+  /** Compares a key with a line that holds a DUMP payload. Equal contents can have different payloads. */
+  async comparePayload(item: DumpItem): Promise<Outcome> {
+    const { key, value } = item;
+    const name = deriveTemporaryKey(key);
+    await this.execute(key, name, [
+      buildRestoreCommand(name, value, { ttlMs: temporaryKeyTtlMs }, true),
+    ]);
+    return this.compareAndDelete(key, name, item);
+  }
+
+  /** Throws UsageError if a collection has been begun but not finished. */
+  requireComplete(): void {
+    const [copy] = this.copiesByKey.values();
+    if (copy !== undefined)
+      throw new UsageError(
+        `${formatKey(copy.key)} was not loaded, because the input lacks its part ${copy.partCount + 1}`,
+      );
+  }
+
+  /** Resolves to the reply of the rename. A copy that stays keeps its own TTL. */
+  private async rename(
+    { key, name }: Copy,
+    type: CollectionType,
+    expiry: Expiry,
+  ): Promise<string | undefined> {
+    const replies = await this.execute(key, name, [
+      ...buildCleanupCommands(name, type),
+      buildExpiryCommand(name, expiry),
+      [this.replaces ? 'RENAME' : 'RENAMENX', name, asBuffer(key)],
+      buildExpiryCommand(name, { ttlMs: temporaryKeyTtlMs }),
+    ]);
+    return replies.at(-2);
+  }
+
+  /**
+   * Works like `rename` for a key whose pin does not include its copy. KV.Command reaches only one
+   * slot, so RENAME cannot do that.
+   */
+  private async moveToPin(
+    { key, name }: Copy,
+    type: CollectionType,
+    expiry: Expiry,
+  ): Promise<string | undefined> {
+    const replies = await this.client.commands(name, [
+      ...buildCleanupCommands(name, type),
+      ['DUMP', name],
+    ]);
+    const dumped = requireSuccessReply(key, replies.at(-1) ?? noBytes);
+    if (dumped.toString('latin1', 0, 3) === '$-1') return absentCopyReply;
+    const [payload = noBytes] = parseBulkStrings(dumped);
+    const [reply] = await this.execute(key, key, [
+      buildRestoreCommand(key, payload, expiry, this.replaces),
+    ]);
+    if (reply === '+OK') await this.client.delete({ key: name });
+    return reply;
+  }
+
+  private async compareAndDelete(
+    key: Uint8Array,
+    copy: Buffer,
+    { expiresAtMs = 0 }: Expiry,
+  ): Promise<Outcome> {
+    this.server ??= createElementServer(this.client);
+    const isSame = await haveSameContents(await this.server, asBuffer(key), copy);
+    await this.client.delete({ key: copy });
+    if (isSame) return 'loaded';
+    return mayHaveExpired(expiresAtMs) ? 'expired' : 'conflict';
+  }
+
+  /** Removes the active times of stream consumers below cluster level 6, where a node may reject them. */
+  private async adaptRows(rows: Batch): Promise<Batch> {
+    if (!rows.some(hasActiveTime)) return rows;
+    const { level = 0 } = await this.client.topology();
+    return hasFeature(level, 'redis74') ? rows : removeActiveTimes(rows);
+  }
+
+  /** Executes a transaction in the slot of `target`. An error reply names `key`. */
+  private async execute(
+    key: Uint8Array,
+    target: Uint8Array,
+    commands: readonly Argv[],
+  ): Promise<readonly string[]> {
+    const replies = await this.client.commands(target, commands);
+    return replies.map((reply) => {
+      const text = asBuffer(reply).toString().trimEnd();
+      if (text !== absentCopyReply && !isRefusal(reply)) requireSuccessReply(key, reply);
+      return text;
+    });
+  }
+}
+
+/**
+ * Converts a small collection of one part to a payload, which RESTORE writes in one commit and without a
+ * copy. Returns any other item unchanged. The payload needs cluster level 6.
+ */
+export function packSmallCollection(line: DumpItem): DumpItem {
+  const { part, ...item } = line;
+  if (part?.number !== 1 || !part.isLast || item.value.length > packedBytesMax) return line;
+  const { type, fieldExpiriesMs } = part;
+  if (type === 'stream' || fieldExpiriesMs !== undefined) return line;
+  const elements = splitIntoElements(type, parseBulkStrings(asBuffer(item.value)));
+  // The server reports an incomplete pair, which a payload would hide.
+  const width = type === 'hash' || type === 'zset' ? 2 : 1;
+  return elements.at(-1)?.length === width
+    ? { ...item, value: encodePayload(type, elements) }
+    : line;
+}
+
+/** Returns true for the reply of a SET NX or a RESTORE whose key exists. */
+export function isRefusal(reply: Uint8Array): boolean {
+  return /^(\$-1|-BUSYKEY)/.test(asBuffer(reply).toString('latin1', 0, 8));
+}
+
+export function buildRestoreCommand(
+  key: Uint8Array,
+  payload: Uint8Array,
+  { expiresAtMs = 0, ttlMs = 0 }: Expiry,
+  replaces: boolean,
+): Argv {
+  const options = [...(expiresAtMs > 0 ? ['ABSTTL'] : []), ...(replaces ? ['REPLACE'] : [])];
+  return ['RESTORE', asBuffer(key), String(expiresAtMs || ttlMs), asBuffer(payload), ...options];
+}
+
+function buildExpiryCommand(key: Buffer, { expiresAtMs = 0, ttlMs = 0 }: Expiry): Argv {
+  if (expiresAtMs > 0) return ['PEXPIREAT', key, String(expiresAtMs)];
+  return ttlMs > 0 ? ['PEXPIRE', key, String(ttlMs)] : ['PERSIST', key];
+}
