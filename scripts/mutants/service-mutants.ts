@@ -80,6 +80,14 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: 'this.state.logTimeMs = command.logTimeMs;',
     checks: [tests('shard/expiry/expiry')],
   },
+  {
+    name: 'kept-expiry-below-its-level',
+    breaks: 'A leader logs a put that nodes of the previous release cannot apply (D886)',
+    file: 'src/shard/writes/shard-writes.ts',
+    find: "if (this.options.features.has('keptExpiry')) return writes;",
+    replace: 'if (writes.length > 0) return writes;',
+    checks: [tests('shard/expiry/expiry')],
+  },
 
   // ---- reads
   {

@@ -72,7 +72,7 @@ export const omittableFields: Readonly<Record<string, 'all' | readonly string[]>
   OperationInfo: ['reason'],
   PlainPort: 'all',
   PlanRebalanceReply: ['warnings'],
-  PutRequest: ['ttlMs', 'ifAbsent', 'returnPrevious', 'wallClockTtl'],
+  PutRequest: ['ttlMs', 'ifAbsent', 'returnPrevious', 'wallClockTtl', 'keepExpiry'],
   RangePageReply: ['passedKey'],
   RangeReply: 'all',
   RangeRequest: 'all',

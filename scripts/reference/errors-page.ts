@@ -58,6 +58,10 @@ const descriptions: Readonly<Record<ErrorCode, readonly [Outcome | 'either', str
     'notApplied',
     "The key passed to the library's `lease()` exists: wait until it is gone, choose another, or omit it",
   ],
+  KV_EXPIRED: [
+    'notApplied',
+    "The key has expired during the library's `update()`: create it again, with `ttlMs` if it should expire",
+  ],
   KV_LEASE_GONE: ['notApplied', 'The lease has expired or was revoked: grant a new one'],
   KV_WRONG_CLUSTER: [
     'notApplied',

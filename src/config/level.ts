@@ -210,6 +210,10 @@ export const featureTable = {
     summary: 'A standby can go back before its promotion, and can be promoted without its location',
   },
   closure: { level: 9, summary: '`quorate standby promote --planned`, which closes the primary' },
+  keptExpiry: {
+    level: 9,
+    summary: '`update()` and a Put with `keep_expiry` keep the exact expiry',
+  },
 } as const;
 
 export type Feature = keyof typeof featureTable;

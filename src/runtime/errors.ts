@@ -35,6 +35,7 @@ export type ErrorCode =
   | 'KV_COMPACTED' // A strict watch has lost events.
   | 'KV_LEASE_GONE' // The lease has expired or was revoked.
   | 'KV_EXISTS' // The key for a new lease is taken.
+  | 'KV_EXPIRED' // The key has expired during `update`.
   | 'KV_LOCK_HELD' // TryLock has found another holder.
   | 'KV_WRONG_CLUSTER' // The node belongs to a different cluster than the caller.
   | 'KV_UNAUTHENTICATED' // The caller sent no valid token or certificate.

@@ -53,6 +53,7 @@ export const grpcStatusByCode: Readonly<Record<ErrorCode, number>> = {
   KV_TOKEN_MISMATCH: GrpcStatus.FAILED_PRECONDITION,
   KV_COMPACTED: GrpcStatus.OUT_OF_RANGE,
   KV_LEASE_GONE: GrpcStatus.NOT_FOUND,
+  KV_EXPIRED: GrpcStatus.NOT_FOUND,
   KV_EXISTS: GrpcStatus.ALREADY_EXISTS,
   KV_LOCK_HELD: GrpcStatus.FAILED_PRECONDITION,
   KV_WRONG_CLUSTER: GrpcStatus.FAILED_PRECONDITION,

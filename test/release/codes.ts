@@ -117,6 +117,7 @@ const writes: Readonly<Record<string, Write>> = {
   put: { operation: operations.put, session },
   opensSessionBuffer: { operation: operations.put, session, opensSessionBuffer: true },
   convertedTtl: { operation: operations.put, session, convertedTtlMs: 19 },
+  keepsExpiry: { operation: { ...operations.put, keepsExpiry: true }, session },
   keepsLargeResult: { operation: transaction, session, keepsLargeResult: true },
   delete: { operation: operations.delete, session: undefined },
   increment: { operation: operations.increment, session: undefined },

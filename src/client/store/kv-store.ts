@@ -1,6 +1,6 @@
 /** The key-value operations of `connect()`: string keys and typed values on top of `QuorateClient`. */
-import type { GetReply, KeyValueMessage } from '../../../proto/messages.js';
-import { invalid, KvError, overloadedError } from '../../runtime/errors.js';
+import type { GetReply, KeyValueMessage, PutRequest } from '../../../proto/messages.js';
+import { invalid, KvError, notAppliedError, overloadedError } from '../../runtime/errors.js';
 import { sleep } from '../../runtime/waits.js';
 import { asBuffer } from '../../runtime/bytes.js';
 import { detailToError } from '../../wire/status.js';
@@ -118,6 +118,12 @@ const watchRules: OptionRules<TolerantWatchOptions> = {
   signal: requestRules.signal,
 };
 
+interface SwapOptions extends RequestOptions {
+  /** The revision that `update` has read, or 0 if the key was missing. */
+  readonly ifRevision: number;
+}
+
+const updateUsage = "update('key', (old) => newValue, { attemptsMax: 10 })";
 const defaultUpdateAttempts = 64;
 const updateBackoffMsMax = 100;
 
@@ -230,26 +236,12 @@ export class KvStore<V> {
    */
   async put(key: string, value: V, options: PutOptions = {}): Promise<PutResult> {
     const usage = "put('key', value, { ttlMs: 60_000, ifAbsent: true })";
-    const { scope } = this;
     checkOptions(options, putRules, usage);
     const { ttlMs = 0, ifAbsent = false, ifRevision } = options;
     if (ifAbsent && ifRevision !== undefined)
       throw invalid('ifAbsent and ifRevision exclude each other: pass one of them');
-    const request = {
-      key: encodeKey(scope, key, usage),
-      value: scope.codec.encode(value, scope.prefix + key),
-      ttlMs,
-      ifAbsent,
-      ifRevision,
-      lease: decodeLeaseId(options.lease),
-    };
-    try {
-      const reply = await scope.client.put(request, toOperationOptions(scope, options));
-      return { applied: reply.applied, revision: reply.revision };
-    } catch (error) {
-      const { succeeded, revision } = recoverWriteResult(error);
-      return { applied: succeeded, revision };
-    }
+    const request = { ...this.encodePair(key, value, usage), ttlMs, ifAbsent, ifRevision };
+    return this.sendPut({ ...request, lease: decodeLeaseId(options.lease) }, options);
   }
 
   /**
@@ -292,7 +284,8 @@ export class KvStore<V> {
   /**
    * Replaces the value atomically with a compare-and-swap loop, and returns the new value. `compute` runs again after
    * each conflict, so it should have no side effects; it can throw to abort the update. Unless `ttlMs` or `lease` is given,
-   * the key keeps its lease (from cluster level 6) or its remaining TTL, extended by the latency of the write.
+   * the key keeps its lease (from cluster level 6) or its expiry (exactly from level 9). If that passes during the call,
+   * the update fails with KV_EXPIRED instead of creating a permanent key.
    *
    * @example
    * const basket = await kv.json<string[]>().update('basket', (old = []) => [...old, 'tea']);
@@ -303,24 +296,27 @@ export class KvStore<V> {
     compute: (current: V | undefined) => V | Promise<V>,
     options: UpdateOptions = {},
   ): Promise<V> {
-    const usage = "update('key', (old) => newValue, { attemptsMax: 10 })";
-    checkArgument('the second argument', compute, functionRule, usage);
-    checkOptions(options, updateRules, usage);
+    checkArgument('the second argument', compute, functionRule, updateUsage);
+    checkOptions(options, updateRules, updateUsage);
     const { attemptsMax = defaultUpdateAttempts, ttlMs, lease, ...requestOptions } = options;
     const keepsLifetime = ttlMs === undefined && lease === undefined;
-    let keptLease = lease;
+    let lastSeen: KeyValueMessage | undefined;
     for (let attempt = 1; attempt <= attemptsMax; attempt++) {
       // Exponential backoff with full jitter keeps competing clients from colliding again.
       const backoffMs = Math.random() * Math.min(2 ** attempt, updateBackoffMsMax);
       if (attempt > 1) await sleep(findClock(this.scope.client), backoffMs);
-      const { kv } = await this.read(key, { ...requestOptions, level: 'linearizable' }, usage);
+      const { kv } = await this.read(
+        key,
+        { ...requestOptions, level: 'linearizable' },
+        updateUsage,
+      );
       const value = await compute(kv ? decodeEntry(this.scope, key, kv).value : undefined);
-      const ifRevision = kv?.revision ?? 0;
-      // If the key vanishes with its lease after a conflict, the next attempt must not make it permanent.
-      if (kv && keepsLifetime) keptLease = kv.lease ?? undefined;
-      const { applied } = await (kv && keepsLifetime
-        ? this.replaceValue(key, kv, value, requestOptions)
-        : this.put(key, value, { ...requestOptions, ttlMs, lease: keptLease, ifRevision }));
+      const swap = { ...requestOptions, ifRevision: kv?.revision ?? 0 };
+      // If the key vanishes with its lease or expiry, the next attempt must not make it permanent.
+      lastSeen = kv ?? lastSeen;
+      const { applied } = await (lastSeen && keepsLifetime
+        ? this.replaceValue(key, lastSeen, value, swap)
+        : this.put(key, value, { ...swap, ttlMs, lease }));
       if (applied) return value;
     }
     throw overloadedError(
@@ -550,16 +546,35 @@ export class KvStore<V> {
     return scope.client.get(request, toOperationOptions(scope, options));
   }
 
-  /** Replaces the value of `old` if it has not changed, and keeps its lease or TTL. */
+  private encodePair(key: string, value: V, usage: string): Pick<PutRequest, 'key' | 'value'> {
+    const { scope } = this;
+    return {
+      key: encodeKey(scope, key, usage),
+      value: scope.codec.encode(value, scope.prefix + key),
+    };
+  }
+
+  private async sendPut(request: PutRequest, options: RequestOptions): Promise<PutResult> {
+    const { scope } = this;
+    try {
+      const reply = await scope.client.put(request, toOperationOptions(scope, options));
+      return { applied: reply.applied, revision: reply.revision };
+    } catch (error) {
+      const { succeeded, revision } = recoverWriteResult(error);
+      return { applied: succeeded, revision };
+    }
+  }
+
+  /** Writes the value if the key still has `ifRevision`, and gives it the lease or expiry of `old`. */
   private async replaceValue(
     key: string,
     old: KeyValueMessage,
     value: V,
-    options: RequestOptions,
+    swap: SwapOptions,
   ): Promise<PutResult> {
-    const swap = { ...options, ifRevision: old.revision };
-    if (!old.lease)
-      return this.put(key, value, { ...swap, ttlMs: await this.readRemainingTtlMs(old, options) });
+    if (old.expiresAtMs !== 0) return this.replaceExpiringValue(key, old, value, swap);
+    if (!old.lease || swap.ifRevision === 0)
+      return this.put(key, value, { ...swap, lease: old.lease ?? undefined });
     try {
       return await this.put(key, value, { ...swap, lease: old.lease });
     } catch (error) {
@@ -572,14 +587,24 @@ export class KvStore<V> {
     }
   }
 
-  /** Measures the TTL against the shard's log time, because the client's clock may differ from the cluster's. */
-  private async readRemainingTtlMs(
-    kv: KeyValueMessage,
-    options: RequestOptions,
-  ): Promise<number | undefined> {
-    if (kv.expiresAtMs === 0) return undefined;
+  private async replaceExpiringValue(
+    key: string,
+    old: KeyValueMessage,
+    value: V,
+    { ifRevision, ...options }: SwapOptions,
+  ): Promise<PutResult> {
     const { scope } = this;
-    const logTimeMs = await scope.client.readLogTime(kv.key, toOperationOptions(scope, options));
-    return Math.max(1, kv.expiresAtMs - logTimeMs);
+    const pair = this.encodePair(key, value, updateUsage);
+    // The client's clock may differ from the shard's log time.
+    const logTimeMs = await scope.client.readLogTime(old.key, toOperationOptions(scope, options));
+    const remainingMs = old.expiresAtMs - logTimeMs;
+    if (ifRevision === 0 && remainingMs <= 0)
+      throw notAppliedError(
+        'KV_EXPIRED',
+        `key '${scope.prefix}${key}' has expired during its update: to create it again, call update with ttlMs`,
+      );
+    // The TTL applies if the key was deleted meanwhile, and below cluster level 9.
+    const ttlMs = Math.max(1, remainingMs);
+    return this.sendPut({ ...pair, ifRevision, ttlMs, keepExpiry: true }, options);
   }
 }

@@ -155,7 +155,10 @@ function parsePut(request: PutRequest, limits: ApiLimits): KeyOperation {
     condition: parseCondition(request.ifAbsent, request.ifRevision),
     returnPrevious: request.returnPrevious ?? false,
   } as const;
-  if (!request.lease) return put;
+  // A node that does not know the field would make the key permanent without a TTL.
+  if (request.keepExpiry === true && ttlMs === 0)
+    throw invalid('keep_expiry needs ttl_ms, which applies if the key has no expiry');
+  if (!request.lease) return request.keepExpiry === true ? { ...put, keepsExpiry: true } : put;
   const lease = parseLeaseId(request.lease, limits);
   if (ttlMs !== 0) throw invalid('lease and ttl_ms exclude each other: send one of them');
   return { ...put, lease };
@@ -311,6 +314,7 @@ export function toOperationMessage(
           ttlMs,
           returnPrevious,
           ...(operation.isWallClockTtl === true && { wallClockTtl: true }),
+          ...(operation.keepsExpiry === true && { keepExpiry: true }),
           ...(lease && { lease }),
           ...toConditionFields(condition),
         },

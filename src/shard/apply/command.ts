@@ -29,6 +29,8 @@ export type KeyOperation =
       readonly ttlMs: number;
       /** True if the leader must convert `ttlMs` from wall-clock time. This field is not logged. */
       readonly isWallClockTtl?: boolean;
+      /** True if `ttlMs` applies only to a key without an expiry. Requires cluster level 9. */
+      readonly keepsExpiry?: boolean;
       readonly condition: Condition;
       readonly returnPrevious: boolean;
       /** The lease to attach the key to. Requires cluster level 5. */

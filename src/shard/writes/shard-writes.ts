@@ -11,6 +11,7 @@ import { mayHaveLargeResult } from '../apply/sessions/sessions.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import {
   isOnePhase,
+  keepsExpiry,
   listWriteKeys,
   refused,
   resolveOnePhaseSlots,
@@ -127,7 +128,11 @@ export class ShardWrites {
     this.maybeEnableJournal(writes.length);
     call.markMayHaveApplied();
     const { replyBudget: replyBudget = { bytesMax: Infinity, bytes: 0 } } = call;
-    const converted = convertTtls(stamped, this.options.now(), this.options.features);
+    const converted = convertTtls(
+      this.gateKeptExpiry(stamped),
+      this.options.now(),
+      this.options.features,
+    );
     const marked = this.markLargeResult(this.markBusyClient(this.markLeasedPuts(converted)));
     this.writeBatcher.add(marked, replyBudget, (outcome) => {
       this.turns.onWriteAnswered();
@@ -140,6 +145,16 @@ export class ShardWrites {
     });
     if (isDamaged) this.writeBatcher.flush();
     this.turns.onWriteProposed();
+  }
+
+  /** Lets the TTL of every put apply, as older nodes do, until every node can keep an expiry. */
+  private gateKeptExpiry(writes: readonly Write[]): readonly Write[] {
+    if (this.options.features.has('keptExpiry')) return writes;
+    return writes.map((write) =>
+      write.operation.kind === 'put' && keepsExpiry(write.operation)
+        ? { ...write, operation: { ...write.operation, keepsExpiry: false } }
+        : write,
+    );
   }
 
   /** Makes the values that are attached to a lease name it, once every node can read such records. */

@@ -174,12 +174,51 @@ function testUpdate(): void {
     }
   });
 
-  it('keeps the remaining TTL unless ttlMs is given', async () => {
+  it('keeps the exact expiry unless ttlMs is given', async () => {
     await kv.put('lease', 'a', { ttlMs: 600_000 });
-    await kv.update('lease', () => 'b');
-    expect((await kv.entry('lease'))?.expiresAtMs).to.be.closeTo(Date.now() + 600_000, 30_000);
+    const { expiresAtMs } = (await kv.entry('lease')) ?? expect.fail('the key is missing');
+    for (let n = 0; n < 10; n++) await kv.update('lease', (old) => `${old}b`);
+    expect(await kv.entry('lease')).to.include({ value: 'abbbbbbbbbb', expiresAtMs });
     await kv.update('lease', () => 'c', { ttlMs: 900_000 });
     expect((await kv.entry('lease'))?.expiresAtMs).to.be.closeTo(Date.now() + 900_000, 30_000);
+  });
+
+  it('D886: does not make a key permanent that expires or is deleted during the call', async () => {
+    await kv.put('deleted', 'a', { ttlMs: 600_000 });
+    await kv.update('deleted', async (old) => {
+      if (old !== undefined) await kv.delete('deleted');
+      return 'b';
+    });
+    expect((await kv.entry('deleted'))?.expiresAtMs).to.be.closeTo(Date.now() + 600_000, 60_000);
+
+    // A slow machine can miss a short-lived key, so the TTL doubles until the update has seen it.
+    let wasSeen = false;
+    const outliveKey = async (old: string | undefined): Promise<string> => {
+      wasSeen ||= old !== undefined;
+      if (!wasSeen) throw new RangeError('the key was missed');
+      while ((await kv.get('expiring')) !== undefined) await sleep(20);
+      return 'b';
+    };
+    for (let ttlMs = 200; ; ttlMs *= 2) {
+      await kv.put('expiring', 'a', { ttlMs });
+      const error = await kv.update('expiring', outliveKey).catch((reason: unknown) => reason);
+      if (error instanceof RangeError) continue;
+      expect(error).to.include({ code: 'KV_EXPIRED', outcome: 'notApplied' });
+      break;
+    }
+    expect(await kv.get('expiring')).to.equal(undefined);
+  });
+
+  it('keeps an expiry in transactions within and across slots, and needs a TTL for that', async () => {
+    const key = Buffer.from('kept');
+    await kv.put('kept', 'a', { ttlMs: 600_000 });
+    const { expiresAtMs } = (await kv.entry('kept')) ?? expect.fail('the key is missing');
+    const put = { key, value: key, ttlMs: 5, keepExpiry: true };
+    for (const other of ['{kept}near', 'far']) {
+      await kv.client.txn({ then: [{ put }, { put: { key: Buffer.from(other), value: key } }] });
+      expect(await kv.entry('kept')).to.include({ value: 'kept', expiresAtMs });
+    }
+    await expectError(() => kv.client.put({ ...put, ttlMs: 0 }), 'KV_INVALID', 'needs ttl_ms');
   });
 
   it('fails once it has hit as many write conflicts as the attemptsMax option allows', async () => {

@@ -94,6 +94,16 @@ describe('a write that is forwarded to another node', () => {
     );
   });
 
+  it('D886: still keeps the expiry, alone, in a batch and in a transaction', () => {
+    const put = { ...examples.put, ttlMs: 5, keepsExpiry: true };
+    const write = { operation: put, session: undefined };
+    const transaction = { ...write, operation: { ...examples.transaction, then: [put] } };
+    for (const writes of [[write], [write, write], [transaction]]) {
+      const { path, encodeRequest } = buildForwardedWrites(writes, terms);
+      expect(logged(readThere(path, encodeRequest()))).to.equal(logged(writes));
+    }
+  });
+
   it('returns the result of the node that executed it, unchanged', () => {
     fc.assert(
       fc.property(anyResult, (brought) => {

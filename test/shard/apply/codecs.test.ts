@@ -9,8 +9,8 @@ import {
   encodeHashCommand,
   encodeTimeCommand,
   encodeWrites,
-  UnknownCommand,
 } from '../../../src/shard/apply/codecs/command-codec.js';
+import { UnknownCommand } from '../../../src/shard/apply/codecs/unknown-command.js';
 import { decodeResult, encodeResult } from '../../../src/shard/apply/codecs/result-codec.js';
 import { decodeCursor, encodeCursor, findScanStart } from '../../../src/shard/reads/scan-cursor.js';
 import {

@@ -4,8 +4,8 @@ import {
   decodeCommand,
   encodeFlushCommand,
   encodeWrites,
-  UnknownCommand,
 } from '../../../src/shard/apply/codecs/command-codec.js';
+import { UnknownCommand } from '../../../src/shard/apply/codecs/unknown-command.js';
 import { slotOf, toSlotOrPin } from '../../../src/slots/slot.js';
 import { itWithAllCases } from '../../support/cases.js';
 import { ManualClock } from '../../support/manual-clock.js';

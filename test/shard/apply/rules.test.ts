@@ -17,8 +17,8 @@ import {
   encodeExpire,
   encodeTimeCommand,
   encodeWrites,
-  UnknownCommand,
 } from '../../../src/shard/apply/codecs/command-codec.js';
+import { UnknownCommand } from '../../../src/shard/apply/codecs/unknown-command.js';
 import {
   bootstrapSlotState,
   isMoving,

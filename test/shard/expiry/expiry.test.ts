@@ -97,6 +97,48 @@ describe('key expiry in the state machine', () => {
   });
 });
 
+describe('a put that keeps the expiry', () => {
+  const keep = put('k', 'w', { ttlMs: 500, keepsExpiry: true });
+
+  it('D886: uses its TTL only for a key that is missing, permanent or expired', async () => {
+    const cases = [
+      { ttlMs: undefined, expiresAtMs: 1550 },
+      { ttlMs: 0, expiresAtMs: 1550 },
+      { ttlMs: 50, expiresAtMs: 1550 },
+      { ttlMs: 51, expiresAtMs: 1051 },
+      { ttlMs: 9000, expiresAtMs: 10_000 },
+    ];
+    for (const { ttlMs, expiresAtMs } of cases) {
+      const replica = Replica.fresh();
+      if (ttlMs !== undefined) await replica.one(write(put('k', 'v', { ttlMs })), 1000);
+      await replica.one(write(keep), 1050);
+      expect(await replica.get('k')).to.deep.include({ value: bytes('w'), expiresAtMs });
+    }
+  });
+
+  it('D886: is applied once if it is retried after the upgrade', async () => {
+    const [first, retry] = await Replica.fresh().write([
+      write(put('k', 'w', { ttlMs: 500 }), session(1, 1)),
+      write(keep, session(1, 1)),
+    ]);
+    expect(retry).to.deep.equal(first).and.include({ applied: true });
+  });
+
+  it('D886: is logged as an ordinary put with its TTL below cluster level 9', async () => {
+    for (const level of [8, 9]) {
+      const served = ServedShard.leading();
+      served.level = level;
+      await served.written(write(keep));
+      const logged = served.group.proposed
+        .map(decodeCommand)
+        .flatMap((each) => (each.kind === 'writes' ? each.writes : []));
+      expect(logged.map(({ operation }) => operation)).to.deep.equal([
+        level === 9 ? keep : put('k', 'w', { ttlMs: 500 }),
+      ]);
+    }
+  });
+});
+
 describe('key expiry driven by the shard leader', () => {
   it('D22: removes an expired key in an idle shard, with a log entry that also advances log time', async () => {
     const served = ServedShard.leading();

@@ -37,6 +37,7 @@
  *                          one-phase commit (10) the fields of a transaction
  *                          one-phase commit with a receipt (11) the fields of a transaction, key index u32,
  *                                  session id, sequence u64, result prefix
+ *                          put that keeps the expiry (12) a put, including its kind
  *   lease       = key, grant revision u64
  *   condition   = kind u8: none (0), absent (1), revision (2) u64
  *   key, value, session id, result prefix = length u32, bytes
@@ -51,8 +52,6 @@ import { decodeStep, encodeStep, type MigrationStep } from '../../migration/migr
 import { decodePinStep, encodePinStep, type PinStep } from '../../migration/pin-step.js';
 import type {
   CheckpointChange,
-  Compare,
-  Condition,
   OnePhaseReceipt,
   Operation,
   ShardClosure,
@@ -66,8 +65,15 @@ import { decodeRoundCommand, type RoundCommand } from '../transactions/part-code
 import { decodeStagedCommand } from '../transactions/stage-codec.js';
 import type { StagedCommand } from '../transactions/stage.js';
 import { decodeClosure, encodeClosure } from './closure-codec.js';
+import {
+  decodeCompare,
+  decodeCondition,
+  encodeCompare,
+  encodeCondition,
+} from './condition-codec.js';
+import { UnknownCommand } from './unknown-command.js';
 import { decodeLeaseId, encodeLeaseId } from './value-codec.js';
-import { findReceiptKey, isOnePhase } from '../commands/write-slot.js';
+import { findReceiptKey, isOnePhase, keepsExpiry } from '../commands/write-slot.js';
 
 export const formatVersion = 1;
 export const commandKind = {
@@ -106,11 +112,10 @@ const operationKind = {
   leasedPut: 9,
   onePhase: 10,
   onePhaseWithReceipt: 11,
+  keepsExpiry: 12,
 } as const;
 const sessionKind = { none: 0, plain: 1, opensBuffer: 2, keepsLargeResult: 3 } as const;
 const namesLeasesFlag = 128;
-const conditionKind = { none: 0, absent: 1, revision: 2 } as const;
-const compareKind = { exists: 1, revision: 2, value: 3 } as const;
 /** Takes the place of a session kind, and is followed by a TTL (u64) and an ordinary write. */
 const convertedTtlPrefix = 0x40;
 /** The log time follows the version and kind bytes. In a `writes` command, the count comes next. */
@@ -201,11 +206,6 @@ export type Command =
       readonly slots: readonly SlotSpan[];
       readonly scope: number;
     };
-
-/** Thrown for an unknown command version or kind: the binary is too old and must stop (D16). */
-export class UnknownCommand extends Error {
-  override readonly name = 'UnknownCommand';
-}
 
 export function beginCommand(kind: number, logTimeMs: number): ByteWriter {
   const writer = new ByteWriter();
@@ -467,13 +467,15 @@ function decodeWrite(reader: ByteReader): DecodedWrite {
   const from = reader.position;
   const operation = decodeOperation(reader);
   if (operation.kind === 'get') throw new RangeError('a get is no write');
+  const operationBytes = session === undefined ? noBytes : reader.bytesSince(from);
   return {
     session,
     operation,
     opensSessionBuffer: kind === sessionKind.opensBuffer,
     keepsLargeResult: kind === sessionKind.keepsLargeResult,
     namesLeases: code >= namesLeasesFlag,
-    operationBytes: session === undefined ? noBytes : reader.bytesSince(from),
+    // A put may be logged without this prefix below level 9, and its retry with it.
+    operationBytes: keepsExpiry(operation) ? operationBytes.subarray(1) : operationBytes,
   };
 }
 
@@ -505,6 +507,7 @@ export function encodeOperation(
     encodeWithReceipt(writer, operation, operation.receipt);
     return;
   }
+  if (keepsExpiry(operation)) writer.u8(operationKind.keepsExpiry);
   const lease = operation.kind === 'put' ? operation.lease : undefined;
   const kind = isOnePhase(operation) ? 'onePhase' : operation.kind;
   writer.u8(operationKind[lease === undefined ? kind : 'leasedPut']);
@@ -571,19 +574,6 @@ function encodeWithReceipt(
   writer.lengthPrefixed(receipt.resultPrefix);
 }
 
-function encodeCondition(writer: ByteWriter, condition: Condition): void {
-  writer.u8(conditionKind[condition.kind]);
-  if (condition.kind === 'revision') writer.u64(condition.revision);
-}
-
-function encodeCompare(writer: ByteWriter, compare: Compare): void {
-  writer.u8(compareKind[compare.kind]);
-  writer.lengthPrefixed(compare.key);
-  if (compare.kind === 'exists') writer.u8(compare.exists ? 1 : 0);
-  else if (compare.kind === 'revision') writer.u64(compare.revision);
-  else writer.lengthPrefixed(compare.value);
-}
-
 function decodeOperation(
   reader: ByteReader,
 ): WriteOperation | Transaction | Extract<Operation, { kind: 'get' }> {
@@ -624,6 +614,9 @@ function decodeSingleOperation(reader: ByteReader, kind: number): Operation {
   switch (kind) {
     case operationKind.put:
       return decodePut(reader);
+    case operationKind.keepsExpiry:
+      if (reader.u8() !== operationKind.put) throw new RangeError('only a put keeps an expiry');
+      return { ...decodePut(reader), keepsExpiry: true };
     case operationKind.leasedPut:
       return { lease: decodeLeaseId(reader), ...decodePut(reader) };
     case operationKind.delete:
@@ -665,21 +658,4 @@ function decodeReceipt(reader: ByteReader): OnePhaseReceipt {
     sequence: reader.u64(),
     resultPrefix: reader.lengthPrefixed(),
   };
-}
-
-function decodeCondition(reader: ByteReader): Condition {
-  const kind = reader.u8();
-  if (kind === conditionKind.none) return { kind: 'none' };
-  if (kind === conditionKind.absent) return { kind: 'absent' };
-  if (kind === conditionKind.revision) return { kind: 'revision', revision: reader.u64() };
-  throw new UnknownCommand(`condition kind ${kind}: use a newer program`);
-}
-
-function decodeCompare(reader: ByteReader): Compare {
-  const kind = reader.u8();
-  const key = reader.lengthPrefixed();
-  if (kind === compareKind.exists) return { kind: 'exists', key, exists: reader.bool() };
-  if (kind === compareKind.revision) return { kind: 'revision', key, revision: reader.u64() };
-  if (kind === compareKind.value) return { kind: 'value', key, value: reader.lengthPrefixed() };
-  throw new UnknownCommand(`compare kind ${kind}: use a newer program`);
 }

@@ -212,7 +212,8 @@ function put(
   }
   const revision = store.ensureChangeNumber(key);
   const ordinal = store.takeOrdinal();
-  const expiresAtMs = store.computeExpiry(key, ttlMs);
+  const keptExpiryMs = operation.keepsExpiry === true ? (store.read(key)?.expiresAtMs ?? 0) : 0;
+  const expiresAtMs = keptExpiryMs || store.computeExpiry(key, ttlMs);
   const lease = store.namesLeases ? operation.lease : undefined;
   store.storeValue(key, { revision, ordinal, bytes, expiresAtMs, lease }, 'set');
   return {

@@ -139,6 +139,10 @@ export function listWriteKeys(operation: WriteOperation | Transaction): readonly
   return leaseKeys.length === 0 ? keys : keys.concat(leaseKeys);
 }
 
+export function keepsExpiry(operation: Operation | Write['operation']): boolean {
+  return operation.kind === 'put' && operation.keepsExpiry === true;
+}
+
 /** Lists the keys whose old values a write may compare, compute with or return. */
 export function listValueKeys(operation: Write['operation']): readonly Uint8Array[] {
   const isTransaction = operation.kind === 'transaction';
@@ -146,7 +150,8 @@ export function listValueKeys(operation: Write['operation']): readonly Uint8Arra
   const keys = compares.filter(({ kind }) => kind === 'value').map(({ key }) => key);
   for (const each of isTransaction ? [...operation.then, ...operation.else] : [operation]) {
     const replaces = each.kind === 'put' || each.kind === 'delete';
-    if (!replaces || each.condition.kind !== 'none' || each.returnPrevious) keys.push(each.key);
+    if (!replaces || each.condition.kind !== 'none' || each.returnPrevious || keepsExpiry(each))
+      keys.push(each.key);
     const lease = findLease(each);
     if (lease !== undefined) keys.push(lease.key);
   }
