@@ -299,6 +299,7 @@ describe('a Redis connection', () => {
       ['GETKEYS PING x', '-ERR The command has no key arguments'],
       ['GETKEYS GET a b', '-ERR Invalid number of arguments specified for command'],
       ['GETKEYS NONE x', '-ERR Invalid command specified'],
+      ['DOCS', '-ERR unknown subcommand. Try COMMAND, COMMAND COUNT, INFO, LIST or GETKEYS.'],
       ['INFO ZUNION', [['zunion', -3, ['readonly', 'movablekeys'], 0, 0, 0]]],
     ] as const;
     expect(await client.askAll(asked.map(([words]) => `COMMAND ${words}`))).to.deep.equal(

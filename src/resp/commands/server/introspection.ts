@@ -22,7 +22,7 @@ export function createIntrospectionCommand(getTable: () => CommandTable): NodeCo
   return define.node('command', -1, (args) => handleCommandQuery(args, getTable()), {
     flags: [],
     permission: 'user',
-    subcommands: listSubcommands({ count: 2, list: -2, info: -2, getkeys: -3, docs: -2 }),
+    subcommands: listSubcommands({ count: 2, list: -2, info: -2, getkeys: -3 }),
   });
 }
 
@@ -38,12 +38,9 @@ function handleCommandQuery([subcommand, ...args]: readonly Buffer[], table: Com
       return args.length === 0 ? handleCommandQuery([], table) : commandInfo(args, table);
     case 'GETKEYS':
       return commandGetKeys(args, table);
-    case 'DOCS':
-      return { kind: 'map', entries: [] };
     default:
-      return error(
-        'ERR unknown subcommand. Try COMMAND, COMMAND COUNT, INFO, LIST, GETKEYS or DOCS.',
-      );
+      // DOCS is unknown on purpose: redis-cli uses its built-in help only after an error.
+      return error('ERR unknown subcommand. Try COMMAND, COMMAND COUNT, INFO, LIST or GETKEYS.');
   }
 }
 
