@@ -147,6 +147,7 @@ stopDelayMs: 5000
 # This covers the stop delay and the handover of leaderships, with a wide margin.
 terminationGracePeriodSeconds: 60
 # A rolling update pauses this long after each pod, until DNS caches have its new address.
+# Kubernetes before 1.34 ignores this, and waits only until the pod is ready.
 minReadySeconds: 30
 
 # `required` puts each pod on its own machine. `preferred` suits a test cluster with fewer machines,
