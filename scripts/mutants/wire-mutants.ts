@@ -40,8 +40,16 @@ export const wireMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'silent-name-takes-a-thread',
     breaks: 'A name without an answer occupies a thread of the system resolver (D784)',
     file: 'src/runtime/network/resolver.ts',
-    find: 'if (isPrompt) return',
-    replace: 'if (isPrompt || !isDenied) return',
+    find: "if (result.kind === 'failed') {",
+    replace: "if (result.kind === 'failed') { if (isPrompt) return askInThread(name);",
+    checks: [tests('runtime/lookup')],
+  },
+  {
+    name: 'failure-counts-as-denial',
+    breaks: 'A failing name server sends a client to the cluster of the next search domain (D881)',
+    file: 'src/runtime/network/name-servers.ts',
+    find: "code === 'ENODATA'",
+    replace: "code === 'ENODATA' || code === 'ESERVFAIL'",
     checks: [tests('runtime/lookup')],
   },
   {

@@ -18,6 +18,9 @@ describe('the lookup of host names', () => {
   let environment: Record<string, string>;
   /** The system resolver was asked for these names in a thread. */
   let askedInThread: string[];
+  /** The modules of nsswitch.conf that were asked in a child process. */
+  let askedModules: string[];
+  let families: number[];
   let lookups: NameLookups;
 
   function createLookups(nameServerPort: number): NameLookups {
@@ -31,7 +34,11 @@ describe('the lookup of host names', () => {
         if (name === 'printer') return ['10.9.9.9'];
         throw Object.assign(new Error(`getaddrinfo ENOTFOUND ${name}`), { code: 'ENOTFOUND' });
       },
-      askInChild: async (name) => (name === 'printer' ? ['10.9.9.9'] : []),
+      async askInChild(name, modules) {
+        askedModules.push(...modules);
+        return name === 'printer' ? ['10.9.9.9'] : [];
+      },
+      listFamilies: () => families,
     };
     return new NameLookups(system);
   }
@@ -42,6 +49,8 @@ describe('the lookup of host names', () => {
     files = { 'resolv.conf': 'nameserver 127.0.0.1\nsearch .\n' };
     environment = {};
     askedInThread = [];
+    askedModules = [];
+    families = [4, 6];
     lookups = createLookups(server.port);
   });
   afterEach(() => {
@@ -60,17 +69,19 @@ describe('the lookup of host names', () => {
   it('D784: resolves a name while others get no answer, and gives those no thread', async () => {
     const names = ['a', 'b', 'c', 'd'];
     names.forEach(silence);
-    const dead = [...names, ...names].map(find);
+    const dead = names.map(find);
+    const timersOfFour = clock.timersSet;
+    dead.push(...names.map(find));
+    expect(clock.timersSet, 'lookups of one name are shared').to.equal(timersOfFour);
     server.point('live', '10.0.0.1', 'fd00::1');
     expect(await find('LIVE')).to.deep.equal(['10.0.0.1', 'fd00::1']);
     await untilAsked('d');
-    expect(server.queryCounts.get('a')).to.equal(2);
     expect(lookups.findProblem('a')).to.equal(undefined);
     clock.jump(1000);
     expect(lookups.findProblem('a')).to.contain('no answer for over 1000 ms');
     clock.jump(9000);
     expect((await Promise.all(dead))[0]).to.equal(
-      'the name server (127.0.0.1) gave no answer for a',
+      'the name server (127.0.0.1) gave no answer for a (ETIMEOUT)',
     );
     expect(lookups.findProblem('A')).to.equal(await dead[0]);
     expect(askedInThread).to.deep.equal([]);
@@ -90,6 +101,15 @@ describe('the lookup of host names', () => {
     clock.jump(1000);
     clock.jump(9000);
     expect(await second).to.deep.equal(['10.0.0.1']);
+  });
+
+  it('D785: takes the answer to a question that it has repeated since', async () => {
+    server.records.set('q1', { kind: 'addresses', addresses: ['10.0.0.1'], delayMs: 2500 });
+    families = [4];
+    const found = find('q1');
+    await untilAsked('q1', 1);
+    silence('q1');
+    expect(await found).to.deep.equal(['10.0.0.1']);
   });
 
   it('D786: prefers a prompt answer to the previous one, even that the name is gone', async () => {
@@ -127,7 +147,8 @@ describe('the lookup of host names', () => {
       const { NameLookups } = ${importModule('lookup')};
       const { realSystem } = ${importModule('resolver')};
       const readFile = (name) => (name === 'resolv.conf' ? 'nameserver 127.0.0.1' : '');
-      new NameLookups({ ...realSystem, readFile, nameServerPort: ${server.port} })
+      const listFamilies = () => [4, 6];
+      new NameLookups({ ...realSystem, readFile, listFamilies, nameServerPort: ${server.port} })
         .findCurrent('q1.')
         .catch(() => console.log('waited for the lookup'));
       process.stdin.resume();`;
@@ -167,20 +188,27 @@ describe('the lookup of host names', () => {
   });
 
   it('asks the modules of nsswitch.conf in a child process while DNS is slow', async () => {
-    files['nsswitch.conf'] = 'hosts: files mdns4_minimal [NOTFOUND=return] dns\n';
+    files['nsswitch.conf'] = 'hosts: files mdns4_minimal [NOTFOUND=return] resolve dns\n';
     ['printer', 'q1'].forEach(silence);
     const [known, dead] = [find('printer'), find('q1')];
     clock.jump(1000);
     expect(await known).to.deep.equal(['10.9.9.9']);
     clock.jump(9000);
     expect(await dead).to.contain('gave no answer');
+    expect(askedModules).to.deep.equal(['mdns4_minimal', 'mdns4_minimal']);
+    expect(askedInThread).to.deep.equal([]);
+  });
+
+  it('asks the modules of nsswitch.conf if no name server is running', async () => {
+    files = { 'resolv.conf': 'nameserver 127.0.0.2', 'nsswitch.conf': 'hosts: dns mdns4' };
+    expect(await find('printer')).to.deep.equal(['10.9.9.9']);
     expect(askedInThread).to.deep.equal([]);
   });
 
   it('reads the output of getent', async () => {
     // The child does not keep the process alive, but the name server of this test does.
     const expected = process.platform === 'linux' ? ['127.0.0.1'] : [];
-    expect(await realSystem.askInChild('127.0.0.1')).to.deep.equal(expected);
+    expect(await realSystem.askInChild('127.0.0.1', ['files'])).to.deep.equal(expected);
   });
 
   it('does not wait long for a server that ignores questions for IPv6', async () => {
@@ -191,6 +219,41 @@ describe('the lookup of host names', () => {
     await until('IPv4 is answered', () => clock.timersSet > timersBefore);
     clock.jump(500);
     expect(await found).to.deep.equal(['10.0.0.1']);
+  });
+
+  it('asks only for the address families that the machine has and resolv.conf allows', async () => {
+    server.point('q1', '10.0.0.1', 'fd00::1');
+    families = [6];
+    expect(await find('q1')).to.deep.equal(['fd00::1']);
+    server.ignoredTypes.add('AAAA');
+    families = [4];
+    expect(await find('q1')).to.deep.equal(['10.0.0.1']);
+    families = [4, 6];
+    environment['RES_OPTIONS'] = 'no-aaaa';
+    expect(await find('q1')).to.deep.equal(['10.0.0.1']);
+  });
+
+  it('D785: waits for the IPv4 address although the IPv6 address has come', async () => {
+    server.ignoredTypes.add('A');
+    server.point('q1', '10.0.0.1', 'fd00::1');
+    const found = find('q1');
+    await untilAsked('q1', 3);
+    clock.jump(4000);
+    server.ignoredTypes.clear();
+    expect(await found).to.deep.equal(['10.0.0.1', 'fd00::1']);
+  });
+
+  it('D881: ends the search at a silent domain, after the time that resolv.conf allows', async () => {
+    files['resolv.conf'] = 'search staging.test test\noptions timeout:1 attempts:1';
+    silence('q1.staging.test');
+    server.point('q1.test', '10.0.0.66');
+    const found = find('q1');
+    clock.jump(1000);
+    expect(await found).to.equal(
+      'the name server (127.0.0.1) gave no answer for q1.staging.test (ETIMEOUT): ' +
+        'if q1 means a name in another domain, write that in full, with a final dot',
+    );
+    expect(await find('q1.test.')).to.deep.equal(['10.0.0.66']);
   });
 
   it('asks the next server if one is not running, or after its timeout', async () => {
@@ -226,7 +289,6 @@ describe('the lookup of host names', () => {
 
   it('follows an alias, and ignores packets that do not answer its question', async () => {
     const found = await findWithReplies((query) => [
-      Buffer.from([1]),
       encode({ ...query, id: (query.id ?? 0) ^ 1 }),
       encode({ ...query, questions: [{ type: 'A', name: 'q2' }] }),
       encode({ ...query, answers }),
@@ -234,12 +296,48 @@ describe('the lookup of host names', () => {
     expect(found).to.deep.equal(['10.0.0.1']);
   });
 
-  it('leaves a failed, truncated or damaged reply to the system resolver', async () => {
-    const serverFailure = 2;
-    await findWithReplies((query) => [encode({ ...query, flags: serverFailure })]);
-    await findWithReplies((query) => [encode({ ...query, answers, flags: TRUNCATED_RESPONSE })]);
-    for (const missingBytes of [1, 8])
-      await findWithReplies((query) => [encode({ ...query, answers }).subarray(0, -missingBytes)]);
-    expect(askedInThread).to.deep.equal(['q1', 'q1', 'q1', 'q1']);
+  const [serverFailure, unknownName, refused] = [2, 3, 5];
+  const withFlags = (flags: number) => (query: Packet) => encode({ ...query, flags });
+  const byFamily = (ipv4: number, ipv6: number) => (query: Packet) =>
+    encode({ ...query, flags: query.questions?.[0]?.type === 'A' ? ipv4 : ipv6 });
+
+  /** Looks up `q1`, whose first search domain gets this reply, and whose second has an address. */
+  function findInTwoDomains(reply: (query: Packet) => Buffer): Promise<unknown> {
+    files['resolv.conf'] = 'search staging.test test';
+    return findWithReplies((query) => {
+      const { name = '', type } = query.questions?.[0] ?? {};
+      if (name !== 'q1.test') return [reply(query)];
+      return [
+        encode({ ...query, answers: type === 'A' ? [{ type, name, data: '10.0.0.66' }] : [] }),
+      ];
+    });
+  }
+
+  for (const [title, reply] of Object.entries({
+    'a server failure': withFlags(serverFailure),
+    'a refusal': withFlags(refused),
+    'a truncated reply of a server without TCP': withFlags(TRUNCATED_RESPONSE),
+    'a damaged reply': (query: Packet) => encode({ ...query, answers }).subarray(0, -1),
+    'a failure for IPv4 only': byFamily(serverFailure, 0),
+    'a failure for IPv6, if there is no IPv4 address': byFamily(0, serverFailure),
+  }))
+    it(`D881: ends the search at ${title}`, async () => {
+      expect(await findInTwoDomains(reply)).to.contain('gave no answer for q1.staging.test');
+      expect(askedInThread).to.deep.equal([]);
+    });
+
+  it('D881: goes on to the next domain after "no such name" and "no such record"', async () => {
+    for (const reply of [withFlags(unknownName), withFlags(0), byFamily(unknownName, refused)])
+      expect(await findInTwoDomains(reply)).to.deep.equal(['10.0.0.66']);
+  });
+
+  it('asks the next server after a refusal', async () => {
+    const first = createSocket('udp4', (query, { port, address }) => {
+      first.send(encode({ ...decode(query), type: 'response', flags: refused }), port, address);
+    });
+    await once(first.bind(server.port, '127.0.0.2'), 'listening');
+    files['resolv.conf'] = 'nameserver 127.0.0.2\nnameserver 127.0.0.1';
+    server.point('q1', '10.0.0.1');
+    expect(await find('q1.').finally(() => first.close())).to.deep.equal(['10.0.0.1']);
   });
 });

@@ -8,7 +8,6 @@
  * answer that takes 6 s is too late for an attempt with a limit of 3 s, but serves the next one (D785).
  */
 import { isIP, type LookupFunction } from 'node:net';
-import { networkInterfaces } from 'node:os';
 import { messageOf } from '../errors.js';
 import { promptMsMax, realSystem, resolveName, type ResolverSystem } from './resolver.js';
 
@@ -141,13 +140,7 @@ function createLookupOption(find: (host: string) => Promise<readonly string[]>):
  */
 function selectUsable(addresses: readonly string[]): readonly string[] {
   if (new Set(addresses.map(isIP)).size === 1) return addresses;
-  try {
-    const own = Object.values(networkInterfaces()).flatMap((each) => each ?? []);
-    const families = own.filter(({ internal }) => !internal).map(({ address }) => isIP(address));
-    const usable = addresses.filter((address) => families.includes(isIP(address)));
-    return usable.length > 0 ? usable : addresses;
-  } catch {
-    // A sandbox may forbid listing the interfaces, and then all addresses are worth trying.
-    return addresses;
-  }
+  const families = realSystem.listFamilies();
+  const usable = addresses.filter((address) => families.includes(isIP(address)));
+  return usable.length > 0 ? usable : addresses;
 }
