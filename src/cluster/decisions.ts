@@ -167,7 +167,9 @@ function decideReplacement(plan: CommandPlan, operation: OperationRecord): void 
     (isVoter || !report.voters.includes(replacement.from.replica)
       ? undefined
       : findFullDisk(plan, operation, replacement));
-  const stage = describeReplacementProgress(replacement, report);
+  const stage =
+    describeReplacementProgress(replacement, report) ??
+    describeDroppedVoter(shard, replacement, report);
   if (failure !== undefined)
     plan.updateOperation(operation.id, 'failed', `${failure}: the cluster tries another node`);
   else if (stage !== undefined) plan.updateOperation(operation.id, 'running', stage);
@@ -228,6 +230,19 @@ function describeReplacementProgress(
   if (voters.includes(to.replica))
     return `replica ${to.replica} is a voter, replica ${from.replica} is leaving`;
   return learners.includes(to.replica) ? `replica ${to.replica} is catching up` : undefined;
+}
+
+/**
+ * A replacement that is cancelled in its last step can leave a shard with one voter that is not listed.
+ * A move to that voter's node never starts, because a node has only one replica of a shard.
+ */
+function describeDroppedVoter(
+  { replicas }: ShardRecord,
+  { from, to }: Replacement,
+  { voters }: MembershipReport,
+): string | undefined {
+  if ([from, ...replicas].some(({ replica }) => voters.includes(replica))) return undefined;
+  return `replica ${to.replica} waits to be added: if node ${to.node} has the only voter, cancel this operation`;
 }
 
 // ---- new replacements and additions

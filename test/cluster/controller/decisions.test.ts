@@ -221,6 +221,14 @@ describe("the cluster controller's decisions about a replica replacement in prog
       expected: [],
     },
     {
+      title: 'names the way out if only an unlisted replica votes, which may block the new one',
+      topology: spareCluster(replace(2, 4)),
+      voters: [99],
+      expected: [
+        `1 running: replica ${to} waits to be added: if node 4 has the only voter, cancel this operation`,
+      ],
+    },
+    {
       title: 'reports that the new replica is catching up',
       topology: begun,
       silent: away,
