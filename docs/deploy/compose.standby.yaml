@@ -4,7 +4,7 @@
 #   COMPOSE_FILE=compose.yaml:compose.standby.yaml
 #   STANDBY_FROM=s3://backups/prod
 #
-# Promotion does not stop the old primary, so keep clients away from it first. Then run:
+# Without --planned, promotion does not stop the old primary, so keep clients away from it first. Then run:
 #
 #   docker compose exec standby quorate standby promote s3://backups/prod
 #

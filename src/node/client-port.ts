@@ -59,6 +59,7 @@ export class ClientPort {
   private readonly pipelines: StoppablePipelines;
   private readonly readiness: Readiness;
   private wasServing = false;
+  private wasRefusing = false;
   private stopHealthUpdates: Cancel = () => undefined;
 
   constructor(options: ClientPortOptions) {
@@ -134,14 +135,19 @@ export class ClientPort {
     const isReady = this.readiness.notReadyReason() === undefined;
     const reason = this.readiness.notServingReason();
     const replicas = components.shards.all().map(({ group }) => group);
-    const servesKeys = reason === undefined && services.findRefusal() === undefined;
+    const refusal = services.findRefusal();
+    const servesKeys = reason === undefined && refusal === undefined;
     this.grpc?.health.update(isReady, replicas, servesKeys);
     if (this.wasServing && reason !== undefined) {
       const message = `this node cannot serve, so try another: ${reason}`;
       this.grpc?.abandonCalls(message);
       services.watches.abandonWatches(message);
     }
+    // The watchers of a closed primary would miss every change in the promoted cluster.
+    if (refusal !== undefined && !this.wasRefusing)
+      services.watches.abandonWatches(refusal.message);
     this.wasServing = reason === undefined;
+    this.wasRefusing = refusal !== undefined;
   }
 
   /**

@@ -1,7 +1,10 @@
 import { expect } from 'chai';
 import { rejects } from 'node:assert/strict';
 import type { GrantReply } from '../../../proto/messages.js';
+import { parsePort } from '../../../src/testing/ports.js';
 import { rpc } from '../../../src/wire/rpc.js';
+import { statusToError } from '../../../src/wire/status.js';
+import { connectTo, framed, RawCall, waitUntil } from '../../api/client-port.js';
 import { bytes } from '../support/fixture.js';
 import { withLoad } from '../support/background-load.js';
 import { argv } from '../support/quorate-command.js';
@@ -106,7 +109,14 @@ describe('a standby of real nodes', function () {
   it('lets a closed primary take points and name the way forward, and reopens it', async () => {
     await standby.quorate.expect(promote(standby), 2, /--primary names another cluster/);
     const { identity } = await standby.client.topology();
+    const session = connectTo(parsePort(primary.cluster.node(1).clientAddress));
+    const request = framed(rpc.watch.request.encode({ key: bytes('idle') }));
+    const watch = new RawCall(session, rpc.watch.path, request);
+    await waitUntil('the watch has begun', () => watch.bytes > 0);
     await primary.client.changeCluster({ kind: 'closeCluster', standby: identity });
+    await watch.closed;
+    session.destroy();
+    expect(statusToError(watch.headers, '').message).to.include('this cluster is closed');
     for (const reply of await askRedis(primary, ['GET early', 'SET early 2']))
       expect(reply).to.match(/^-CLUSTERDOWN this cluster is closed/);
     await primary.quorate.expect('cluster status', 0, /was closed on [^]*quorate standby reopen/);
