@@ -11,7 +11,7 @@ import {
   messageOf,
   notAppliedError,
   tooLargeError,
-  type KvError,
+  KvError,
 } from '../../runtime/errors.js';
 import type { Router } from '../../router/router.js';
 import type { UnaryDone, UnaryMethod } from '../../router/calls/unary.js';
@@ -82,6 +82,7 @@ export function createCommandMethod(options: CommandMethodOptions): UnaryMethod 
     const messages: Message[] = [];
     for (const argv of commands) {
       checkCommand(argv, call.access, database);
+      if (call.previousAttempts > 0) checkRepeatable(argv);
       if (!call.forwarded && !relay) checkArgumentSizes(argv, options.limits);
       const message = parseRelayedMessage(argv);
       if (message !== undefined) messages.push(message);
@@ -114,6 +115,15 @@ export function createCommandMethod(options: CommandMethodOptions): UnaryMethod 
       done(toKvError(error), undefined);
     });
   };
+}
+
+/** Refuses a write that a gRPC library has sent before, because a client's command has no session. */
+function checkRepeatable([name]: Argv): void {
+  if (findCommand(name)?.flags.includes('readonly') === true) return;
+  throw new KvError(
+    'Command was retried automatically, and an earlier attempt may have been applied: remove its retry policy',
+    { code: 'KV_INVALID', outcome: 'unknown' },
+  );
 }
 
 function sampleCommand({ keySampler }: JobHost, argv: Argv, database: number): void {

@@ -119,6 +119,13 @@ describe('writes that a gRPC library retries', function () {
       expect(refusal).to.match(
         /INVALID_ARGUMENT.*may have been applied: give every write a session/,
       );
+    const sendCommand = (name: string): Promise<unknown> =>
+      sendRetry(node, rpc.command, { protocol: 2, commands: [{ words: [bytes(name), key] }] }).then(
+        () => 'served',
+        messageOf,
+      );
+    expect(await sendCommand('GET')).to.equal('served');
+    expect(await sendCommand('INCR')).to.match(/INVALID_ARGUMENT.*remove its retry policy/);
     expect(await increment(node, 'unsafe', createSession())).to.equal(1);
     const metrics = await fetch(`http://${cluster.node(node).httpAddress}/metrics`);
     expect(await metrics.text()).to.match(/^quorate_retried_writes_without_session_total 4$/m);
