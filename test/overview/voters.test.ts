@@ -1,4 +1,3 @@
-import { stripVTControlCharacters } from 'node:util';
 import { expect } from 'chai';
 import type { GroupStatusMessage } from '../../proto/messages.js';
 import { formatGroupRow } from '../../src/cli/cluster/cluster-status.js';
@@ -47,7 +46,7 @@ async function judge(situation: Situation): Promise<Judgement> {
     problem: listProblems(overview).find(({ subject }) => subject.kind === 'group'),
     cells: formatGroupRow(shard, '')
       .slice(3)
-      .map((cell) => stripVTControlCharacters(cell)),
+      .map((cell) => cell.replaceAll(/\x1b\[[\d;]+m/g, '')),
     survives: computeFaultTolerance(overview).nodes,
   };
 }
