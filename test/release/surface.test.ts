@@ -7,8 +7,13 @@ import { useEverything } from './client-program.js';
 import { recordsFolder } from './recorded-directory.js';
 import { surfaceParts } from './surface.js';
 
-/** These lines describe wrong results of the releases. `kv load` stored this empty value over the real one. */
-const correctedLines = ['json quorate kv scan --keys-only: .value'];
+/** These lines describe wrong results of the releases. */
+const correctedLines = [
+  // `kv load` stored this empty value over the real one.
+  'json quorate kv scan --keys-only: .value',
+  // The reply was empty, and redis-cli took it in place of its own help and hints.
+  'redis command|docs',
+];
 
 describe('the public interface of earlier releases', function () {
   this.timeout(120_000);
