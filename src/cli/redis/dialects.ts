@@ -79,8 +79,8 @@ const preRedis7Dialect: Dialect = {
 };
 
 /**
- * On Quorate's cluster port, the cursor 0 covers only the slots that the node leads at that moment. A scan
- * of each primary in turn would therefore miss a shard whose leader changes meanwhile. From a cursor that
+ * On Quorate's cluster port, the cursor 0 covers the shards of which the node has a replica. A scan of
+ * each primary in turn would therefore return each key several times. From a cursor that
  * a node has not issued, it instead restarts the cursor's slot and covers all later slots of the cluster
  * (`resp/store/scan-cursors.ts`). This cursor lies in slot 0.
  */

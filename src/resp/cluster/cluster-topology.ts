@@ -87,8 +87,7 @@ export class ClusterTopology {
 
   hasLocalReplica(slot: Slot): boolean {
     const shard = this.options.view.findOwningShard(slot);
-    const replicas = shard === undefined ? [] : listReplicasAndReaders(shard);
-    return replicas.some(({ node }) => node === this.ownNodeId);
+    return shard !== undefined && this.hasReplica(shard);
   }
 
   /**
@@ -131,10 +130,28 @@ export class ClusterTopology {
   }
 
   /**
+   * Returns the hash slots for which a client may regard this node as the master: its own, and those of
+   * every shard of which it has a replica. Whichever leader a client's slot map shows, however old that
+   * map is, the node that it names for a slot therefore has the slot in this list.
+   */
+  listHeldSlots(): readonly SlotSpan[] {
+    const { shards, slots } = this.options.view.topology;
+    const heldShards = new Set<number>(
+      shards.filter((each) => this.hasReplica(each)).map(({ id }) => id),
+    );
+    const spans = [...slots.filter(({ shard }) => heldShards.has(shard)), ...this.listOwnSlots()];
+    return mergeSpans(spans);
+  }
+
+  private hasReplica(shard: ShardRecord): boolean {
+    return listReplicasAndReaders(shard).some(({ node }) => node === this.ownNodeId);
+  }
+
+  /**
    * Returns the hash slots that this node advertises to Redis Cluster clients. A read replica has those
    * of the master that it names, because a client may scan a replica in place of its master.
    */
-  listOwnSlots(): readonly SlotSpan[] {
+  private listOwnSlots(): readonly SlotSpan[] {
     const replica = this.listReplicas().find(({ node }) => node === this.ownNodeId);
     if (replica !== undefined) return replica.master?.slots ?? [];
     return this.listMasters().find(({ node }) => node === this.ownNodeId)?.slots ?? [];

@@ -1,9 +1,11 @@
 /**
  * Iterates over keys page by page, for SCAN, KEYS, RANDOMKEY and FLUSHALL.
  *
- * For a client that does not use cluster mode, a scan covers all shards. In cluster mode it covers
- * only this node's slots, because cluster clients scan every master. A scan finishes the slots that
- * it started with, even if another node leads them by then (rule D68).
+ * For a client that does not use cluster mode, a scan covers all shards. A cluster client scans every
+ * master of its slot map, and a node cannot know which masters those are, or when they are asked. So it
+ * covers every shard of which it has a replica, and not only those that it leads. For example, if a shard's
+ * leader moves from node 3 to node 1 after node 1 was scanned, node 3 still returns its keys. The price is
+ * that several masters return the same key. A scan finishes the slots that it started with.
  */
 import { MiB, noBytes } from '../../runtime/bytes.js';
 import { decodeCursor, encodeCursor, type ScanPosition } from '../../shard/reads/scan-cursor.js';
@@ -48,7 +50,7 @@ export interface KeyPageRequest {
 interface ScanContext {
   readonly store: { scan(request: KeyPageRequest): Promise<ScanPage> };
   /** Undefined unless the client uses cluster mode. */
-  readonly cluster?: { listOwnSlots(): readonly SlotSpan[] } | undefined;
+  readonly cluster?: { listHeldSlots(): readonly SlotSpan[] } | undefined;
 }
 
 export const allSlots: readonly SlotSpan[] = [{ first: 0, last: slotCount - 1 }];
@@ -70,7 +72,7 @@ export function buildKeyScan({ prefix, slot, cursor, lengthMax }: KeyPageRequest
 
 /** Returns the slots that a scan covers if it starts now. */
 export function listSlotsToScan({ cluster }: ScanContext): readonly SlotSpan[] {
-  return cluster?.listOwnSlots() ?? allSlots;
+  return cluster?.listHeldSlots() ?? allSlots;
 }
 
 type KeyPage = Pick<ScanPage, 'kvs' | 'cursor' | 'done'>;

@@ -1,6 +1,7 @@
 import { createServer } from 'node:net';
 import { once } from 'node:events';
 import { expect } from 'chai';
+import { Cluster, type Redis } from 'ioredis';
 import { RedisClient, type RedisValue } from '../../support/redis-client.js';
 import { withCluster } from '../support/fixture.js';
 import { QuorateCommand } from '../support/quorate-command.js';
@@ -38,17 +39,60 @@ describe('the Redis Cluster port', function () {
       }
       const ports = cluster.nodes.map(({ redisAddress }) => portOf(redisAddress));
       expect([...places].sort()).to.deep.equal(ports.toSorted());
-      // Redis Cluster clients ask every master and merge the replies.
-      const listed = await Promise.all(ports.map((port) => askOnce(port, 'KEYS key-*')));
-      expect(listed.flat().sort()).to.deep.equal(
-        Array.from({ length: 30 }, (_, n) => `key-${n}`).sort(),
-      );
       const counted = await Promise.all(ports.map((port) => askOnce(port, 'DBSIZE')));
       expect(counted.reduce<number>((sum, count) => sum + Number(count), 0)).to.equal(30);
       expect(await askOnce(portOf(first?.redisPlainAddress), 'CLUSTER INFO')).to.equal(
         '-ERR This instance has cluster support disabled',
       );
     }));
+
+  it('D912, D913: lets ioredis list and flush all keys, although leaders move and a node restarts between its calls', () =>
+    withCluster(
+      { nodes: 3, shards: 3, redis: true, flags: { 'redis-flush': 'true' } },
+      async ({ cluster }) => {
+        const quorate = new QuorateCommand(cluster.endpoints);
+        const ports = cluster.nodes.map(({ redisAddress }) => portOf(redisAddress));
+        const moveLeaders = async (to: number): Promise<void> => {
+          for (const shard of [1, 2, 3])
+            await quorate.expect(`shard transfer-leader ${shard} --to ${to}`, 0, /./);
+        };
+        await cluster.waitFor('every node leads', 30_000, async () =>
+          String(await askOnce(ports[0] ?? 0, 'CLUSTER INFO')).includes('cluster_size:3'),
+        );
+        const redis = new Cluster([{ host: '127.0.0.1', port: ports[0] }], {
+          // The client keeps a connection, and so its slot map, while that node restarts.
+          clusterNodeRetryStrategy: () => 50,
+          redisOptions: { maxRetriesPerRequest: null },
+        });
+        try {
+          const names = Array.from({ length: 60 }, (_, n) => `key-${n}`);
+          await Promise.all(names.map((name) => redis.set(name, 1)));
+          const masters = redis.nodes('master');
+          const [scanned, listed] = [new Set<string>(), new Set<string>()];
+          /** Yields each master at a moment when it leads no shard. */
+          async function* visitMasters(): AsyncGenerator<Redis> {
+            for (const master of masters) {
+              await moveLeaders(master.options.port === ports[0] ? 2 : 1);
+              yield master;
+            }
+          }
+          await cluster.terminate(3);
+          cluster.startNode(3);
+          await cluster.waitUntilReady(30_000);
+          for await (const master of visitMasters()) {
+            for await (const page of master.scanStream())
+              for (const name of page as string[]) scanned.add(name);
+            for (const name of await master.keys('*')) listed.add(name);
+          }
+          expect([...scanned]).to.have.members(names);
+          expect([...listed]).to.have.members(names);
+          for await (const master of visitMasters()) await master.flushall();
+          expect(await askOnce(portOf(cluster.node(1).redisPlainAddress), 'DBSIZE')).to.equal(0);
+        } finally {
+          redis.disconnect();
+        }
+      },
+    ));
 
   it('may be disabled on some nodes: the other nodes then forward commands to them, and cluster check lists them', () =>
     withCluster({ nodes: 3, shards: 3, redis: true }, async ({ cluster }) => {

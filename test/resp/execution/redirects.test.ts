@@ -240,6 +240,18 @@ describe('the topology reported to Redis Cluster clients', () => {
   const idOf = async (stage: Stage): Promise<string> =>
     (await stage.run('CLUSTER MYID')).split('\r\n')[1] ?? '';
 
+  it('D912: includes a slot in the scans of every node that a client may regard as its master', () => {
+    const stage = new Stage();
+    const listHeldSlots = (): unknown => stage.context.cluster?.listHeldSlots();
+    for (const leader of [1, 2, 3]) {
+      stage.leaders.set(1, leader).set(2, leader);
+      expect(listHeldSlots()).to.deep.equal([{ first: 0, last: 8191 }]);
+    }
+    // Clients are sent here for a shard whose replicas they cannot reach.
+    stage.peers.clear();
+    expect(listHeldSlots()).to.deep.equal([{ first: 0, last: 16_383 }]);
+  });
+
   it('covers all slots, and lists each reachable node once, as a master', async () => {
     const stage = new Stage();
     const places = async (): Promise<readonly string[]> =>

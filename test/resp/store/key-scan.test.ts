@@ -65,7 +65,7 @@ class Port {
         isFlushEnabled: true,
         flushSlots: this.flushSlots,
       }),
-      cluster: { listOwnSlots: () => this.slots },
+      cluster: { listHeldSlots: () => this.slots },
       client: { database: 0 },
     } as unknown as CommandContext;
     const words = line.split(' ').map((word) => Buffer.from(word));
@@ -149,20 +149,23 @@ describe('Redis commands that iterate over all keys of a node', () => {
     expect(repeated.length).to.be.below(2 * names.length);
   });
 
-  it('D68: KEYS and FLUSHALL still cover the slots that the node loses while they run', async () => {
+  it('D68: KEYS still covers the slots that the node loses while it runs', async () => {
     port.afterPage = loseSlots;
     expect(await port.ask('KEYS *')).to.have.members(lowerNames);
-    port.slots = lowerHalf;
-    expect(await port.ask('FLUSHALL')).to.equal('OK');
-    expect(port.deleted).to.have.members(lowerNames);
   });
+
+  for (const command of ['FLUSHALL', 'FLUSHDB'])
+    it(`D913: ${command} also deletes the keys of other nodes`, async () => {
+      expect(await port.ask(command)).to.equal('OK');
+      expect(port.deleted).to.have.members(names);
+    });
 
   it('FLUSHALL deletes key by key only in the slots that no shard has emptied', async () => {
     port.flushSlots = () => Promise.resolve([{ first: 1000, last: 7000 }]);
     expect(await port.ask('FLUSHALL')).to.equal('OK');
     const findSlot = (name: string): number => slotOf(Buffer.from(name));
-    expect(port.deleted.filter((name) => findSlot(name) <= 8191)).to.have.members(
-      lowerNames.filter((name) => findSlot(name) < 1000 || findSlot(name) > 7000),
+    expect(port.deleted).to.have.members(
+      names.filter((name) => findSlot(name) < 1000 || findSlot(name) > 7000),
     );
     port.isDown = true;
     expect(await port.ask('FLUSHALL')).to.match(/^-UNKNOWN/);
