@@ -6,10 +6,17 @@
  * forwarded job with its writes, in a receipt. If they do not arrive, this node sends an inquiry to
  * the next leader. The inquiry returns the receipt, or else stores an empty one, which stops the job
  * from taking effect later. The job can then safely run again.
+ *
+ * The lost leader may not have sent the messages of a script that it has committed. Sending them again
+ * could double them, so the leader that answers from the receipt disconnects their subscribers instead.
+ *
+ *   receipt  = count u32, then each reply (length u32, bytes), [channels, if a script has published]
+ *   channels = count u32, then each: is sharded u8, name (length u32, bytes)
  */
 import { randomBytes } from 'node:crypto';
 import type { CommandRequest } from '../../../proto/messages.js';
 import { ByteReader, ByteWriter } from '../../runtime/bytes.js';
+import { sumBy } from '../../runtime/collections.js';
 import { invalid, KvError } from '../../runtime/errors.js';
 import { commandTimeoutError, commandTimeoutMs } from '../../router/calls/command-deadline.js';
 import { isReplyLost } from '../../router/forwarding/delivery-errors.js';
@@ -17,7 +24,8 @@ import { receiptLifetimeMs } from '../../shard/apply/sessions/receipts.js';
 import { receiptBytesMax } from '../../shard/executor/job-receipts.js';
 import type { JobSession } from '../../shard/executor/job.js';
 import { encodeReply, type Reply, type RespVersion } from '../protocol/reply.js';
-import type { RedisJobRequest, Store } from '../store/store.js';
+import type { Channel } from '../pubsub/broker.js';
+import type { RedisJobRequest, ScriptChannels, Store } from '../store/store.js';
 import { decodeOnePhaseReceipt } from './one-phase-replies.js';
 import { RebuildNeededError } from './restart.js';
 
@@ -62,7 +70,7 @@ export function attachSession(
   ticket: SessionTicket,
   version: RespVersion,
 ): RedisJobRequest {
-  const session = toJobSession(ticket, version);
+  const session = toJobSession(ticket, version, request.scriptChannels);
   if (!ticket.isInquiry) return { ...request, job: { ...request.job, session } };
   // The receipt lies in the slot of the first key, so no other shard is needed.
   const job = { keys: request.job.keys.slice(0, 1), execute: () => Promise.resolve([]), session };
@@ -70,7 +78,11 @@ export function attachSession(
 }
 
 /** Describes a ticket's session to the executor. A receipt without bytes stands for large replies. */
-function toJobSession(ticket: SessionTicket, version: RespVersion): JobSession<Replies> {
+function toJobSession(
+  ticket: SessionTicket,
+  version: RespVersion,
+  channels: ScriptChannels | undefined,
+): JobSession<Replies> {
   return {
     id: ticket.id,
     sequence: ticket.sequence,
@@ -85,6 +97,10 @@ function toJobSession(ticket: SessionTicket, version: RespVersion): JobSession<R
         if ((size += encoded.length) > receiptBytesMax) return new Uint8Array();
         writer.lengthPrefixed(encoded);
       }
+      const published = channels?.list() ?? [];
+      if (sumBy(published, ({ channel }) => channel.length) > receiptBytesMax)
+        return new Uint8Array();
+      if (published.length > 0) encodeChannels(writer, published);
       const bytes = writer.finish();
       return bytes.length > receiptBytesMax ? new Uint8Array() : bytes;
     },
@@ -94,13 +110,34 @@ function toJobSession(ticket: SessionTicket, version: RespVersion): JobSession<R
           code: 'KV_SESSION_FORGOTTEN',
           outcome: 'unknown',
         });
+      const onePhaseReplies = decodeOnePhaseReceipt(bytes);
+      if (onePhaseReplies !== undefined) return onePhaseReplies;
       const reader = new ByteReader(bytes);
-      return (
-        decodeOnePhaseReceipt(bytes) ??
-        reader.list(() => ({ kind: 'encoded', bytes: reader.lengthPrefixed() }))
-      );
+      const replies = reader.list((): Reply => ({
+        kind: 'encoded',
+        bytes: reader.lengthPrefixed(),
+      }));
+      // The receipt is committed, so this report is right even if the present run is repeated.
+      if (reader.position < bytes.length) channels?.reportLoss(decodeChannels(reader));
+      return replies;
     },
   };
+}
+
+/** Release 0.6.0 ignores the bytes that follow the replies, so they need no cluster level. */
+function encodeChannels(writer: ByteWriter, channels: readonly Channel[]): void {
+  writer.u32(channels.length);
+  for (const { channel, isSharded } of channels) {
+    writer.bool(isSharded);
+    writer.lengthPrefixed(channel);
+  }
+}
+
+function decodeChannels(reader: ByteReader): readonly Channel[] {
+  return reader.list(() => ({
+    isSharded: reader.bool(),
+    channel: Buffer.from(reader.lengthPrefixed()),
+  }));
 }
 
 /**

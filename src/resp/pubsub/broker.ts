@@ -3,7 +3,7 @@
  * subscriber, and is never stored. Subscribers on this node receive the message immediately, and
  * those on other nodes when the relay has forwarded it.
  */
-import { toMapKey } from '../../runtime/bytes.js';
+import { noBytes, toMapKey } from '../../runtime/bytes.js';
 import { Glob } from '../protocol/glob.js';
 import { bulk, encodeReply, type Reply, type RespVersion } from '../protocol/reply.js';
 import { isSentinelTopic } from './sentinel-topics.js';
@@ -19,6 +19,8 @@ export interface Message {
   /** True for a placeholder of a message that may have been lost. Its delivery disconnects the channel's subscribers. */
   readonly isLost?: boolean;
 }
+
+export type Channel = Pick<Message, 'channel' | 'isSharded'>;
 
 export interface Subscriber {
   readonly version: RespVersion;
@@ -119,6 +121,11 @@ export class PubSubBroker {
   publish(message: Message): number {
     this.relayToOtherNodes(message);
     return this.deliver(message);
+  }
+
+  /** Disconnects the subscribers of a channel on all nodes, because they may have missed a message. */
+  publishLoss({ channel, isSharded }: Channel): void {
+    this.publish({ channel, payload: noBytes, isSharded, isLost: true });
   }
 
   /** Returns true once per `matchStepsMax` steps of pattern matching. The publisher must then yield. */

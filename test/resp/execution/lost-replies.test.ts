@@ -23,10 +23,16 @@ describe('a Redis command in a numbered database whose leader is lost', () => {
   /** The fates of the next forwarded requests. Later ones are delivered. */
   let links: Link[];
   let published: number;
+  /** The channels whose subscribers the leader has disconnected. */
+  let lostChannels: string[];
 
   beforeEach(async () => {
     published = 0;
-    ({ leader, entry, links } = await openForwardingRedis(() => void published++));
+    lostChannels = [];
+    ({ leader, entry, links } = await openForwardingRedis(({ channel, isSharded, isLost }) => {
+      if (isLost === true) lostChannels.push(`${isSharded ? 'sharded ' : ''}${channel.toString()}`);
+      else published++;
+    }));
     [client, direct] = [entry.client(), leader.client()];
     for (const each of [client, direct]) await each.ask('SELECT 1');
   });
@@ -64,6 +70,27 @@ describe('a Redis command in a numbered database whose leader is lost', () => {
     expect((await client.askAll(transaction)).at(-1)).to.deep.equal([2, 0]);
     await disconnected;
     expect([published, await bystander.collect()]).to.deep.equal([2, []]);
+  });
+
+  it("D914: disconnects the subscribers of a script's channels if its reply is lost", async () => {
+    const calls = ["'publish','a',1", "'publish','a',2", "'spublish','a',3", "'publish','b',4"];
+    const publish = calls.map((call) => `redis.call(${call});`).join('');
+    const count = "return(redis.call('incr',KEYS[1])) 1 k";
+    links.push(loseRequest);
+    expect(await client.ask(`EVAL ${publish}${count}`)).to.equal(1);
+    links.push(loseReply);
+    expect(await client.ask(`EVAL ${count}`)).to.equal(2);
+    expect([published, lostChannels], 'without a doubtful message').to.deep.equal([4, []]);
+    links.push(loseReply);
+    expect(await client.ask(`EVAL ${publish}${count}`)).to.equal(3);
+    expect([published, lostChannels]).to.deep.equal([8, ['a', 'sharded a', 'b']]);
+  });
+
+  it('D914: reports an unknown outcome if the channels of a script do not fit its receipt', async () => {
+    const script = "for\tn=1,300\tdo\tredis.call('publish',string.rep('c',1000)..n,1)end";
+    links.push(loseReply);
+    expect(await client.ask(`EVAL ${script} 1 k`)).to.match(/^-UNKNOWN/);
+    expect(published).to.equal(300);
   });
 
   it('D140: ignores a request that arrives late, even after later commands', async () => {

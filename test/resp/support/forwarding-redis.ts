@@ -4,7 +4,7 @@ import { KvService } from '../../../src/api/services/kv-service.js';
 import { ClusterFeatures } from '../../../src/config/level.js';
 import { defaultLimits as limits } from '../../../src/config/limits.js';
 import { createCommandMethod } from '../../../src/resp/execution/command-service.js';
-import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
+import { PubSubBroker, type Message } from '../../../src/resp/pubsub/broker.js';
 import { Deadlines } from '../../../src/router/calls/deadlines.js';
 import { connectionLostError } from '../../../src/router/forwarding/forwarder.js';
 import type { ReplyMemory } from '../../../src/router/memory/reply-memory.js';
@@ -65,7 +65,7 @@ function createMethods(
 }
 
 export async function openForwardingRedis(
-  onPublish = (): void => undefined,
+  onPublish: (message: Message) => void = () => undefined,
   leaderMemory?: ReplyMemory,
 ): Promise<ForwardingRedis> {
   const leader = await ShardRedis.open();
