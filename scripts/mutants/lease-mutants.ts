@@ -72,6 +72,22 @@ export const leaseMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [applierTests],
   },
   {
+    name: 'counter-outlives-its-lease',
+    breaks: 'A lease does not delete a key that has kept it (D915)',
+    file: 'src/shard/apply/leases/lease-codec.ts',
+    find: 'if (value?.isLeaseKept === true)',
+    replace: 'if (value?.isLeaseKept === true && value.revision === member.revision)',
+    checks: [tests('shard/expiry/leases/kept-leases', 'D915')],
+  },
+  {
+    name: 'old-increment-keeps-its-lease',
+    breaks: 'An increment of level 8 has another effect than in release 0.6.0 (D916)',
+    file: 'src/shard/apply/commands/slot-write-applier.ts',
+    find: 'store.keepsLeases ? old?.lease : undefined',
+    replace: 'old?.lease',
+    checks: [tests('shard/expiry/leases/kept-leases', 'D916')],
+  },
+  {
     name: 'advance-during-a-migration',
     breaks: 'Advancing a migrating slot leaves a gap that its target waits for (D160)',
     file: 'src/shard/apply/commands/apply-advance.ts',

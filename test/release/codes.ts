@@ -110,6 +110,7 @@ const session = {
   firstUnacknowledged: 2,
   notAfterMs: 8,
 };
+const keptLease = { expiresAtMs: 0, lease: { key, revision: 5 }, isLeaseKept: true };
 const then = [operations.put];
 const onePhase: Transaction = { ...transaction, compare: [], then, else: [], isOnePhase: true };
 const receipt = { keyIndex: 0, sessionId: session.clientId, sequence: 3, resultPrefix: value };
@@ -132,6 +133,7 @@ const writes: Readonly<Record<string, Write>> = {
     session,
     namesLeases: true,
   },
+  keepsLeases: { operation: operations.increment, session, keepsLeases: true },
   leasedPut: { operation: { ...operations.put, lease: { key, revision: 5 } }, session: undefined },
 };
 
@@ -516,6 +518,25 @@ export function codesNow(): Codes {
             lease: { key, revision: 5 },
           },
         ],
+      }),
+    ),
+    'mutation keptLeaseStore': hex(
+      encodeCommit({
+        readSet: [],
+        writeSet: [{ kind: 'store', key, type: undefined, value, ...keptLease }],
+      }),
+    ),
+    'stored value with a kept lease': hex(
+      encodeValue({ revision: 7, ordinal: 1, bytes: value, ...keptLease }),
+    ),
+    'stored expanded string with a kept lease': hex(
+      encodeValue({
+        type: 'string',
+        isExpanded: true,
+        revision: 7,
+        ordinal: 1,
+        bytes: value,
+        ...keptLease,
       }),
     ),
     'stored lease': hex(encodeValue(encodeLease(lease, 7))),

@@ -4,6 +4,7 @@
  */
 
 import type { LeaseCheckpoint } from '../migration/lease-checkpoint.js';
+import type { LeaseId } from '../values/key-source.js';
 import type { Slot } from '../../slots/slot.js';
 import type { SlotSpan } from '../../slots/slot-spans.js';
 
@@ -13,11 +14,7 @@ export type Condition =
   | { readonly kind: 'absent' }
   | { readonly kind: 'revision'; readonly revision: number };
 
-/** Identifies a lease by the key of its record and the revision of its grant. */
-export interface LeaseId {
-  readonly key: Uint8Array;
-  readonly revision: number;
-}
+export type { LeaseId };
 
 /** A write that a batch or a transaction may contain. */
 export type KeyOperation =
@@ -29,7 +26,7 @@ export type KeyOperation =
       readonly ttlMs: number;
       /** True if the leader must convert `ttlMs` from wall-clock time. This field is not logged. */
       readonly isWallClockTtl?: boolean;
-      /** True if `ttlMs` applies only to a key without an expiry. Requires cluster level 9. */
+      /** True if `ttlMs` applies only to a key without an expiry or a lease. Requires cluster level 9. */
       readonly keepsExpiry?: boolean;
       readonly condition: Condition;
       readonly returnPrevious: boolean;
@@ -119,6 +116,11 @@ export interface Write {
    * It is not a part of the operation, whose bytes must be the same for a retry after the upgrade.
    */
   readonly namesLeases?: boolean;
+  /**
+   * Set by the leader from cluster level 9, to make each increment keep the lease of its key. Like
+   * `namesLeases`, it is not a part of the operation.
+   */
+  readonly keepsLeases?: boolean;
 }
 
 export interface KeyValue {

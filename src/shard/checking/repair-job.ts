@@ -77,7 +77,7 @@ async function repair(
   const corrected = openCollection(type, damage.correctedMetadata, reader, time, { key, revision });
   if (corrected.type === 'stream')
     for (const { id, content } of damage.correctedRecords) await corrected.records.set(id, content);
-  keyspace.set(key, corrected, keyspace.getExpiry(key));
+  keyspace.replaceValue(key, corrected);
   return { kind: 'repaired', version: { key, value, damage } };
 }
 

@@ -12,7 +12,7 @@
 import { KeyKind } from '../../../storage/index.js';
 import { asBuffer, ByteReader, ByteWriter, readU64 } from '../../runtime/bytes.js';
 import { addChecksum, computeRecordChecksum } from '../apply/codecs/content-checksum.js';
-import { leasedValueVersion } from '../apply/codecs/value-codec.js';
+import { keptLeaseValueVersion, leasedValueVersion } from '../apply/codecs/value-codec.js';
 import { encodeElementType, encodeType } from '../values/collection-type.js';
 
 /** This bit of an entry's first byte marks a tombstone, or in a change list a fingerprint. */
@@ -102,7 +102,8 @@ export class RecordCursor {
   get needsLevel6(): boolean {
     if (this.hasTypeAmong(level6TypeCodes)) return true;
     const isValue = !this.isTombstone && this.kind === KeyKind.value;
-    return isValue && this.block[this.keyEnd + lengthBytes] === leasedValueVersion;
+    const version = this.block[this.keyEnd + lengthBytes];
+    return isValue && (version === leasedValueVersion || version === keptLeaseValueVersion);
   }
 
   get change(): number {

@@ -2,6 +2,12 @@
 import type { Awaitable } from '../../runtime/awaitable.js';
 import type { Value, ValueType } from './value.js';
 
+/** Identifies a lease by the key of its record and the revision of its grant. */
+export interface LeaseId {
+  readonly key: Uint8Array;
+  readonly revision: number;
+}
+
 /** A value with its expiry time in Unix ms, or 0 if it never expires. */
 export interface KeyEntry {
   readonly value: Value;
@@ -10,6 +16,8 @@ export interface KeyEntry {
   readonly revision?: number;
   /** True if the key holds a lease. `value` is then empty, and commands never see it. */
   readonly isLease?: boolean;
+  /** The lease to which a string is attached. */
+  readonly lease?: LeaseId | undefined;
 }
 
 /** A key with its entry, and with the revision of an expired value that is still stored. */

@@ -293,6 +293,31 @@ describe('leases in a cluster', function () {
     }
   });
 
+  it('D915: keeps the lease of counters in other slots, through a migration and a backup', async () => {
+    const lease = await grantWithKeys('n', hourMs, 0);
+    const names = ['{m}one', '{m}batch', '{m}txn', '{o}txn', '{m}set', '{o}set', '{m}large'];
+    for (const name of names) await client.put({ key: bytes(name), value: bytes('1'), lease });
+    const add = (name: string) => ({ increment: { key: bytes(name), delta: 1 } });
+    await client.increment(add('{m}one').increment);
+    await client.batch([add('{m}batch')]);
+    await client.txn({ then: [add('{m}txn'), add('{o}txn')] });
+    const redis = new RedisClient(parsePort((await findFollower('m')).redisPlainAddress ?? ''));
+    const lines = ['MSETEX 2 {m}set 2 {o}set 2 KEEPTTL', 'SETRANGE {m}large 2000000 x'];
+    lines.push('INCR {m}one', 'INCR {o}txn', 'MULTI', 'INCR {m}txn', 'APPEND {o}set 0', 'EXEC');
+    const replies = await redis.askAll(lines).finally(() => redis.close());
+    expect(replies).to.deep.equal([1, 2_000_001, 3, 3, 'OK', 'QUEUED', 'QUEUED', [3, 2]]);
+    const [slot, source] = [slotOf(bytes('m')), await findShard('m')];
+    const spec = { source, target: 3 - source, first: slot, last: slot };
+    await ended(running, await migrate(client, spec));
+    const { keys = [] } = await client.showLease({ lease });
+    expect(keys.map((key) => text(key))).to.have.members(names);
+    const backups = join(running.directory, 'counters');
+    await quorate.expect(argv`backup create ${backups}`, 0, /is complete/);
+    await quorate.expect(argv`backup cat ${backups} --prefix {m}`, 0, /attached to leases: 5/);
+    await client.revoke({ lease });
+    expect([await countKeys(client, 'm'), await countKeys(client, 'o')]).to.deep.equal([0, 0]);
+  });
+
   it('does not make a leased key permanent if it vanishes between two attempts of an update', async () => {
     const kv = connect({ endpoints: running.cluster.endpoints, timeoutMs: 20_000 });
     try {
@@ -364,7 +389,8 @@ describe('leases in a cluster', function () {
         const lease = await grantWithKeys(tag, ttlMs, 100, (granted) =>
           renewals.push(keepRenewing(tag, granted)),
         );
-        await client.put({ key: bytes(`elsewhere/${tag}`), value, lease });
+        await client.put({ key: bytes(`elsewhere/${tag}`), value: bytes('1'), lease });
+        await client.increment({ key: bytes(`elsewhere/${tag}`), delta: 1 });
       }
       const [slot, source] = [slotOf(bytes('migrated')), await findShard('migrated')];
       await ended(

@@ -279,8 +279,8 @@ describe('shard codecs', () => {
 
   it('D16: throw on a value, session record, slot state or result with an unknown format version', () => {
     const value = encodeValue({ revision: 1, ordinal: 0, expiresAtMs: 0, bytes: bytes('x') });
-    value[0] = 3;
-    expect(() => decodeValue(value)).to.throw(RangeError, 'value of version 3');
+    value[0] = 4;
+    expect(() => decodeValue(value)).to.throw(RangeError, 'value of version 4');
     value[0] = 1;
     value[1] = 15;
     expect(() => decodeValue(value)).to.throw(RangeError, 'value of type 15');

@@ -4,7 +4,8 @@
  *
  *   command     = version u8, kind u8, log time u64, body
  *   writes (1)    count u32, then each: [64 u8, converted ttl u64], session u8 (0 none, 1 plain, 2 opens
- *                 the session buffer, 3 keeps a large result; +128 if its values name their leases),
+ *                 the session buffer, 3 keeps a large result; +128 if its values name their leases,
+ *                 +32 if its increments keep leases),
  *                 [client id 16, sequence u64, first unacknowledged u64, not after u64], operation
  *   expire (2)    count u32, then each: slot u16, due u64, kind u8 (1 key, 2 session, 3 garbage,
  *                 5 element), revision u64, key
@@ -116,6 +117,7 @@ const operationKind = {
 } as const;
 const sessionKind = { none: 0, plain: 1, opensBuffer: 2, keepsLargeResult: 3 } as const;
 const namesLeasesFlag = 128;
+const keepsLeasesFlag = 32;
 /** Takes the place of a session kind, and is followed by a TTL (u64) and an ordinary write. */
 const convertedTtlPrefix = 0x40;
 /** The log time follows the version and kind bytes. In a `writes` command, the count comes next. */
@@ -254,7 +256,9 @@ export class WritesEncoder {
 
   private add(write: Write): void {
     const { operation, session, opensSessionBuffer = false, convertedTtlMs } = write;
-    const flags = write.namesLeases === true ? namesLeasesFlag : 0;
+    const flags =
+      (write.namesLeases === true ? namesLeasesFlag : 0) |
+      (write.keepsLeases === true ? keepsLeasesFlag : 0);
     // A converted TTL precedes an ordinary write, so that it is not part of the write's fingerprint.
     if (convertedTtlMs !== undefined) {
       this.writer.u8(convertedTtlPrefix);
@@ -454,7 +458,7 @@ function decodeBody(reader: ByteReader, kind: number, logTimeMs: number): Comman
 
 function decodeWrite(reader: ByteReader): DecodedWrite {
   const code = reader.u8();
-  const kind = code & ~namesLeasesFlag;
+  const kind = code & ~(namesLeasesFlag | keepsLeasesFlag);
   if (code === convertedTtlPrefix) {
     const ttlMs = reader.u64();
     const write = decodeWrite(reader);
@@ -474,6 +478,7 @@ function decodeWrite(reader: ByteReader): DecodedWrite {
     opensSessionBuffer: kind === sessionKind.opensBuffer,
     keepsLargeResult: kind === sessionKind.keepsLargeResult,
     namesLeases: code >= namesLeasesFlag,
+    keepsLeases: (code & keepsLeasesFlag) !== 0,
     // A put may be logged without this prefix below level 9, and its retry with it.
     operationBytes: keepsExpiry(operation) ? operationBytes.subarray(1) : operationBytes,
   };

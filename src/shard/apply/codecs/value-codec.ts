@@ -5,7 +5,8 @@
  *   value      = version u8, type u8 (1 string, 2 hash, 3 list, 4 set, 5 sorted set, 6 stream,
  *                7 lease, 8 expanded string), u32 (0), revision u64, ordinal u16 (within its transaction), expires at u64 (log time ms,
  *                0 never), then the string's bytes or a collection. In version 2, which needs cluster level 6,
- *                a lease id precedes the string's bytes
+ *                a lease id precedes the string's bytes. Version 3 needs cluster level 9, and marks a kept lease.
+ *                It is like version 2, but may be an expanded string, whose lease id follows the form
  *   lease id   = key (length u32, bytes), grant revision u64
  *   collection = form u8, then for form 1 (packed): the elements, see values/packed.ts;
  *                for form 2 (expanded, one record per element): metadata, see values/collections.ts
@@ -22,6 +23,7 @@ import { readExpirySummary } from '../../values/field-expiry/field-codec.js';
 
 const valueFormatVersion = 1;
 export const leasedValueVersion = 2;
+export const keptLeaseValueVersion = 3;
 /** Session records of version 2 include their change number. */
 const sessionVersion = 2;
 /** This byte after the header marks a collection whose elements are in the same record. */
@@ -45,8 +47,10 @@ export interface StoredValue {
   readonly ordinal: number;
   readonly expiresAtMs: number;
   readonly bytes: Uint8Array;
-  /** The lease to which this write has attached a string. A later write must not inherit it (D202). */
+  /** The lease to which a string is attached. Only a write that sets `isLeaseKept` may inherit it. */
   readonly lease?: LeaseId | undefined;
+  /** True if `lease` comes from the key's previous value, so that the lease lists an earlier revision. */
+  readonly isLeaseKept?: boolean | undefined;
 }
 
 function checkVersion(found: number, known: number, recordName: string): void {
@@ -68,7 +72,7 @@ function encodeLeasedValue(value: StoredValue, lease: LeaseId): Uint8Array {
   encodeLeaseId(writer, lease);
   writer.raw(value.bytes);
   const stored = encodeValue({ ...value, lease: undefined, bytes: writer.finish() });
-  stored[0] = leasedValueVersion;
+  stored[0] = value.isLeaseKept === true ? keptLeaseValueVersion : leasedValueVersion;
   return stored;
 }
 
@@ -93,8 +97,23 @@ export function encodeValue(value: StoredValue): Uint8Array {
 /** Decodes a value record. The `bytes` of the result alias `stored`. */
 export function decodeValue(stored: Uint8Array): StoredValue {
   const bytes = asBuffer(stored);
-  const hasLease = bytes[0] === leasedValueVersion;
-  if (!hasLease) checkVersion(bytes[0] ?? 0, valueFormatVersion, 'value');
+  if (!namesLease(bytes)) {
+    checkVersion(bytes[0] ?? 0, valueFormatVersion, 'value');
+    return decodeFields(bytes);
+  }
+  const value = decodeFields(bytes);
+  const reader = new ByteReader(value.bytes);
+  const lease = decodeLeaseId(reader);
+  const leased = { ...value, lease, bytes: value.bytes.subarray(reader.position) };
+  return bytes[0] === keptLeaseValueVersion ? { ...leased, isLeaseKept: true } : leased;
+}
+
+function namesLease(stored: Uint8Array): boolean {
+  return stored[0] === leasedValueVersion || stored[0] === keptLeaseValueVersion;
+}
+
+/** Decodes what all versions have in common. A lease id remains at the start of `bytes`. */
+function decodeFields(bytes: Buffer): StoredValue {
   if (bytes.length < valueHeaderBytes)
     throw new RangeError(`value of ${bytes.length} bytes, its head has ${valueHeaderBytes}`);
   const value = {
@@ -103,11 +122,6 @@ export function decodeValue(stored: Uint8Array): StoredValue {
     expiresAtMs: readU64(bytes, expiryOffset),
     bytes: bytes.subarray(valueHeaderBytes),
   };
-  if (hasLease) {
-    const reader = new ByteReader(value.bytes);
-    const lease = decodeLeaseId(reader);
-    return { ...value, lease, bytes: value.bytes.subarray(reader.position) };
-  }
   const type = decodeStoredType(bytes[1] ?? 0);
   if (type === undefined) return value;
   const form = value.bytes[0] ?? 0;
@@ -117,14 +131,14 @@ export function decodeValue(stored: Uint8Array): StoredValue {
   return { revision, ordinal, expiresAtMs, type, isExpanded, bytes: value.bytes.subarray(1) };
 }
 
-/** Returns a short record with the same revision, expiry, type and form, but without content or lease. */
+/** Returns a short record with the same revision, expiry, type, form and lease, but without content. */
 export function copyValueHead(stored: Uint8Array): Uint8Array {
   // Whether a hash with expiring fields still exists depends on its metadata, which is short.
   if (stored[1] === hashTypeCode && readExpirySummary(decodeValue(stored)) !== undefined)
     return Buffer.from(stored);
-  const head = Buffer.from(stored.subarray(0, valueHeaderBytes + 1));
-  if (head[0] === leasedValueVersion) head[0] = valueFormatVersion;
-  return head;
+  const contentBytes = namesLease(stored) ? decodeValue(stored).bytes.length : undefined;
+  const length = contentBytes === undefined ? valueHeaderBytes + 1 : stored.length - contentBytes;
+  return Buffer.from(stored.subarray(0, length));
 }
 
 /** Checks the header for a string without expiry, which has no dependent records to clean up. */

@@ -44,8 +44,8 @@ export function applyKeyMutation(
   const { expiresAtMs } = mutation;
   const change = { revision, ordinal: Math.min(ordinal, ordinalMax) };
   if (mutation.kind === 'store') {
-    const { type, isExpanded, value: bytes, lease } = mutation;
-    const value = { type, isExpanded, bytes, expiresAtMs, lease, ...change };
+    const { type, isExpanded, value: bytes, lease, isLeaseKept } = mutation;
+    const value = { type, isExpanded, bytes, expiresAtMs, lease, isLeaseKept, ...change };
     values.storeValue(slot, key, value, cause, liveCollections);
     return;
   }

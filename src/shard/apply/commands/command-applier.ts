@@ -87,7 +87,7 @@ export class CommandApplier {
             yield operation.key;
             result = this.applyOperation(operation, write, reserveBytes);
           } else if (isOnePhase(operation))
-            result = yield* this.applyOnePhase(operation, reserveBytes);
+            result = yield* this.applyOnePhase(operation, write, reserveBytes);
           else result = yield* this.applyWrite(write, reserveBytes);
           results.push(hasUnjoinedString(result) ? yield* joinResultStrings(this, result) : result);
         }
@@ -176,7 +176,7 @@ export class CommandApplier {
     const attempt = write.session && new SessionWrite(this.state, slot, write, write.session);
     const answer = attempt?.findAnswer();
     if (answer !== undefined) return answer;
-    const store = new SlotStore(this.state, this.values, slot);
+    const store = new SlotStore(this.state, this.values, slot, write);
     const result = evaluateOperation(store, operation);
     attempt?.remember(result, store.ensureChangeNumber(operation.key));
     return omitIfOverBudget(result, reserveBytes);
@@ -201,7 +201,7 @@ export class CommandApplier {
     // Reject only after the session check: this may be the retry of a write that was applied before
     // its keys were split across slots.
     if (routingRejection !== undefined) return routingRejection;
-    const store = new SlotStore(this.state, this.values, slot, write.namesLeases);
+    const store = new SlotStore(this.state, this.values, slot, write);
     const result = yield* evaluateWrite(store, operation, reserveBytes);
     // The lease has keys in other slots. Store no result, because a round retries with this session.
     if (spansSlots(result)) return result;
@@ -212,8 +212,12 @@ export class CommandApplier {
     return omitIfOverBudget(result, reserveBytes);
   }
 
-  private *applyOnePhase(commit: Transaction, reserveBytes: ReserveBytes): ApplySteps<WriteResult> {
-    const store = this.openShardStore(commit);
+  private *applyOnePhase(
+    commit: Transaction,
+    write: DecodedWrite,
+    reserveBytes: ReserveBytes,
+  ): ApplySteps<WriteResult> {
+    const store = this.openShardStore(commit, write.keepsLeases === true);
     if (store === undefined) return refused('tooManySlots');
     const { state } = this;
     const { receipt } = commit;
@@ -235,11 +239,11 @@ export class CommandApplier {
   }
 
   /** Returns the store for a one-phase commit, or undefined if it cannot have all its slots (rule T10). */
-  private openShardStore(transaction: Transaction): ShardStore | undefined {
+  private openShardStore(transaction: Transaction, keepsLeases: boolean): ShardStore | undefined {
     const { state } = this;
     const keys = listWriteKeys(transaction);
     const slots = resolveOnePhaseSlots(keys, state, (slot) => state.locks.has(slot));
-    return slots && new ShardStore(state, this.values, keys, slots);
+    return slots && new ShardStore(state, this.values, { keys, slots }, keepsLeases);
   }
 
   // ---- optimistic commits

@@ -9,6 +9,7 @@
  *   mutation = kind u8, then for a user key:
  *                store (1) key, type u8 (see value-codec.ts; +128 if expanded), expires u64, value
  *                leased store (7) the fields of a store, lease id (see value-codec.ts); from level 6
+ *                store that keeps a lease (8) the fields of a leased store; from level 9
  *                expiry (2) key, expires u64
  *                remove (3) key
  *              or for the key of an element record:
@@ -41,6 +42,8 @@ export type Mutation =
       readonly expiresAtMs: number;
       /** The lease that the string names. Requires cluster level 6. */
       readonly lease?: LeaseId | undefined;
+      /** See `StoredValue`. Requires cluster level 9. */
+      readonly isLeaseKept?: boolean | undefined;
     }
   | { readonly kind: 'expiry'; readonly key: Uint8Array; readonly expiresAtMs: number }
   | { readonly kind: 'remove'; readonly key: Uint8Array }
@@ -91,6 +94,7 @@ const mutationCodes = {
   take: 5,
   receipt: 6,
   leasedStore: 7,
+  keptLeaseStore: 8,
 } as const;
 const expandedFlag = 128;
 
@@ -115,16 +119,21 @@ export function encodeReceipt(writer: ByteWriter, { sessionId, sequence, result 
   writer.lengthPrefixed(result);
 }
 
+function chooseCode(mutation: Mutation): number {
+  if (mutation.kind !== 'store' || mutation.lease === undefined)
+    return mutationCodes[mutation.kind];
+  return mutation.isLeaseKept === true ? mutationCodes.keptLeaseStore : mutationCodes.leasedStore;
+}
+
 export function encodeMutation(writer: ByteWriter, mutation: Mutation): void {
-  const lease = mutation.kind === 'store' ? mutation.lease : undefined;
-  writer.u8(mutationCodes[lease === undefined ? mutation.kind : 'leasedStore']);
+  writer.u8(chooseCode(mutation));
   writer.lengthPrefixed(mutation.key);
   switch (mutation.kind) {
     case 'store':
       writer.u8(encodeType(mutation.type) + (mutation.isExpanded === true ? expandedFlag : 0));
       writer.u64(checkExpiry(mutation.expiresAtMs));
       writer.lengthPrefixed(mutation.value);
-      if (lease !== undefined) encodeLeaseId(writer, lease);
+      if (mutation.lease !== undefined) encodeLeaseId(writer, mutation.lease);
       break;
     case 'expiry':
       writer.u64(checkExpiry(mutation.expiresAtMs));
@@ -158,7 +167,8 @@ export function decodeMutation(reader: ByteReader): Mutation | Receipt {
   const key = reader.lengthPrefixed();
   switch (kind) {
     case mutationCodes.store:
-    case mutationCodes.leasedStore: {
+    case mutationCodes.leasedStore:
+    case mutationCodes.keptLeaseStore: {
       const code = reader.u8();
       const isExpanded = code >= expandedFlag;
       const type = decodeStoredType(isExpanded ? code - expandedFlag : code);
@@ -170,7 +180,9 @@ export function decodeMutation(reader: ByteReader): Mutation | Receipt {
         expiresAtMs: reader.u64(),
         value: reader.lengthPrefixed(),
       };
-      return kind === mutationCodes.store ? store : { ...store, lease: decodeLeaseId(reader) };
+      if (kind === mutationCodes.store) return store;
+      const leased = { ...store, lease: decodeLeaseId(reader) };
+      return kind === mutationCodes.leasedStore ? leased : { ...leased, isLeaseKept: true };
     }
     case mutationCodes.expiry:
       return { kind: 'expiry', key, expiresAtMs: reader.u64() };

@@ -212,10 +212,12 @@ function put(
   }
   const revision = store.ensureChangeNumber(key);
   const ordinal = store.takeOrdinal();
-  const keptExpiryMs = operation.keepsExpiry === true ? (store.read(key)?.expiresAtMs ?? 0) : 0;
-  const expiresAtMs = keptExpiryMs || store.computeExpiry(key, ttlMs);
-  const lease = store.namesLeases ? operation.lease : undefined;
-  store.storeValue(key, { revision, ordinal, bytes, expiresAtMs, lease }, 'set');
+  const kept = operation.keepsExpiry === true ? store.read(key) : undefined;
+  const keptExpiryMs = kept?.expiresAtMs ?? 0;
+  const isLeaseKept = kept?.lease !== undefined;
+  const expiresAtMs = isLeaseKept ? 0 : keptExpiryMs || store.computeExpiry(key, ttlMs);
+  const lease = kept?.lease ?? (store.namesLeases ? operation.lease : undefined);
+  store.storeValue(key, { revision, ordinal, bytes, expiresAtMs, lease, isLeaseKept }, 'set');
   return {
     kind: 'put',
     applied: true,
@@ -262,7 +264,9 @@ function increment(
   const ordinal = store.takeOrdinal();
   // An increment keeps the counter's existing expiry.
   const expiresAtMs = old?.expiresAtMs ?? store.computeExpiry(key, ttlMs);
-  store.storeValue(key, { revision, ordinal, bytes, expiresAtMs }, 'incrby');
+  const lease = store.keepsLeases ? old?.lease : undefined;
+  const isLeaseKept = lease !== undefined;
+  store.storeValue(key, { revision, ordinal, bytes, expiresAtMs, lease, isLeaseKept }, 'incrby');
   return { kind: 'increment', value: sum, revision };
 }
 

@@ -2,10 +2,10 @@
  * Evaluates the operations on leases. `apply` runs no timers: the leader times each lease, and
  * proposes its expiry as a conditional revoke (leases/lease-timers.ts).
  *
- * A lease lists its keys. From cluster level 6 a value also names its lease, but only to inform
- * readers. A key is attached while it has the revision that the lease lists, so any other write
- * detaches it at no cost. For example, after `put k` with a lease at revision 5 and a plain `put k`
- * at 6, revoking the lease leaves `k`.
+ * A lease lists its keys, and a value names its lease. A key is attached while it has the revision
+ * that the lease lists, or a value that has kept the lease. So a write detaches or keeps a key without
+ * touching the lease, which may be in another slot. For example, after `put k` with a lease at revision
+ * 5, revoking the lease leaves `k` if revision 6 is a plain put, and deletes it if that is an increment.
  */
 import { toMapKey } from '../../../runtime/bytes.js';
 import type { ApplySteps } from '../apply-steps.js';
@@ -75,7 +75,7 @@ export class LeaseApplier {
     if (members === undefined) return refused('tooManySlots');
     store.ensureChangeNumber(key);
     for (const member of members) {
-      if (!(yield* this.isAttached(member))) continue;
+      if (!(yield* this.isAttached(lease, member))) continue;
       store.ensureChangeNumber(member.key);
       store.removeValue(member.key);
     }
@@ -94,7 +94,7 @@ export class LeaseApplier {
       if (!mayOverflow(lease, keys)) continue;
       const members = yield* this.listMembers(lease);
       if (members === undefined) return 'tooManySlots';
-      if (!(yield* this.hasRoom(members, keys))) return 'leaseFull';
+      if (!(yield* this.hasRoom(lease, members, keys))) return 'leaseFull';
     }
     return undefined;
   }
@@ -134,13 +134,17 @@ export class LeaseApplier {
   }
 
   /** Returns whether `keys` fit once the detached members are dropped. */
-  private *hasRoom(members: readonly Member[], keys: ReadonlySet<string>): ApplySteps<boolean> {
+  private *hasRoom(
+    lease: FoundLease,
+    members: readonly Member[],
+    keys: ReadonlySet<string>,
+  ): ApplySteps<boolean> {
     const others = members.filter(({ key }) => !keys.has(toMapKey(key)));
     let count = keys.size + others.length;
     let bytes = sumLengths(keys) + sumKeyBytes(others);
     for (const member of others) {
       if (fits(count, bytes)) break;
-      if (yield* this.isAttached(member)) continue;
+      if (yield* this.isAttached(lease, member)) continue;
       count--;
       bytes -= member.key.length;
     }
@@ -152,15 +156,15 @@ export class LeaseApplier {
     for (const bucket of listUsedBuckets(full)) {
       const listed = yield* this.readBucket(lease, bucket);
       const attached: Member[] = [];
-      for (const member of listed) if (yield* this.isAttached(member)) attached.push(member);
+      for (const member of listed) if (yield* this.isAttached(lease, member)) attached.push(member);
       if (attached.length < listed.length) lease = yield* this.writeBucket(lease, bucket, attached);
     }
     return lease;
   }
 
-  private *isAttached(member: Member): ApplySteps<boolean> {
+  private *isAttached({ key, grant }: FoundLease, member: Member): ApplySteps<boolean> {
     yield member.key;
-    return isAttached(member, this.store.read(member.key));
+    return isAttached({ key, revision: grant }, member, this.store.read(member.key));
   }
 
   private *readBucket(lease: FoundLease, bucket: number): ApplySteps<readonly Member[]> {

@@ -12,6 +12,7 @@ import { crc32 } from 'node:zlib';
 import { ByteReader, ByteWriter, KiB } from '../../../runtime/bytes.js';
 import type { Slot } from '../../../slots/slot.js';
 import { collectionIdBytes, decodeElement, encodeElement } from '../../values/element-codec.js';
+import type { LeaseId } from '../command.js';
 import type { StoredValue } from '../codecs/value-codec.js';
 
 /** `apply` enforces these limits, so changing them needs a new cluster level. */
@@ -110,7 +111,9 @@ export function decodeBucket(stored: Uint8Array | undefined): readonly Member[] 
   }));
 }
 
-/** Returns whether the member's key still has the value that was attached (rule D158). */
-export function isAttached(member: Member, value: StoredValue | undefined): boolean {
+/** Returns whether the member's key still has the value that was attached, or one that has kept its lease. */
+export function isAttached(id: LeaseId, member: Member, value: StoredValue | undefined): boolean {
+  if (value?.isLeaseKept === true)
+    return value.lease?.revision === id.revision && Buffer.compare(value.lease.key, id.key) === 0;
   return value?.revision === member.revision && value.ordinal === member.ordinal;
 }

@@ -7,6 +7,7 @@ import { KeyKind } from '../../../../storage/index.js';
 import { toMapKey } from '../../../runtime/bytes.js';
 import type { Slot } from '../../../slots/slot.js';
 import type { ApplySteps } from '../apply-steps.js';
+import type { Write } from '../command.js';
 import { decodeLease } from '../leases/lease-codec.js';
 import type { StoredValues } from './stored-values.js';
 import type { StoredValue } from '../codecs/value-codec.js';
@@ -14,10 +15,14 @@ import type { WorkingState } from './working-state.js';
 
 export type StoreCause = 'set' | 'incrby';
 
+export type LeaseFlags = Pick<Write, 'namesLeases' | 'keepsLeases'>;
+
 /** Each method works on the slot of its key. The caller must first yield that key, so that it is loaded. */
 export interface WriteStore {
   /** True if a put stores the id of its lease with the value; see `Write.namesLeases`. */
   readonly namesLeases: boolean;
+  /** True if an increment keeps the lease of its key; see `Write.keepsLeases`. */
+  readonly keepsLeases: boolean;
   /** Returns false for a key whose slot this store does not hold. */
   canReach(key: Uint8Array): boolean;
   findSlot(key: Uint8Array): Slot;
@@ -48,14 +53,16 @@ export interface WriteStore {
 /** The `WriteStore` with which `apply` evaluates one write on one slot. */
 export class SlotStore implements WriteStore {
   readonly namesLeases: boolean;
+  readonly keepsLeases: boolean;
   private revision = 0;
   private nextOrdinal = 0;
   protected readonly state: WorkingState;
   protected readonly values: StoredValues;
   private readonly slot: Slot;
 
-  constructor(state: WorkingState, values: StoredValues, slot: Slot, namesLeases = false) {
-    this.namesLeases = namesLeases;
+  constructor(state: WorkingState, values: StoredValues, slot: Slot, flags: LeaseFlags) {
+    this.namesLeases = flags.namesLeases === true;
+    this.keepsLeases = flags.keepsLeases === true;
     this.state = state;
     this.values = values;
     this.slot = slot;
@@ -151,10 +158,10 @@ export class ShardStore extends SlotStore {
   constructor(
     state: WorkingState,
     values: StoredValues,
-    keys: readonly Uint8Array[],
-    slots: readonly Slot[],
+    { keys, slots }: { readonly keys: readonly Uint8Array[]; readonly slots: readonly Slot[] },
+    keepsLeases: boolean,
   ) {
-    super(state, values, 0 as Slot);
+    super(state, values, 0 as Slot, { keepsLeases });
     this.keys = keys;
     this.slots = slots;
   }

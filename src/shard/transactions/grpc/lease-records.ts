@@ -56,7 +56,9 @@ export async function readLeaseContents(
   const lease = findLeaseIn(records.read(key), revision);
   if (lease === undefined) return undefined;
   const members = await loadMembers(records, key, lease, job);
-  const attached = members.filter((member) => isAttached(member, records.read(member.key)));
+  const attached = members.filter((member) =>
+    isAttached({ key, revision }, member, records.read(member.key)),
+  );
   const keys = attached.map((member) => member.key).sort((a, b) => Buffer.compare(a, b));
   return { ttlMs: lease.ttlMs, keys };
 }

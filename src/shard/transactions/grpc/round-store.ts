@@ -8,21 +8,28 @@ import type { Slot } from '../../../slots/slot.js';
 import type { ApplySteps } from '../../apply/apply-steps.js';
 import type { PartMutation, SessionResult } from '../../apply/transactions/part.js';
 import type { StoredValue } from '../../apply/codecs/value-codec.js';
-import { computeExpiry, type StoreCause, type WriteStore } from '../../apply/state/write-store.js';
+import {
+  computeExpiry,
+  type LeaseFlags,
+  type StoreCause,
+  type WriteStore,
+} from '../../apply/state/write-store.js';
 import { decodeElement } from '../../values/element-codec.js';
 import type { WorkingSet, SlotChange } from './working-set.js';
 import { joinChunks } from '../../values/string/chunk-codec.js';
 
 export class RoundStore implements WriteStore {
   readonly namesLeases: boolean;
+  readonly keepsLeases: boolean;
   private readonly records: WorkingSet;
   private readonly changes = new Map<Slot, { readonly key: Uint8Array; change: SlotChange }>();
   /** The index of each lease record and bucket in its write set. */
   private readonly leaseIndexes = new Map<string, number>();
   private nextOrdinal = 0;
 
-  constructor(records: WorkingSet, namesLeases = false) {
+  constructor(records: WorkingSet, { namesLeases = false, keepsLeases = false }: LeaseFlags) {
     this.namesLeases = namesLeases;
+    this.keepsLeases = keepsLeases;
     this.records = records;
   }
 
@@ -135,6 +142,17 @@ export class RoundStore implements WriteStore {
 }
 
 function toStoreMutation(key: Uint8Array, value: StoredValue, cause: StoreCause): PartMutation {
-  const { type, isExpanded, bytes, expiresAtMs, ordinal, lease } = value;
-  return { kind: 'store', key, type, isExpanded, value: bytes, expiresAtMs, ordinal, cause, lease };
+  const { type, isExpanded, bytes, expiresAtMs, ordinal, lease, isLeaseKept } = value;
+  return {
+    kind: 'store',
+    key,
+    type,
+    isExpanded,
+    value: bytes,
+    expiresAtMs,
+    ordinal,
+    cause,
+    lease,
+    isLeaseKept,
+  };
 }

@@ -90,9 +90,10 @@ const txnExecutor: RoundExecutor<TxnJob> = {
  */
 export function writeInRound(
   runner: RoundRunner,
-  { operation, session: given, keepsLargeResult = false, namesLeases }: Write,
+  write: Write,
   call: Call,
 ): Promise<AppliedWrites> {
+  const { operation, session: given, keepsLargeResult = false } = write;
   const keys = listWriteKeys(operation);
   const isReadOnly = listChangedKeys(operation).length === 0;
   // A read needs no session, because it can safely be repeated.
@@ -110,7 +111,7 @@ export function writeInRound(
       const budget = call.replyBudget && { ...call.replyBudget };
       const bytesBefore = budget?.bytes ?? 0;
       const reserveBytes: ReserveBytes = (bytes) => tryReserve(budget, bytes);
-      const store = new RoundStore(records, namesLeases);
+      const store = new RoundStore(records, write);
       const result = await executeWrite(
         { records, store, reserveBytes },
         { operation, session, keepsLargeResult },

@@ -201,7 +201,7 @@ describe('leases in the state machine', () => {
     expect(target.machine.slotState(slot)).to.include({ keys: 0, bytes: 0, checksum: 0 });
   });
 
-  it('D158: agrees with a model in which each key names its lease, however the log is batched', async () => {
+  it('D158, D915: agrees with a model in which each key names its lease, however the log is batched', async () => {
     const step = fc.record({
       kind: fc.constantFrom(
         'grant',
@@ -210,6 +210,8 @@ describe('leases in the state machine', () => {
         'attach',
         'attach',
         'both',
+        'increment',
+        'oldIncrement',
         'put',
         'remove',
       ),
@@ -261,12 +263,18 @@ class LeaseModel {
       this.alive.delete(lease);
       for (const [each, owner] of this.owners) if (owner === lease) this.owners.delete(each);
     } else if (step.kind === 'attach') {
-      if (await run(attach(key, lease), isAlive)) this.owners.set(key, lease);
+      if (await run({ ...write(put(key, '1', { lease })), namesLeases: true }, isAlive))
+        this.owners.set(key, lease);
     } else if (step.kind === 'both') {
-      const both = transaction([], [put(key, 'v', { lease }), put('{a}0', 'v')]);
-      if (await run(write(both), isAlive)) this.owners.set(key, lease).set('{a}0', undefined);
+      const both = transaction([], [put(key, '1', { lease }), put('{a}0', '1')]);
+      if (await run({ ...write(both), namesLeases: true }, isAlive))
+        this.owners.set(key, lease).set('{a}0', undefined);
+    } else if (step.kind === 'increment' || step.kind === 'oldIncrement') {
+      const keepsLeases = step.kind === 'increment';
+      await run({ ...write(increment(key, 1)), keepsLeases }, true);
+      this.owners.set(key, keepsLeases ? this.owners.get(key) : undefined);
     } else if (step.kind === 'put') {
-      await run(write(put(key, 'v')), true);
+      await run(write(put(key, '1')), true);
       this.owners.set(key, undefined);
     } else {
       await run(write(remove(key)), true);

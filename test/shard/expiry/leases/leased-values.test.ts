@@ -17,7 +17,7 @@ async function readRecord({ engine, machine }: Replica): Promise<Uint8Array> {
 }
 
 describe('a leased value', () => {
-  it('D202: names its lease until a put, an increment or a new expiry detaches it', async () => {
+  it('D202: names its lease until a put, an increment of level 8 or a new expiry detaches it', async () => {
     const replica = Replica.fresh(new MemoryEngine());
     const lease = await grantWithKeys(replica, '{a}lease');
     const expire = (revision: number): Promise<unknown> => {
