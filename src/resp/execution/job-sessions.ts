@@ -25,7 +25,8 @@ import { receiptBytesMax } from '../../shard/executor/job-receipts.js';
 import type { JobSession } from '../../shard/executor/job.js';
 import { encodeReply, type Reply, type RespVersion } from '../protocol/reply.js';
 import type { Channel } from '../pubsub/broker.js';
-import type { RedisJobRequest, ScriptChannels, Store } from '../store/store.js';
+import type { ScriptChannels } from '../pubsub/script-channels.js';
+import type { RedisJobRequest, Store } from '../store/store.js';
 import { decodeOnePhaseReceipt } from './one-phase-replies.js';
 import { RebuildNeededError } from './restart.js';
 
@@ -42,6 +43,9 @@ export interface SessionTicket {
   /** True if the job must not run, and only its outcome is wanted. No replies mean no effect. */
   readonly isInquiry: boolean;
 }
+
+/** A request with the channels that its receipt must list. */
+export type BuiltJobRequest = RedisJobRequest & { readonly channels: ScriptChannels };
 
 type Replies = readonly Reply[];
 
@@ -66,11 +70,11 @@ export function decodeTicket(request: CommandRequest): SessionTicket | undefined
 
 /** Makes a job store a receipt or, if the ticket is an inquiry, do nothing but that. */
 export function attachSession(
-  request: RedisJobRequest,
+  request: BuiltJobRequest,
   ticket: SessionTicket,
   version: RespVersion,
 ): RedisJobRequest {
-  const session = toJobSession(ticket, version, request.scriptChannels);
+  const session = toJobSession(ticket, version, request.channels);
   if (!ticket.isInquiry) return { ...request, job: { ...request.job, session } };
   // The receipt lies in the slot of the first key, so no other shard is needed.
   const job = { keys: request.job.keys.slice(0, 1), execute: () => Promise.resolve([]), session };
@@ -81,7 +85,7 @@ export function attachSession(
 function toJobSession(
   ticket: SessionTicket,
   version: RespVersion,
-  channels: ScriptChannels | undefined,
+  channels: ScriptChannels,
 ): JobSession<Replies> {
   return {
     id: ticket.id,
@@ -97,7 +101,7 @@ function toJobSession(
         if ((size += encoded.length) > receiptBytesMax) return new Uint8Array();
         writer.lengthPrefixed(encoded);
       }
-      const published = channels?.list() ?? [];
+      const published = channels.list();
       if (sumBy(published, ({ channel }) => channel.length) > receiptBytesMax)
         return new Uint8Array();
       if (published.length > 0) encodeChannels(writer, published);
@@ -118,7 +122,7 @@ function toJobSession(
         bytes: reader.lengthPrefixed(),
       }));
       // The receipt is committed, so this report is right even if the present run is repeated.
-      if (reader.position < bytes.length) channels?.reportLoss(decodeChannels(reader));
+      if (reader.position < bytes.length) channels.reportLoss(decodeChannels(reader));
       return replies;
     },
   };

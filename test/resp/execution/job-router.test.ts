@@ -1,8 +1,7 @@
 import { expect } from 'chai';
 import { KvError } from '../../../src/runtime/errors.js';
 import { JobRouter } from '../../../src/resp/execution/job-router.js';
-import { attachSession } from '../../../src/resp/execution/job-sessions.js';
-import type { RedisJobRequest } from '../../../src/resp/store/store.js';
+import { attachSession, type BuiltJobRequest } from '../../../src/resp/execution/job-sessions.js';
 import type { Router, Done } from '../../../src/router/router.js';
 import { crossSlotError } from '../../../src/shard/base/shard-errors.js';
 import { noLink } from '../../../src/shard/transactions/shard-transactions.js';
@@ -54,7 +53,7 @@ describe('the route of a Redis job', () => {
   });
 
   it('begins at the lowest slot for a long pipeline, and so does the inquiry after it', () => {
-    const build = (names: string): RedisJobRequest => {
+    const build = (names: string): BuiltJobRequest => {
       const commands = [...names].map((name) => [Buffer.from('INCR'), Buffer.from(name)]);
       const plainPort = { allowsAnyKeys: true, defaultDatabase: 0 };
       return buildTestJob({ commands, version: 2, plainPort });
