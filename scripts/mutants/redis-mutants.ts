@@ -102,8 +102,8 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'scan-covers-only-led-shards',
     breaks: 'A scan of all masters misses a shard whose leader moves (D912)',
     file: 'src/resp/cluster/cluster-topology.ts',
-    find: 'shards.filter((each) => this.hasReplica(each))',
-    replace: 'shards.filter((each) => this.options.findLeader(each) === this.ownNodeId)',
+    find: '(shard) => this.hasReplica(shard));',
+    replace: '(shard) => this.options.findLeader(shard) === this.ownNodeId);',
     checks: [tests('resp/execution/redirects', 'D912')],
   },
   {

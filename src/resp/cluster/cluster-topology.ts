@@ -16,6 +16,9 @@ import { mergeSpans, type SlotSpan } from '../../slots/slot-spans.js';
 import type { Slot } from '../../slots/slot.js';
 import { isRedisReplica, type Replication } from './roles.js';
 
+/** A client may take this long to send KEYS to all masters. */
+const handoverOverlapMs = 30_000;
+
 /** Another node, as the transport connection to that node reports it. */
 export interface Peer {
   readonly node: number;
@@ -32,6 +35,8 @@ export interface ClusterTopologyOptions {
   readonly peers: () => readonly Peer[];
   /** Returns the shard's leader, as far as this node knows. */
   readonly findLeader: (shard: ShardRecord) => number | undefined;
+  /** Returns the monotonic time at which this node last stopped leading the shard, if it ever has. */
+  readonly findStepDownMs: (shard: ShardRecord) => number | undefined;
   /**
    * Returns the unique id of a node's data directory, or undefined if this node has never been
    * connected to that node.
@@ -135,12 +140,27 @@ export class ClusterTopology {
    * map is, the node that it names for a slot therefore has the slot in this list.
    */
   listHeldSlots(): readonly SlotSpan[] {
-    const { shards, slots } = this.options.view.topology;
-    const heldShards = new Set<number>(
-      shards.filter((each) => this.hasReplica(each)).map(({ id }) => id),
+    return this.listOwnSlotsWith((shard) => this.hasReplica(shard));
+  }
+
+  /**
+   * Returns this node's hash slots, and those of the shards that it has just stopped leading. The new leader of
+   * such a shard may have answered a client that asks all masters before it took over.
+   */
+  listRecentSlots(): readonly SlotSpan[] {
+    const sinceMs = this.clock.monotonicMs() - handoverOverlapMs;
+    return this.listOwnSlotsWith(
+      (shard) => (this.options.findStepDownMs(shard) ?? -Infinity) >= sinceMs,
     );
-    const spans = [...slots.filter(({ shard }) => heldShards.has(shard)), ...this.listOwnSlots()];
-    return mergeSpans(spans);
+  }
+
+  private listOwnSlotsWith(isIncluded: (shard: ShardRecord) => boolean): readonly SlotSpan[] {
+    const { shards, slots } = this.options.view.topology;
+    const included = new Set<number>(shards.filter(isIncluded).map(({ id }) => id));
+    return mergeSpans([
+      ...slots.filter(({ shard }) => included.has(shard)),
+      ...this.listOwnSlots(),
+    ]);
   }
 
   private hasReplica(shard: ShardRecord): boolean {

@@ -2,10 +2,12 @@
  * Iterates over keys page by page, for SCAN, KEYS, RANDOMKEY and FLUSHALL.
  *
  * For a client that does not use cluster mode, a scan covers all shards. A cluster client scans every
- * master of its slot map, and a node cannot know which masters those are, or when they are asked. So it
+ * master of its slot map, and a node cannot know which masters those are, or when they are asked. So SCAN
  * covers every shard of which it has a replica, and not only those that it leads. For example, if a shard's
  * leader moves from node 3 to node 1 after node 1 was scanned, node 3 still returns its keys. The price is
- * that several masters return the same key. A scan finishes the slots that it started with.
+ * that several masters return the same key. KEYS should not repeat keys, and a client sends it to all
+ * masters at once, so it adds only the shards that the node has just stopped leading. Both finish the slots
+ * that they started with.
  */
 import { MiB, noBytes } from '../../runtime/bytes.js';
 import { decodeCursor, encodeCursor, type ScanPosition } from '../../shard/reads/scan-cursor.js';
@@ -50,7 +52,8 @@ export interface KeyPageRequest {
 interface ScanContext {
   readonly store: { scan(request: KeyPageRequest): Promise<ScanPage> };
   /** Undefined unless the client uses cluster mode. */
-  readonly cluster?: { listHeldSlots(): readonly SlotSpan[] } | undefined;
+  readonly cluster?:
+    Record<'listHeldSlots' | 'listRecentSlots', () => readonly SlotSpan[]> | undefined;
 }
 
 export const allSlots: readonly SlotSpan[] = [{ first: 0, last: slotCount - 1 }];
@@ -70,7 +73,7 @@ export function buildKeyScan({ prefix, slot, cursor, lengthMax }: KeyPageRequest
   };
 }
 
-/** Returns the slots that a scan covers if it starts now. */
+/** Returns the slots that SCAN covers if it starts now. */
 export function listSlotsToScan({ cluster }: ScanContext): readonly SlotSpan[] {
   return cluster?.listHeldSlots() ?? allSlots;
 }
@@ -122,7 +125,7 @@ const scanStartPosition = { slot: slotNumber(0), from: noBytes };
 export async function* scanKeyPages(
   context: ScanContext,
   scan: Omit<KeyScan, 'slots'>,
-  slots = listSlotsToScan(context),
+  slots = context.cluster?.listRecentSlots() ?? allSlots,
 ): AsyncGenerator<KeyPage['kvs']> {
   for (let { cursor } = scan; ;) {
     const page = await readKeyPage(context, { ...scan, slots, cursor });

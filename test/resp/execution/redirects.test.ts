@@ -56,6 +56,7 @@ class Stage {
     [2, 2],
     [3, 4],
   ]);
+  readonly stepDownMs = new Map<number, number>();
   readonly peers = new Map<number, Peer>();
   readonly context: CommandContext;
   /** True once the client has disconnected. */
@@ -87,6 +88,7 @@ class Stage {
       view,
       peers: () => [...this.peers.values()],
       findLeader: ({ id }) => this.leaders.get(id),
+      findStepDownMs: ({ id }) => this.stepDownMs.get(id),
       findDirectoryId: (node) => Buffer.alloc(16, node),
     });
     const isGone = (): boolean => this.isGone;
@@ -250,6 +252,18 @@ describe('the topology reported to Redis Cluster clients', () => {
     // Clients are sent here for a shard whose replicas they cannot reach.
     stage.peers.clear();
     expect(listHeldSlots()).to.deep.equal([{ first: 0, last: 16_383 }]);
+  });
+
+  it('D912: lets KEYS cover a shard for 30 s after its leadership has moved, and then on one master only', () => {
+    const stage = new Stage();
+    const listRecentSlots = (): unknown => stage.context.cluster?.listRecentSlots();
+    stage.leaders.set(1, 2).set(2, 2);
+    expect(listRecentSlots()).to.deep.equal([]);
+    stage.stepDownMs.set(1, stage.clock.monotonicMs());
+    stage.clock.stall(30_000);
+    expect(listRecentSlots()).to.deep.equal([{ first: 0, last: 8191 }]);
+    stage.clock.stall(1);
+    expect(listRecentSlots()).to.deep.equal([]);
   });
 
   it('covers all slots, and lists each reachable node once, as a master', async () => {

@@ -65,7 +65,7 @@ class Port {
         isFlushEnabled: true,
         flushSlots: this.flushSlots,
       }),
-      cluster: { listHeldSlots: () => this.slots },
+      cluster: { listHeldSlots: () => this.slots, listRecentSlots: () => this.slots },
       client: { database: 0 },
     } as unknown as CommandContext;
     const words = line.split(' ').map((word) => Buffer.from(word));
