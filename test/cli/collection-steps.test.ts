@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { deriveTemporaryKey } from '../../src/cli/kv/collection-steps.js';
+import { createTemporaryKey, isTemporaryKey } from '../../src/cli/kv/collection-steps.js';
 import { defaultLimits } from '../../src/config/limits.js';
 import { findDatabase } from '../../src/slots/databases.js';
 import { slotOf } from '../../src/slots/slot.js';
@@ -8,7 +8,7 @@ import { cases, itWithAllCases } from '../support/cases.js';
 
 describe('the name of the temporary key under which a collection is imported', () => {
   const expectSameSlot = (key: Uint8Array): void => {
-    const copy = deriveTemporaryKey(key);
+    const copy = createTemporaryKey(key);
     expect(slotOf(copy), copy.toString()).to.equal(slotOf(key));
     expect(copy.subarray(0, key.byteLength).equals(key)).to.equal(true);
   };
@@ -41,21 +41,23 @@ describe('the name of the temporary key under which a collection is imported', (
         padKey('{', '}'),
         padKey('{}'),
         // The key is cut before, within and after its hash tag.
-        ...Array.from({ length: 8 }, (_, n) => padKey('', '{tag}'.padEnd(47 + n, 'k'))),
-        ...Array.from({ length: 20 }, (_, n) => padKey('{tag}', '', keyBytesMax - n)),
+        ...Array.from({ length: 8 }, (_, n) => padKey('', '{tag}'.padEnd(39 + n, 'k'))),
+        ...Array.from({ length: 20 }, (_, n) => padKey('{tag}', '', keyBytesMax - 25 - n)),
         padKey('{tag}', '', 2 * keyBytesMax),
       ];
       for (const key of keys) {
-        const copy = deriveTemporaryKey(key);
+        const copy = createTemporaryKey(key);
         expect(copy.length).to.be.at.most(Math.max(keyBytesMax, key.length));
         expect([slotOf(copy), findDatabase(copy)]).to.deep.equal([slotOf(key), findDatabase(key)]);
-        expect(copy.indexOf(key.subarray(0, -48))).to.equal(0);
+        expect(copy.indexOf(key.subarray(0, -40))).to.equal(0);
       }
     },
   );
 
-  it('differs for long keys that differ only in their last byte', () => {
-    const [one, other] = ['1', '2'].map((end) => String(deriveTemporaryKey(padKey('{tag}', end))));
-    expect(one).not.to.equal(other);
+  it('is new each time, and can be told from other keys', () => {
+    const key = Buffer.from('{tag}');
+    const [one, other] = [createTemporaryKey(key), createTemporaryKey(key)];
+    expect(one).not.to.deep.equal(other);
+    expect([one, key, Buffer.from('a{1}copy')].map(isTemporaryKey)).to.eql([true, false, false]);
   });
 });

@@ -107,7 +107,7 @@ describe('following the notifications of a redis-server', function () {
     target.write = async (...args) => {
       target.write = write;
       await from.run('SET a 3');
-      await write(...args);
+      return write(...args);
     };
     await catchUp();
     await catchUp();
@@ -212,7 +212,7 @@ describe('following the notifications of a redis-server', function () {
     // Redis has no XRESTORE, so the test records the writes of streams instead.
     expect([...follower.progress.rejected.keys()]).to.have.members(['busy', 'idle']);
     const written: string[] = [];
-    target.write = (key) => Promise.resolve(void written.push(String(key)));
+    target.write = (key) => Promise.resolve(written.push(String(key)) > 0);
     await from.run('EXPIRE busy 9000', 'EXPIRE idle 9000');
     await catchUp();
     for (const command of [

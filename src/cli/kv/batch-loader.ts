@@ -3,7 +3,7 @@
  *
  * Invariant: unless the load replaces keys, each write is conditional on the absence of its key, so it
  * cannot overwrite even what a client has written a moment before. The comparison that follows a refused
- * write only decides whether a conflict is reported.
+ * write only decides whether a conflict is reported, or whether the key has vanished and is written again.
  */
 import type { OperationMessage } from '../../../proto/messages.js';
 import { clockToleranceMs, isLastItemOfKey, type DumpItem } from '../../backup/values/dump-item.js';
@@ -19,11 +19,13 @@ import { detailToError } from '../../wire/status.js';
 import { UsageError } from '../output.js';
 import { mayHaveExpired } from '../redis/expiry.js';
 import { requireSuccessReply } from './collection-parts.js';
+import { writeAttemptsMax } from './collection-steps.js';
 import {
   buildRestoreCommand,
   CollectionWriter,
   isRefusal,
   packSmallCollection,
+  type Comparison,
   type Outcome,
 } from './collection-writer.js';
 
@@ -66,15 +68,22 @@ export class BatchLoader {
       const outcomes = new Map(
         items.filter(isLastItemOfKey).map(({ key }): [Uint8Array, Outcome] => [key, 'expired']),
       );
-      const writeWhole = async (whole: readonly DumpItem[]): Promise<void> => {
+      const writeWhole = async (whole: readonly DumpItem[], attempt = 1): Promise<void> => {
         for (const { key } of whole) outcomes.set(key, 'loaded');
         const refused = await Promise.all([
           this.writeWithCommands(whole.filter(needsRedisCommand)),
           this.writeWithPuts(whole.filter((item) => !needsRedisCommand(item))),
         ]);
+        const vanished: DumpItem[] = [];
         await Promise.all(
-          refused.flat().map(async (item) => outcomes.set(item.key, await this.compare(item))),
+          refused.flat().map(async (item) => {
+            const comparison = await this.compare(item);
+            if (comparison === 'vanished') vanished.push(item);
+            outcomes.set(item.key, comparison === 'vanished' ? 'conflict' : comparison);
+          }),
         );
+        if (vanished.length > 0 && attempt < writeAttemptsMax)
+          await writeWhole(vanished, attempt + 1);
       };
       const writeParts = async (parts: readonly DumpItem[]): Promise<void> => {
         for (const item of parts) {
@@ -184,12 +193,12 @@ export class BatchLoader {
   }
 
   /** Compares an item with the key that has refused it. Expiries are not compared, because TTLs run down. */
-  private async compare(item: DumpItem): Promise<Outcome> {
+  private async compare(item: DumpItem): Promise<Comparison> {
     const { key, type, value, expiresAtMs = 0 } = item;
     if (type !== undefined) return this.copyLimit.run(() => this.collections.comparePayload(item));
     try {
       const { found, kv } = await this.client.get({ key }, chooseTimeout([item]));
-      if (!found || !kv) return mayHaveExpired(expiresAtMs) ? 'expired' : 'conflict';
+      if (!found || !kv) return mayHaveExpired(expiresAtMs) ? 'expired' : 'vanished';
       return asBuffer(kv.value).equals(value) ? 'loaded' : 'conflict';
     } catch (error) {
       if (error instanceof KvError && error.code === 'KV_WRONG_TYPE') return 'conflict';

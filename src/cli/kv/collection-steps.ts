@@ -4,14 +4,15 @@
  * until the new one is complete. The commands of a step run in one transaction, which is safe to
  * retry.
  */
-import { createHash, randomUUID } from 'node:crypto';
+import { randomBytes, randomUUID } from 'node:crypto';
 import { defaultLimits } from '../../config/limits.js';
 import type { Element, ValueType } from '../../rdb/format.js';
 import { addToGroup, sumBy } from '../../runtime/collections.js';
 import { slotOf } from '../../slots/slot.js';
-import { decodeRows, type CollectionType } from '../../backup/values/dump-item.js';
+import { decodeRows, type CollectionType, type DumpItem } from '../../backup/values/dump-item.js';
 
 export type Argv = readonly [name: string, ...words: (string | Buffer)[]];
+export type Expiry = Pick<DumpItem, 'expiresAtMs' | 'ttlMs'>;
 
 const addElementCommands: Readonly<Record<CollectionType, string>> = {
   list: 'RPUSH',
@@ -90,36 +91,40 @@ export function sumByteLengths(strings: readonly Pick<Buffer, 'byteLength'>[]): 
 /** Caches, by slot, the lowest number `n` for which the hash tag `{n}` maps to that slot. */
 const knownTags = new Map<number, number>();
 
-/** The room for the end of a temporary key's name, which is `{n}copy`. */
-const suffixBytesMax = 16;
+/** The room for the end of a temporary key's name, which is `{n}quorate-copy-` and 16 random digits. */
+const suffixBytesMax = 40;
+const suffixPattern = /\{\d+\}quorate-copy-[0-9a-f]{16}$/;
 
 /**
- * Returns the deterministic name of a key's temporary copy. RENAME needs both keys in the same
- * slot. The name therefore ends with a hash tag that maps to the key's hash slot. It also starts
- * with the key, or with as much of it as fits, because a prefix selects the key's database, its
- * permissions and its pin.
+ * A key that has refused a write can vanish before it is compared, and is then written again. After
+ * this many writes, another client evidently keeps creating it, and it counts as a conflict.
  */
-export function deriveTemporaryKey(key: Uint8Array): Buffer {
+export const writeAttemptsMax = 4;
+
+/**
+ * Returns a new name for a temporary copy of a key. It is random, so that it is neither a user's key
+ * nor the copy of a concurrent load. RENAME needs both keys in the same slot, so the name has a hash
+ * tag that maps to the key's hash slot. It also starts with the key, or with as much of it as fits,
+ * because a prefix selects the key's database, its permissions and its pin.
+ */
+export function createTemporaryKey(key: Uint8Array): Buffer {
   const slot = slotOf(key);
-  const stem = shortenKey(key);
+  // A key above the default limit shows that the cluster's limit is at least that high.
+  const stem = key.subarray(0, Math.max(defaultLimits.keyBytesMax, key.length) - suffixBytesMax);
+  const token = randomBytes(8).toString('hex');
   const hasBrace = stem.includes('{'.charCodeAt(0));
   // If the stem has a complete hash tag, the first candidate matches. Otherwise about 16,384
   // candidates are tried on average.
   for (let number = hasBrace ? 0 : (knownTags.get(slot) ?? 0); ; number++) {
-    const name = Buffer.concat([stem, Buffer.from(`{${number}}copy`)]);
+    const name = Buffer.concat([stem, Buffer.from(`{${number}}quorate-copy-${token}`)]);
     const nameSlot = slotOf(name);
     if (!hasBrace && !knownTags.has(nameSlot)) knownTags.set(nameSlot, number);
     if (nameSlot === slot) return name;
   }
 }
 
-/** Makes room for the suffix in a key near the size limit, by replacing its end with a digest of the whole key. */
-function shortenKey(key: Uint8Array): Uint8Array {
-  // A key above the default limit shows that the cluster's limit is at least that high.
-  const bytesMax = Math.max(defaultLimits.keyBytesMax, key.length) - suffixBytesMax;
-  if (key.length <= bytesMax) return key;
-  const digest = Buffer.from(createHash('sha256').update(key).digest('hex').slice(0, 32));
-  return Buffer.concat([key.subarray(0, bytesMax - digest.length), digest]);
+export function isTemporaryKey(key: Buffer): boolean {
+  return suffixPattern.test(key.toString('latin1', Math.max(0, key.length - suffixBytesMax)));
 }
 
 /** Returns whether a row of a stream describes a consumer and includes its active time. */
@@ -195,22 +200,28 @@ export function buildAppendCommands(
 }
 
 /**
- * Builds the commands that set the expiry (0 for none) and rename the temporary key to the real
- * one. The RENAME fails if the value has expired, or if an earlier attempt already succeeded.
+ * Builds the commands that set the expiry and rename the temporary key to the real one,
+ * which is the last command but one. It fails if the value has expired, or if an earlier attempt
+ * already succeeded. A temporary key that stays gets its own TTL back.
  */
 export function buildRenameCommands(
   key: Buffer,
   temporaryKey: Buffer,
   type: CollectionType,
-  expiresAtMs: number,
+  expiry: Expiry,
+  replaces: boolean,
 ): readonly Argv[] {
   return [
-    expiresAtMs === 0
-      ? ['PERSIST', temporaryKey]
-      : ['PEXPIREAT', temporaryKey, String(expiresAtMs)],
-    ['RENAME', temporaryKey, key],
-    ...buildCleanupCommands(key, type),
+    ...buildCleanupCommands(temporaryKey, type),
+    buildExpiryCommand(temporaryKey, expiry),
+    [replaces ? 'RENAME' : 'RENAMENX', temporaryKey, key],
+    buildExpiryCommand(temporaryKey, { ttlMs: temporaryKeyTtlMs }),
   ];
+}
+
+function buildExpiryCommand(key: Buffer, { expiresAtMs = 0, ttlMs = 0 }: Expiry): Argv {
+  if (expiresAtMs > 0) return ['PEXPIREAT', key, String(expiresAtMs)];
+  return ttlMs > 0 ? ['PEXPIRE', key, String(ttlMs)] : ['PERSIST', key];
 }
 
 /** Builds the commands that remove what `buildAppendCommands` has added besides the elements. */

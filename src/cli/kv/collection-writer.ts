@@ -21,23 +21,27 @@ import {
 import {
   buildAppendCommands,
   buildCleanupCommands,
-  deriveTemporaryKey,
+  buildRenameCommands,
+  createTemporaryKey,
   groupIntoBatches,
   hasActiveTime,
   removeActiveTimes,
   splitIntoElements,
   temporaryKeyExpiredMessage,
   temporaryKeyTtlMs,
+  writeAttemptsMax,
   type Argv,
   type Batch,
+  type Expiry,
 } from './collection-steps.js';
-import { haveSameContents } from './compare-keys.js';
+import { compareContents } from './compare-keys.js';
 import type { ElementServer } from './element-reader.js';
 
 /** What has become of a record. It counts as loaded also if its key had the same contents already. */
 export type Outcome = 'loaded' | 'expired' | 'conflict';
 
-type Expiry = Pick<DumpItem, 'expiresAtMs' | 'ttlMs'>;
+/** The result of comparing a record with the key that has refused it. */
+export type Comparison = Outcome | 'vanished';
 
 /** The temporary key of a collection whose last part is yet to come. */
 interface Copy {
@@ -69,7 +73,7 @@ export class CollectionWriter {
   ): Promise<void> {
     const copy =
       number === 1
-        ? { key, name: deriveTemporaryKey(key), partCount: 0, elementCount: 0 }
+        ? { key, name: createTemporaryKey(key), partCount: 0, elementCount: 0 }
         : this.copiesByKey.get(toMapKey(key));
     if (copy?.partCount !== number - 1)
       throw new UsageError(`${formatKey(key)}: part ${number} does not follow part ${number - 1}`);
@@ -100,28 +104,25 @@ export class CollectionWriter {
     const copy = this.copiesByKey.get(toMapKey(key));
     if (copy === undefined) throw new RangeError('a collection without parts');
     this.copiesByKey.delete(toMapKey(key));
-    const { name, elementCount } = copy;
-    // Without elements, no step has replaced the copy that an interrupted load may have left.
-    if (expiry === undefined || elementCount === 0) {
-      await this.client.delete({ key: name });
-      return 'expired';
-    }
-    const reply = await this.rename(copy, type, expiry).catch((error: unknown) => {
-      if (!messageOf(error).startsWith('the keys lie in more than one slot')) throw error;
-      return this.moveToPin(copy, type, expiry);
-    });
-    if (reply === absentCopyReply) return 'expired';
-    return reply === '+OK' || reply === ':1' ? 'loaded' : this.compareAndDelete(key, name, expiry);
+    const outcome =
+      expiry === undefined || copy.elementCount === 0
+        ? 'expired'
+        : await this.place(copy, type, expiry);
+    if (outcome === 'renamed') return 'loaded';
+    await this.client.delete({ key: copy.name });
+    return outcome;
   }
 
   /** Compares a key with a line that holds a DUMP payload. Equal contents can have different payloads. */
-  async comparePayload(item: DumpItem): Promise<Outcome> {
+  async comparePayload(item: DumpItem): Promise<Comparison> {
     const { key, value } = item;
-    const name = deriveTemporaryKey(key);
+    const name = createTemporaryKey(key);
     await this.execute(key, name, [
-      buildRestoreCommand(name, value, { ttlMs: temporaryKeyTtlMs }, true),
+      buildRestoreCommand(name, value, { ttlMs: temporaryKeyTtlMs }, false),
     ]);
-    return this.compareAndDelete(key, name, item);
+    const comparison = await this.compare(key, name, item);
+    await this.client.delete({ key: name });
+    return comparison;
   }
 
   /** Throws UsageError if a collection has been begun but not finished. */
@@ -133,18 +134,37 @@ export class CollectionWriter {
       );
   }
 
-  /** Resolves to the reply of the rename. A copy that stays keeps its own TTL. */
+  /** Gives the key the contents of its copy, or compares the two. Only a rename removes the copy. */
+  private async place(
+    copy: Copy,
+    type: CollectionType,
+    expiry: Expiry,
+  ): Promise<Outcome | 'renamed'> {
+    for (let attempt = 1; attempt <= writeAttemptsMax; attempt++) {
+      const reply = await this.rename(copy, type, expiry).catch((error: unknown) => {
+        if (!messageOf(error).startsWith('the keys lie in more than one slot')) throw error;
+        return this.moveToPin(copy, type, expiry);
+      });
+      if (reply === absentCopyReply) return 'expired';
+      if (reply === '+OK' || reply === ':1') return 'renamed';
+      const comparison = await this.compare(copy.key, copy.name, expiry);
+      if (comparison !== 'vanished') return comparison;
+    }
+    return 'conflict';
+  }
+
+  /** Resolves to the reply of the rename. */
   private async rename(
     { key, name }: Copy,
     type: CollectionType,
     expiry: Expiry,
   ): Promise<string | undefined> {
     const replies = await this.execute(key, name, [
-      ...buildCleanupCommands(name, type),
-      buildExpiryCommand(name, expiry),
-      [this.replaces ? 'RENAME' : 'RENAMENX', name, asBuffer(key)],
-      buildExpiryCommand(name, { ttlMs: temporaryKeyTtlMs }),
+      ['EXISTS', name],
+      ...buildRenameCommands(asBuffer(key), name, type, expiry, this.replaces),
     ]);
+    if (replies[0] !== ':1')
+      throw new UsageError(`${formatKey(key)}: ${temporaryKeyExpiredMessage}`);
     return replies.at(-2);
   }
 
@@ -171,16 +191,16 @@ export class CollectionWriter {
     return reply;
   }
 
-  private async compareAndDelete(
+  private async compare(
     key: Uint8Array,
     copy: Buffer,
     { expiresAtMs = 0 }: Expiry,
-  ): Promise<Outcome> {
+  ): Promise<Comparison> {
     this.server ??= createElementServer(this.client);
-    const isSame = await haveSameContents(await this.server, asBuffer(key), copy);
-    await this.client.delete({ key: copy });
-    if (isSame) return 'loaded';
-    return mayHaveExpired(expiresAtMs) ? 'expired' : 'conflict';
+    const contents = await compareContents(await this.server, asBuffer(key), copy);
+    if (contents === 'equal') return 'loaded';
+    if (mayHaveExpired(expiresAtMs)) return 'expired';
+    return contents === 'vanished' ? contents : 'conflict';
   }
 
   /** Removes the active times of stream consumers below cluster level 6, where a node may reject them. */
@@ -235,9 +255,4 @@ export function buildRestoreCommand(
 ): Argv {
   const options = [...(expiresAtMs > 0 ? ['ABSTTL'] : []), ...(replaces ? ['REPLACE'] : [])];
   return ['RESTORE', asBuffer(key), String(expiresAtMs || ttlMs), asBuffer(payload), ...options];
-}
-
-function buildExpiryCommand(key: Buffer, { expiresAtMs = 0, ttlMs = 0 }: Expiry): Argv {
-  if (expiresAtMs > 0) return ['PEXPIREAT', key, String(expiresAtMs)];
-  return ttlMs > 0 ? ['PEXPIRE', key, String(ttlMs)] : ['PERSIST', key];
 }

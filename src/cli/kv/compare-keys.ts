@@ -10,8 +10,20 @@ import { isCollectionType } from './collection-parts.js';
 import { getFieldExpiry, readElements, type ElementServer } from './element-reader.js';
 import { areRowsEqual } from './stream-pages.js';
 
-/** Expiries are not compared. The result may be wrong if a key is written meanwhile. */
-export async function haveSameContents(
+/**
+ * Compares a key with its temporary copy, apart from their expiries. The result is `vanished` if the key
+ * is deleted before the end. It may be wrong if the key is written meanwhile.
+ */
+export async function compareContents(
+  server: ElementServer,
+  key: Buffer,
+  copy: Buffer,
+): Promise<'equal' | 'different' | 'vanished'> {
+  if (await haveSameContents(server, key, copy)) return 'equal';
+  return String(await server.execute(['TYPE', key])) === 'none' ? 'vanished' : 'different';
+}
+
+async function haveSameContents(
   server: ElementServer,
   one: Buffer,
   other: Buffer,

@@ -29,7 +29,7 @@ export type RedisArgv = readonly [command: string, ...words: (string | Buffer | 
  * Matches errors that concern only one key. WRONGTYPE means that the key changed its type while it
  * was being read.
  */
-const keyErrorPattern = /^(ERR|EXECABORT|BUSYGROUP|CROSSSLOT|NOGROUP|WRONGTYPE) /;
+const keyErrorPattern = /^(ERR|EXECABORT|BUSYGROUP|BUSYKEY|CROSSSLOT|NOGROUP|WRONGTYPE) /;
 /**
  * Matches transient errors: Quorate had no leader for the key in time, or does not know whether it
  * applied the write, a script blocks Redis, or ioredis has lost the connection to a node.
@@ -316,7 +316,7 @@ function findReason(error: unknown): string {
 
 /** Returns true if a request may have many keys, and so gains from a connection of its own. */
 function isBulk(commands: readonly RedisArgv[]): boolean {
-  return commands.length > 1 || commands[0]?.[0] === 'MSET';
+  return commands.length > 1 || ['MSET', 'MSETNX'].includes(commands[0]?.[0] ?? '');
 }
 
 function pauseAfter(tries: number): Promise<void> {

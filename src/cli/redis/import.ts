@@ -111,13 +111,13 @@ export class RedisImport {
     const terms = { length, toleranceMs: source.toleranceMs };
     const found = await target.compare(stored, value, terms);
     if (found === 'equal') return 'equal';
-    if (options.copies && (found === 'absent' || options.replaces)) {
+    if (options.copies && (found !== 'different' || options.replaces)) {
       const readAgain = async (): Promise<RedisValue | undefined> =>
         value.laterBatches === undefined ? value : source.read(key, type);
       const copy = found === 'absent' ? value : await readAgain();
       if (copy === undefined) return 'gone';
-      await target.write(stored, copy, options.replaces);
-      if (!verifies) return 'copied';
+      const isWritten = await target.write(stored, copy, options.replaces);
+      if (isWritten && !verifies) return 'copied';
       const expected = await readAgain();
       if (expected === undefined) return 'gone';
       if ((await target.compare(stored, expected, terms)) === 'equal') return 'copied';

@@ -13,9 +13,14 @@ import type { RedisArgv } from './connection.js';
 /** The RDB version of Redis 7.4, which is the first with expiring hash fields. */
 const payloadVersion = 12;
 
-/** Builds the command that replaces a key. An `expiresAtMs` of 0 means that it never expires. */
-export function buildRestoreCommand(key: Buffer, expiresAtMs: number, payload: Buffer): RedisArgv {
-  return ['RESTORE', key, expiresAtMs, payload, 'REPLACE', 'ABSTTL'];
+/** Builds the command that writes a key. An `expiresAtMs` of 0 means that it never expires. */
+export function buildRestoreCommand(
+  key: Buffer,
+  expiresAtMs: number,
+  payload: Buffer,
+  replaces: boolean,
+): RedisArgv {
+  return ['RESTORE', key, expiresAtMs, payload, ...(replaces ? ['REPLACE'] : []), 'ABSTTL'];
 }
 
 /** Wraps a value that is already encoded, as in a file of this RDB version. */

@@ -70,7 +70,7 @@ export class SnapshotImport {
   private readonly checked = new Map<SnapshotFile, CheckedSnapshot>();
   private readonly omissions = new Set<string>();
   /** True if no key needs to be compared before it is written. */
-  private overwrites = false;
+  private skipsComparison = false;
 
   constructor(target: RedisStore, selection: KeySelection, request: ImportRequest) {
     this.target = target;
@@ -138,7 +138,7 @@ export class SnapshotImport {
     const { request, usedDatabases } = this;
     const isEmpty =
       request.copies && !request.replaces && (await this.findTargetKey()) === undefined;
-    this.overwrites = request.replaces || isEmpty;
+    this.skipsComparison = request.replaces || isEmpty;
     if (!request.deletes) return;
     if (this.selectedKeyCount === 0) throw new Error(emptySourceMessage);
     if (usedDatabases.size === 1 && usedDatabases.has(0)) rejectUnsafeDelete(this.skipped, request);
@@ -172,7 +172,7 @@ export class SnapshotImport {
     const found = this.checked.get(file);
     if (found === undefined) throw new RangeError(`${file.name} has not been checked`);
     const { spool, version, hasOtherKeys } = found;
-    if (spool === undefined || !this.overwrites) {
+    if (spool === undefined || !this.skipsComparison) {
       spool?.close();
       const step = this.request.copies ? 'copying' : 'comparing';
       return this.copyOneByOne(readSnapshotKeys(file, step), listener);
@@ -207,7 +207,7 @@ export class SnapshotImport {
   ): Promise<void> {
     const [live, singles]: [SpooledKey[], SpooledKey[]] = [[], []];
     for (const each of batch) (hasExpired(each.expiresAtMs) ? singles : live).push(each);
-    if (await this.tryWrite(buildBatchCommands(live, version))) {
+    if (await this.tryWrite(buildBatchCommands(live, version, this.request.replaces))) {
       this.stats.copied += live.length;
       for (const each of listener === undefined ? [] : live) {
         const value = await decodeSpooledKey(each, version);
@@ -227,10 +227,11 @@ export class SnapshotImport {
     const [first, second] = commands;
     if (first === undefined) return true;
     try {
-      await (second === undefined
-        ? connection.executeArgv(first)
-        : connection.executeTransaction(commands));
-      return true;
+      const replies =
+        second === undefined
+          ? [await connection.executeArgv(first)]
+          : await connection.executeTransaction(commands);
+      return replies.every((reply) => reply !== 0 && reply !== null);
     } catch (error) {
       if (error instanceof KeyRejected) return false;
       throw error;
@@ -273,7 +274,7 @@ export class SnapshotImport {
     value: SnapshotValue,
     listener: CopyListener | undefined,
   ): Promise<void> {
-    const { target, stats, overwrites, request } = this;
+    const { target, stats, skipsComparison, request } = this;
     try {
       if (value instanceof KeyRejected) throw value;
       if (value === undefined) {
@@ -281,9 +282,11 @@ export class SnapshotImport {
         stats.expired++;
         return;
       }
-      const found = overwrites ? 'absent' : await target.compare(stored, value);
-      if (found === 'absent' && request.copies) {
-        await target.write(stored, value, overwrites);
+      const found = skipsComparison ? 'absent' : await target.compare(stored, value);
+      // A snapshot's large value cannot be read again after a comparison.
+      const isMissing =
+        found === 'absent' || (found === 'vanished' && value.laterBatches === undefined);
+      if (isMissing && request.copies && (await target.write(stored, value, request.replaces))) {
         stats.copied++;
         listener?.(stored, value);
       } else if (found === 'equal') stats.equal++;

@@ -6,20 +6,26 @@ import { buildRestoreCommand, wrapPayload } from './restore-payload.js';
 import type { SpooledKey } from './slot-spool.js';
 import { beginValue, hasExpired, type RedisValue } from './value.js';
 
-/** Builds the commands that overwrite keys of one slot. They are safe to repeat. */
+/**
+ * Builds the commands that write keys of one slot. They are safe to repeat. Unless they replace keys, a
+ * command whose key exists fails, or replies with 0 or null.
+ */
 export function buildBatchCommands(
   keys: readonly SpooledKey[],
   version: number,
+  replaces: boolean,
 ): readonly RedisArgv[] {
   const commands: RedisArgv[] = [];
   const pairs: Buffer[] = [];
   for (const { key, encoding, value, expiresAtMs } of keys) {
     if (encoding !== Encoding.string)
-      commands.push(buildRestoreCommand(key, expiresAtMs, wrapPayload(encoding, value, version)));
+      commands.push(
+        buildRestoreCommand(key, expiresAtMs, wrapPayload(encoding, value, version), replaces),
+      );
     else if (expiresAtMs === 0) pairs.push(key, value);
-    else commands.push(['SET', key, value, 'PXAT', expiresAtMs]);
+    else commands.push(['SET', key, value, 'PXAT', expiresAtMs, ...(replaces ? [] : ['NX'])]);
   }
-  return pairs.length === 0 ? commands : [...commands, ['MSET', ...pairs]];
+  return pairs.length === 0 ? commands : [...commands, [replaces ? 'MSET' : 'MSETNX', ...pairs]];
 }
 
 /** Resolves to a key's value, to the reason why it cannot be copied, or to undefined if it has expired. */

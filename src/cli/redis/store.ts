@@ -9,11 +9,14 @@ import {
   buildAddCommands,
   buildAppendCommands,
   buildRenameCommands,
-  deriveTemporaryKey,
+  createTemporaryKey,
+  isTemporaryKey,
   removeActiveTimes,
   temporaryKeyExpiredMessage,
+  writeAttemptsMax,
   type Batch,
 } from '../kv/collection-steps.js';
+import { compareContents } from '../kv/compare-keys.js';
 import { areRowsEqual } from '../kv/stream-pages.js';
 import { KeyRejected, type RedisArgv, type RedisConnection, type Reply } from './connection.js';
 import { timeLocally } from '../kv/stream-pages.js';
@@ -38,6 +41,8 @@ const lengthCommands: Readonly<Record<ValueType, string>> = {
   stream: 'XLEN',
 };
 
+const busyKeyMessage = 'Target key name already exists';
+
 export class RedisStore {
   readonly connection: RedisConnection;
   /** The possible error of the expiry times that this server reports. */
@@ -59,9 +64,13 @@ export class RedisStore {
     };
   }
 
-  /** Yields the matching keys page by page. A key may appear twice. */
-  keys(pattern?: string): AsyncGenerator<readonly Buffer[]> {
-    return this.dialect.keys(this.connection, pattern);
+  /**
+   * Yields the matching keys page by page. A key may appear twice. Temporary copies are left out, because
+   * they belong to an import that is running, or expire by themselves.
+   */
+  async *keys(pattern?: string): AsyncGenerator<readonly Buffer[]> {
+    for await (const page of this.dialect.keys(this.connection, pattern))
+      yield page.filter((key) => !isTemporaryKey(key));
   }
 
   async has(key: Buffer): Promise<boolean> {
@@ -101,27 +110,29 @@ export class RedisStore {
   }
 
   /**
-   * Writes a value atomically. Unless `replaces` is set, a string that was created meanwhile is kept.
-   * Most values take a single command, because a node commits concurrent commands on one slot together,
-   * whereas each transaction waits for a commit of its own.
+   * Writes a value atomically. Unless `replaces` is set, a key that exists is kept, and the result is false
+   * if it has another value.
    */
-  async write(key: Buffer, value: RedisValue, replaces: boolean): Promise<void> {
-    const { type, expiresAtMs, firstBatch } = value;
+  async write(key: Buffer, value: RedisValue, replaces: boolean): Promise<boolean> {
+    const { type, expiresAtMs, firstBatch, laterBatches } = value;
     if (type === 'string') {
       const options = [
         ...(expiresAtMs === 0 ? [] : ['PXAT', expiresAtMs]),
         ...(replaces ? [] : ['NX']),
       ];
-      await this.connection.execute('SET', key, ...listNames(firstBatch), ...options);
-    } else if (value.laterBatches !== undefined) await this.writeLargeCollection(key, type, value);
-    else if (this.canRestore && type !== 'stream' && measureBatch(firstBatch) <= appendBytesMax) {
-      const payload = encodePayload(type, firstBatch);
-      await this.connection.executeArgv(buildRestoreCommand(key, expiresAtMs, payload));
-    } else {
-      const expiry: RedisArgv[] = expiresAtMs === 0 ? [] : [['PEXPIREAT', key, expiresAtMs]];
-      const commands = buildAddCommands(key, type, this.adaptBatch(type, firstBatch));
-      await this.connection.executeTransaction([['DEL', key], ...commands, ...expiry]);
+      return this.writeWithCommand(key, value, ['SET', key, ...listNames(firstBatch), ...options]);
     }
+    if (laterBatches !== undefined) return this.writeThroughCopy(key, type, value, replaces);
+    if (this.canRestore && type !== 'stream' && measureBatch(firstBatch) <= appendBytesMax) {
+      const payload = encodePayload(type, firstBatch);
+      const restore = buildRestoreCommand(key, expiresAtMs, payload, replaces);
+      return this.writeWithCommand(key, value, restore);
+    }
+    if (!replaces) return this.writeThroughCopy(key, type, value, replaces);
+    const expiry: RedisArgv[] = expiresAtMs === 0 ? [] : [['PEXPIREAT', key, expiresAtMs]];
+    const commands = buildAddCommands(key, type, this.adaptBatch(type, firstBatch));
+    await this.connection.executeTransaction([['DEL', key], ...commands, ...expiry]);
+    return true;
   }
 
   async delete(key: Buffer): Promise<void> {
@@ -130,13 +141,14 @@ export class RedisStore {
 
   /**
    * Compares a key with a value of another server, whose expiry may be off by `toleranceMs`. If the value
-   * comes from a scan, which may repeat elements, `length` must give their real number.
+   * comes from a scan, which may repeat elements, `length` must give their real number. The result is
+   * `vanished` if the key is deleted during the comparison, which has then used up `laterBatches`.
    */
   async compare(
     key: Buffer,
     value: RedisValue,
     { toleranceMs = 0, length }: { readonly toleranceMs?: number; readonly length?: number } = {},
-  ): Promise<'absent' | 'different' | 'equal'> {
+  ): Promise<'absent' | 'vanished' | 'different' | 'equal'> {
     const type = await this.readType(key);
     if (type !== value.type) return type === undefined ? 'absent' : 'different';
     const [expiresAtMs, hasSameElements] = await Promise.all([
@@ -146,7 +158,8 @@ export class RedisStore {
         : this.hasSameSequence(key, value, toleranceMs > 0),
     ]);
     const hasSameExpiry = Math.abs(expiresAtMs - value.expiresAtMs) <= toleranceMs;
-    return hasSameElements && hasSameExpiry ? 'equal' : 'different';
+    if (hasSameElements && hasSameExpiry) return 'equal';
+    return (await this.has(key)) ? 'different' : 'vanished';
   }
 
   private async hasSameSequence(
@@ -221,33 +234,68 @@ export class RedisStore {
   }
 
   /**
-   * Writes a large collection to a temporary key and renames it, so readers never see a partial
-   * value. Every step is safe to retry.
+   * Most values take a single command, because a node commits concurrent commands on one slot together,
+   * whereas each transaction waits for a commit of its own.
    */
-  private async writeLargeCollection(
+  private async writeWithCommand(
+    key: Buffer,
+    value: RedisValue,
+    command: RedisArgv,
+  ): Promise<boolean> {
+    for (let attempt = 1; attempt <= writeAttemptsMax; attempt++) {
+      const reply = await this.connection.executeArgv(command).catch((error: unknown) => {
+        if (error instanceof KeyRejected && error.message.includes(busyKeyMessage)) return null;
+        throw error;
+      });
+      if (reply !== null) return true;
+      // An attempt whose reply was lost may have written the key.
+      const found = await this.compare(key, value);
+      if (found === 'equal' || found === 'different') return found === 'equal';
+    }
+    return false;
+  }
+
+  /**
+   * Writes a collection to a temporary key and renames it, so readers never see a partial value. Every
+   * step is safe to retry.
+   */
+  private async writeThroughCopy(
     key: Buffer,
     type: Exclude<ValueType, 'string'>,
     value: RedisValue,
-  ): Promise<void> {
+    replaces: boolean,
+  ): Promise<boolean> {
     const { connection } = this;
-    const copy = deriveTemporaryKey(key);
+    const copy = createTemporaryKey(key);
     const interrupted = new KeyRejected('interrupted', temporaryKeyExpiredMessage);
     let offset = 0;
+    let lastFieldExpiryMs = type === 'hash' ? 1 : Infinity;
     try {
       for await (const batch of listBatches(value)) {
         const step = buildAppendCommands(copy, type, this.adaptBatch(type, batch), offset);
         const [found] = await connection.executeTransaction(step);
         if (offset > 0 && found !== 1) throw interrupted;
         offset += batch.length;
+        for (const field of type === 'hash' ? batch : [])
+          lastFieldExpiryMs = Math.max(lastFieldExpiryMs, getFieldExpiry(field) || Infinity);
       }
-      await connection.executeTransaction(buildRenameCommands(key, copy, type, value.expiresAtMs));
+      const rename = buildRenameCommands(key, copy, type, value, replaces);
+      let found: Awaited<ReturnType<typeof compareContents>> = 'vanished';
+      for (let attempt = 1; found === 'vanished' && attempt <= writeAttemptsMax; attempt++) {
+        if ((await connection.executeTransaction(rename)).at(-2) !== 0) return true;
+        found = await compareContents(this.server, key, copy);
+      }
+      await this.delete(copy);
+      return found === 'equal';
     } catch (error) {
       if (!(error instanceof KeyRejected)) throw error;
       await this.delete(copy);
       if (error.message !== 'no such key') throw error;
       // The copy is gone because the value has expired, or because an earlier attempt has renamed it.
-      if (hasExpired(value.expiresAtMs)) await this.delete(key);
-      else if (!(await this.has(key))) throw interrupted;
+      const isExpired = hasExpired(value.expiresAtMs) || mayHaveExpired(lastFieldExpiryMs);
+      if (isExpired && replaces) await this.delete(key);
+      if (!isExpired && !(await this.has(key))) throw interrupted;
+      return true;
     }
   }
 }

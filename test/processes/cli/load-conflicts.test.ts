@@ -6,8 +6,15 @@ import {
   type CollectionType,
   type DumpItem,
 } from '../../../src/backup/values/dump-item.js';
-import { formatDumpLine, loadDump } from '../../../src/cli/kv/load-dump.js';
+import { isTemporaryKey } from '../../../src/cli/kv/collection-steps.js';
+import { formatDumpLine, loadDump, type LoadProgress } from '../../../src/cli/kv/load-dump.js';
 import { encodePayload } from '../../../src/cli/redis/restore-payload.js';
+import { RedisConnection } from '../../../src/cli/redis/connection.js';
+import { parseRedisUrl } from '../../../src/cli/redis/redis-commands.js';
+import { buildBatchCommands } from '../../../src/cli/redis/spooled-keys.js';
+import { RedisStore } from '../../../src/cli/redis/store.js';
+import type { RedisValue } from '../../../src/cli/redis/value.js';
+import { Encoding } from '../../../src/rdb/format.js';
 import type { QuorateClient } from '../../../src/client/index.js';
 import { laterMs } from '../../rdb/samples.js';
 import { bytes, shareCluster, text } from '../support/fixture.js';
@@ -73,6 +80,62 @@ function findWord(client: QuorateClient, prefix: string, word: string): Promise<
   );
 }
 
+/** Loads the items, and calls `meanwhile` when only the first has been written. The second must be large. */
+async function loadWithPause(
+  client: QuorateClient,
+  items: readonly DumpItem[],
+  meanwhile: () => Promise<unknown>,
+  replaces = false,
+): Promise<LoadProgress> {
+  const progress = new EventEmitter();
+  const firstPartWritten = once(progress, 'batch');
+  async function* readInput(): AsyncGenerator<Uint8Array> {
+    // The second line does not fit the first batch, and so starts it.
+    yield bytes(toLines(items.slice(0, 2)));
+    await firstPartWritten;
+    await meanwhile();
+    yield bytes(toLines(items.slice(2)));
+  }
+  const onProgress = (): void => void progress.emit('batch');
+  return loadDump(client, Readable.from(readInput()), { replaces, onProgress });
+}
+
+const buildLongList = (key: string, word: string): readonly DumpItem[] =>
+  inParts('list', '?', 'x'.repeat(600_000), '?')(bytes(key), word);
+
+/** Returns a client that deletes a key just before it first reads its value or type. */
+function deleteBeforeReading(client: QuorateClient): QuorateClient {
+  const deletions = new Map<unknown, Promise<unknown>>();
+  const deleteOnce = (key: Uint8Array): Promise<unknown> | undefined => {
+    if (!deletions.has(text(key)) && !isTemporaryKey(Buffer.from(key)))
+      deletions.set(text(key), client.delete({ key }));
+    return deletions.get(text(key));
+  };
+  const overrides: Pick<QuorateClient, 'get' | 'commands'> = {
+    get: async (request, options) => {
+      await deleteOnce(request.key);
+      return client.get(request, options);
+    },
+    commands: async (key, commands, options) => {
+      if (String(commands[0]?.[0]) === 'TYPE') await deleteOnce(key);
+      return client.commands(key, commands, options);
+    },
+  };
+  return Object.assign(Object.create(client) as QuorateClient, overrides);
+}
+
+/** The values of an import that take different paths to the cluster. */
+function buildImportValues(word: string): Readonly<Record<string, RedisValue>> {
+  const small = { expiresAtMs: 0, firstBatch: [toBuffers(word)], laterBatches: undefined };
+  const rows = [toBuffers(`ENTRY 1-0 f ${word}`), toBuffers('HEAD 1-0 1 0-0')];
+  return {
+    string: { ...small, type: 'string' },
+    small: { ...small, type: 'set' },
+    stream: { ...small, type: 'stream', firstBatch: rows },
+    large: { ...small, type: 'list', laterBatches: Readable.from([small.firstBatch]) },
+  };
+}
+
 describe('kv load into keys that exist', function () {
   this.timeout(120_000);
   const withCluster = shareCluster({ nodes: 1, shards: 2, redis: true });
@@ -118,21 +181,56 @@ describe('kv load into keys that exist', function () {
 
   it('D865: keeps a key that a client creates between the parts of a collection', () =>
     withCluster(async ({ client }) => {
-      const items = inParts('list', 'a', 'x'.repeat(600_000), 'c')(bytes('raced'), '');
-      const progress = new EventEmitter();
-      const firstPartWritten = once(progress, 'batch');
-      async function* readInput(): AsyncGenerator<Uint8Array> {
-        // The second line does not fit the first batch, and so starts it.
-        yield bytes(toLines(items.slice(0, 2)));
-        await firstPartWritten;
-        await ask(client, 'RPUSH raced mine');
-        yield bytes(toLines(items.slice(2)));
-      }
-      const result = await loadDump(client, Readable.from(readInput()), {
-        onProgress: () => void progress.emit('batch'),
-      });
+      const result = await loadWithPause(client, buildLongList('raced', 'a'), () =>
+        ask(client, 'RPUSH raced mine'),
+      );
       expect(result).to.include({ records: 0, conflicts: 1 });
       expect(await ask(client, 'LRANGE raced 0 -1')).to.equal('*1\r\n$4\r\nmine\r\n');
+    }));
+
+  it('D918: does not mix two loads of one collection', () =>
+    withCluster(async ({ client }) => {
+      const loadOther = (): Promise<unknown> => load(client, buildLongList('shared', 'b'), true);
+      await loadWithPause(client, buildLongList('shared', 'a'), loadOther, true);
+      const answers = ['LLEN shared', 'LINDEX shared 0', 'LINDEX shared 2'].map((line) =>
+        ask(client, line),
+      );
+      expect(await Promise.all(answers)).to.eql([':3\r\n', '$1\r\na\r\n', '$1\r\na\r\n']);
+    }));
+
+  it('writes a key that vanishes between the refused write and the comparison', () =>
+    withCluster(async ({ client }) => {
+      await load(client, buildItems('gone:', 'live'));
+      expect(await load(deleteBeforeReading(client), buildItems('gone:', 'next'))).to.eql([]);
+      expect(await findWord(client, 'gone:', 'next')).to.eql(everywhere);
+    }));
+
+  it('D919: is matched by the writes of redis import, which keep a key that was created after their comparison', () =>
+    withCluster(async ({ client, cluster }) => {
+      const url = parseRedisUrl(`redis://${cluster.node(1).redisPlainAddress}`, 45_000);
+      const store = new RedisStore(await RedisConnection.open(url));
+      const writeAll = (word: string, replaces = false): Promise<boolean[]> =>
+        Promise.all(
+          Object.entries(buildImportValues(word)).map(([name, value]) =>
+            store.write(Buffer.from(`import:${name}`), value, replaces),
+          ),
+        );
+      try {
+        for (let round = 0; round < 2; round++)
+          expect(await writeAll('live')).not.to.include(false);
+        expect(await writeAll('stale')).not.to.include(true);
+        const [key, value] = [Buffer.from('import:string'), Buffer.from('stale')];
+        for (const expiresAtMs of [0, laterMs]) {
+          const keys = [{ key, value, expiresAtMs, encoding: Encoding.string, expandedBytes: 0 }];
+          await store.connection.executeTransaction(buildBatchCommands(keys, 12, false));
+        }
+        for (const name of Object.keys(buildImportValues('')))
+          expect(await ask(client, `DUMP import:${name}`), name).to.include('live');
+        expect(await store.connection.execute('KEYS', 'import:*')).to.have.length(4);
+        expect(await writeAll('stale', true)).not.to.include(false);
+      } finally {
+        store.connection.close();
+      }
     }));
 
   it('D866: keeps the first value of a key, or with --replace the last one, whatever forms they have', () =>

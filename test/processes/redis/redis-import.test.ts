@@ -1,6 +1,5 @@
 import { expect } from 'chai';
 import { setTimeout } from 'node:timers/promises';
-import { deriveTemporaryKey } from '../../../src/cli/kv/collection-steps.js';
 import { freePorts } from '../../../src/testing/ports.js';
 import { parseRedisUrl } from '../../../src/cli/redis/redis-commands.js';
 import { RedisConnection } from '../../../src/cli/redis/connection.js';
@@ -116,13 +115,13 @@ describe('quorate redis import', function () {
         const quorate = new QuorateCommand();
         const line = `redis import ${url} --to ${redisAddress}`;
         await ask(repeatCall(30_000, `'rpush','list',i`), `PEXPIREAT list ${inTenYears}`);
-        const copy = deriveTemporaryKey(Buffer.from('list')).toString();
         const killed = quorate.run(line.split(' '), '', (_, child) => {
           void cluster
-            .waitFor('a part', 30_000, async () => (await target.ask(`EXISTS ${copy}`)) === 1)
+            .waitFor('a part', 30_000, async () => (await target.ask('DBSIZE')) === 1)
             .finally(() => child.kill('SIGKILL'));
         });
         expect((await killed).code).to.equal(null);
+        const copy = String(await target.ask('KEYS *'));
         expect(await target.askAll(['EXISTS list', `EXISTS ${copy}`])).to.deep.equal([0, 1]);
         expect(await target.ask(`TTL ${copy}`)).to.be.within(1, 600);
 
@@ -134,7 +133,7 @@ describe('quorate redis import', function () {
           'HSET hash f7 other',
         );
         await quorate.expect(line, 0, /^5 keys copied\n5 keys equal\n$/);
-        expect(await target.ask('DBSIZE')).to.equal(5);
+        expect(await target.askAll([`DEL ${copy}`, 'DBSIZE'])).to.deep.equal([1, 5]);
         const found = await target.askAll([
           'LLEN list',
           'LRANGE list 19999 20000',

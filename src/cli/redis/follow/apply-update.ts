@@ -5,7 +5,7 @@ import {
   appendArgsMax,
   appendBytesMax,
   buildAddCommands,
-  deriveTemporaryKey,
+  createTemporaryKey,
   groupIntoBatches,
   sumByteLengths,
   temporaryKeyTtlMs,
@@ -34,7 +34,7 @@ const fieldsPerStep = 250;
  */
 export async function applyUpdate(update: KeyUpdate, pair: KeyPair): Promise<boolean> {
   const { target, stored } = pair;
-  const counter = deriveTemporaryKey(stored);
+  const counter = createTemporaryKey(stored);
   let stepCount = 0;
   try {
     for await (const commands of listSteps(update, pair)) {

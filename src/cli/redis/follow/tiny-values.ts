@@ -61,7 +61,7 @@ export async function writeTinyValues(
 ): Promise<ReadonlySet<TinyValue>> {
   const refused = new Set<TinyValue>();
   const writes = [...groupBy(values, ({ key }) => slotOf(key)).values()].flatMap((group) =>
-    buildBatchCommands(group, group[0]?.version ?? 0).map((command) => ({ group, command })),
+    buildBatchCommands(group, group[0]?.version ?? 0, true).map((command) => ({ group, command })),
   );
   await runWorkers(writes.length, writes, async (items) => {
     for (const { group, command } of items)
