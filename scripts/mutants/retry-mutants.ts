@@ -21,6 +21,14 @@ export const retryMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('processes/client/one-shot-sessions')],
   },
   {
+    name: 'retried-pipeline-served',
+    breaks: 'A retried Pipeline applies a write without a session twice (D920)',
+    file: 'src/api/grpc/stream-handlers.ts',
+    find: 'call.attempt.previousAttempts > 0',
+    replace: 'call.attempt.previousAttempts < 0',
+    checks: [tests('processes/client/one-shot-sessions', 'D920')],
+  },
+  {
     name: 'full-disk-retried',
     breaks: 'gRPC libraries retry a write to a full disk (D402)',
     file: 'src/wire/status.ts',

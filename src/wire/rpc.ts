@@ -13,7 +13,7 @@ export type RpcPermission = 'keys' | 'user' | 'backup' | 'operate' | 'node';
 
 export interface RpcOptions<GroupField = string> {
   readonly permission: RpcPermission;
-  /** True for a unary RPC of the KV service that can change data. */
+  /** True for an RPC of the KV service that can change data. */
   readonly mayWrite?: boolean;
   /** True for a write that is safe to repeat without a session. */
   readonly isIdempotent?: boolean;
@@ -48,7 +48,7 @@ export const rpc = {
   increment: defineRpc('KV/Increment', { permission: 'keys', mayWrite: true }),
   txn: defineRpc('KV/Txn', { permission: 'keys', mayWrite: true }),
   batch: defineRpc('KV/Batch', { permission: 'keys', mayWrite: true }),
-  pipeline: defineRpc('KV/Pipeline', { permission: 'keys' }),
+  pipeline: defineRpc('KV/Pipeline', { permission: 'keys', mayWrite: true }),
   command: defineRpc('KV/Command', { permission: 'keys', mayWrite: true }),
   scan: defineRpc('KV/Scan', { permission: 'keys' }),
   scanPage: defineRpc('KV/ScanPage', { permission: 'keys' }),

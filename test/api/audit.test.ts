@@ -17,7 +17,8 @@ async function listAuditedRpcs(forwarded: boolean): Promise<readonly string[]> {
     onChange: (_user, name) => audited.push(name),
   });
   for (const row of table.values())
-    if (row.kind === 'admin') await row.handle(new Uint8Array(), { access: undefined, forwarded });
+    if (row.kind === 'admin')
+      await row.handle(new Uint8Array(), { access: undefined, previousAttempts: 0, forwarded });
   return audited;
 }
 

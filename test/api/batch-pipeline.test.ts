@@ -34,6 +34,7 @@ describe('the Pipeline RPC (a bidirectional stream of batches)', () => {
       },
       {
         ended: false,
+        isRetried: false,
         access: () => undefined,
         send: ({ id }: BatchReply) => {
           sent.push(id);
@@ -71,6 +72,7 @@ describe('the Pipeline RPC (a bidirectional stream of batches)', () => {
       },
       {
         ended: false,
+        isRetried: false,
         access: () => undefined,
         send: () => Promise.reject(new Error('not read')),
       },

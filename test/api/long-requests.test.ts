@@ -166,7 +166,12 @@ describe('a long gRPC request', () => {
       for (const id of countTo(4))
         yield await Promise.resolve({ id, operations: listPuts(batchWaves.length / 2) });
     }
-    const sink = { ended: false, access: () => undefined, send: () => Promise.resolve() };
+    const sink = {
+      ended: false,
+      isRetried: false,
+      access: () => undefined,
+      send: () => Promise.resolve(),
+    };
     const served = node.batches.pipeline(listBatches(), sink);
     await new Promise(setImmediate);
     expect(node.writeCount).to.equal(batchWaves.length);

@@ -11,6 +11,7 @@ import type { Call } from '../../shard/base/call.js';
 import { decodeRequest } from '../../wire/decode-request.js';
 import { rpc, rpcsByPath, type RpcOptions } from '../../wire/rpc.js';
 import { toKvError } from '../../wire/status.js';
+import { unrepeatableCallError } from './retried-call.js';
 import { createPageHandler, createPipelineHandler, createWatchHandler } from './stream-handlers.js';
 import {
   getMessageBytesMax,
@@ -39,7 +40,10 @@ export interface UnaryRow extends Row {
 export interface AdminRow extends Row {
   readonly kind: 'admin';
   readonly servedBy: 'grpc-js';
-  handle(request: Uint8Array, caller: Pick<Call, 'access' | 'forwarded'>): Promise<Uint8Array>;
+  handle(
+    request: Uint8Array,
+    caller: Pick<Call, 'access' | 'forwarded' | 'previousAttempts'>,
+  ): Promise<Uint8Array>;
 }
 
 export interface ServerStreamRow extends Row {
@@ -140,7 +144,10 @@ function* listAdminRows(options: MethodTableOptions): Iterable<[string, AdminRow
     const [, name = ''] = /\.(?:Admin|Backup)\/(\w+)$/.exec(path) ?? [];
     const method = adminMethods[name];
     if (method === undefined) continue;
-    const handle: AdminRow['handle'] = async (bytes, { access, forwarded }) => {
+    const handle: AdminRow['handle'] = async (bytes, { access, forwarded, previousAttempts }) => {
+      // Some commands, such as a split, would take effect twice.
+      if (previousAttempts > 0 && path === rpc.changeCluster.path)
+        throw unrepeatableCallError('ChangeCluster');
       const request = decodeRequest({ request: requests }, bytes);
       if (accessControl?.isEnabled === true && audited === true && !forwarded)
         onChange?.(access?.user, name, request);

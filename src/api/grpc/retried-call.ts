@@ -5,8 +5,9 @@
  * only the error of the last attempt, and an earlier attempt may have been applied through another
  * node.
  */
-import type { OperationResultMessage } from '../../../proto/messages.js';
+import type { BatchReply, BatchRequest } from '../../../proto/messages.js';
 import { KvError } from '../../runtime/errors.js';
+import { isWrite, unwrapOperation } from '../../wire/operations.js';
 import { ProtocolError } from '../../wire/protocol-errors.js';
 import { rpcsByPath } from '../../wire/rpc.js';
 import { detailToError, toErrorDetail } from '../../wire/status.js';
@@ -32,8 +33,8 @@ export function parsePreviousAttempts(header: string | undefined): number {
 /** Returns the error to send for an attempt. The error of a first attempt stays as it is. */
 export function adaptErrorToAttempt(error: KvError, attempt: CallAttempt): KvError {
   if (attempt.previousAttempts === 0) return error;
-  const isWrite = rpcsByPath.get(attempt.path)?.mayWrite === true;
-  const { message, fields } = isWrite ? markOutcomeUnknown(error) : error;
+  const mayWrite = rpcsByPath.get(attempt.path)?.mayWrite === true;
+  const { message, fields } = mayWrite ? markOutcomeUnknown(error) : error;
   if (error instanceof ProtocolError)
     return new ProtocolError(error.status, message, fields.outcome);
   // A library that is given a delay skips its own exponential backoff. A constant delay of 50 ms
@@ -43,10 +44,26 @@ export function adaptErrorToAttempt(error: KvError, attempt: CallAttempt): KvErr
   return new KvError(message, { ...fields, retryAfterMs: Math.max(retryAfterMs, doubledMs) });
 }
 
-/** Returns the result to send for a write within a retried batch. */
-export function adaptRetriedResult(result: OperationResultMessage): OperationResultMessage {
-  if (!result.error) return result;
-  return { error: toErrorDetail(markOutcomeUnknown(detailToError(result.error))) };
+/** Returns the reply to send for a retried batch. */
+export function adaptRetriedReply(
+  { operations = [] }: BatchRequest,
+  reply: BatchReply,
+): BatchReply {
+  const results = (reply.results ?? []).map((result, at) => {
+    const operation = operations[at];
+    const body = operation && unwrapOperation(operation);
+    if (!result.error || !body || !isWrite(body)) return result;
+    return { error: toErrorDetail(markOutcomeUnknown(detailToError(result.error))) };
+  });
+  return { ...reply, results };
+}
+
+/** Returns the error for the retry of an RPC that may write and cannot have a session. */
+export function unrepeatableCallError(name: string): KvError {
+  return new KvError(
+    `${name} was retried automatically, and an earlier attempt may have been applied: remove its retry policy`,
+    { code: 'KV_INVALID', outcome: 'unknown' },
+  );
 }
 
 function markOutcomeUnknown(error: KvError): KvError {

@@ -54,7 +54,10 @@ export function createPipelineHandler(
   return (requests, call) =>
     pipeline(
       decodeBatches(requests, call.terms.limits),
-      createSink(call, (reply) => sendBatchReply(call, reply)),
+      Object.assign(
+        createSink(call, (reply: BatchReply) => sendBatchReply(call, reply)),
+        { isRetried: call.attempt.previousAttempts > 0 },
+      ),
     );
 }
 

@@ -31,7 +31,10 @@ export interface ReplySink<T> {
   access(): UserPermissions | undefined;
 }
 
-export type PipelineSink = ReplySink<BatchReply>;
+export interface PipelineSink extends ReplySink<BatchReply> {
+  /** True if a gRPC library has opened this stream before, and so may send its batches again. */
+  readonly isRetried: boolean;
+}
 
 /** The handlers of the streaming RPCs. They reject with KvError. */
 export interface StreamMethods {

@@ -13,6 +13,7 @@ import { Lifetime } from '../../runtime/lifetime.js';
 import { parseTimeoutMs } from '../../wire/grpc-frame.js';
 import { toKvError, toStatusTrailers } from '../../wire/status.js';
 import { okStatus, type CallStatus } from './call-status.js';
+import { adaptErrorToAttempt, type CallAttempt } from './retried-call.js';
 import { isBidirectional } from './stream-methods.js';
 
 /**
@@ -46,13 +47,13 @@ export interface UnreadLimits {
 
 export class StreamingCall extends Lifetime implements DeadlineWaiter {
   deadlineMs = Infinity;
+  attempt: CallAttempt = { path: '', previousAttempts: 0 };
   /** Returns the caller's current permissions, as `ReplySink.access` does. */
   readonly access: () => UserPermissions | undefined;
   /** Called when the stream can take replies again after `write` has returned false. */
   onWritable: (() => void) | undefined;
   readonly terms: RpcEnvironment;
   private readonly responder: StreamResponder;
-  private isBidirectional = false;
   private unread: UnreadReplies | undefined;
   private readTimeout: DeadlineWaiter | undefined;
   /** The promise that `send` returns during backpressure, and the function that resolves it. */
@@ -67,8 +68,12 @@ export class StreamingCall extends Lifetime implements DeadlineWaiter {
   }
 
   /** Sets the deadline. Unlike that of a unary call, it has no default and no maximum. */
-  begin(path: string, timeout: string | undefined, startedMs: number): void {
-    this.isBidirectional = isBidirectional(path);
+  begin(
+    { path, previousAttempts }: CallAttempt,
+    timeout: string | undefined,
+    startedMs: number,
+  ): void {
+    this.attempt = { path, previousAttempts };
     try {
       this.deadlineMs = startedMs + (parseTimeoutMs(timeout) ?? Infinity);
       if (timeout !== undefined) this.terms.deadlines.add(this);
@@ -125,13 +130,14 @@ export class StreamingCall extends Lifetime implements DeadlineWaiter {
 
   expire(): void {
     // The batches of a Pipeline that have no reply yet may still be applied.
-    const outcome = this.isBidirectional ? 'unknown' : 'notApplied';
+    const outcome = isBidirectional(this.attempt.path) ? 'unknown' : 'notApplied';
     const message = 'the deadline of the stream has passed: continue after its last reply';
     this.fail(new KvError(message, { code: 'KV_DEADLINE', outcome }));
   }
 
   fail(error: unknown): void {
-    if (!this.ended) this.finish(toStatusTrailers(toKvError(error)));
+    if (!this.ended)
+      this.finish(toStatusTrailers(adaptErrorToAttempt(toKvError(error), this.attempt)));
   }
 
   finish(status: CallStatus): void {

@@ -18,6 +18,7 @@ import { Call } from '../../shard/base/call.js';
 import type { ExactId } from '../../wire/exact-ids.js';
 import { sumValueBytes, unwrapOperation } from '../../wire/operations.js';
 import { withFields } from '../../wire/own-fields.js';
+import { adaptRetriedReply } from '../grpc/retried-call.js';
 import type { PipelineSink } from '../grpc/stream-methods.js';
 import { parkIntervalMs, ReplyBudget } from '../grpc/reply-flow.js';
 import { fitResultsToLimit, getReplyBytesMax, returnsValue } from './reply-size.js';
@@ -101,7 +102,7 @@ export class BatchPipeline {
     const reservation = this.environment.memory?.reserve(estimateBatchBytes(request));
     // A batch over the memory limit fails at once. If it waited, every stream could hold several (D261).
     if (reservation?.isRefused === true) {
-      const reply = failAllOperations(request, reservation.createError());
+      const reply = this.adaptReply(request, failAllOperations(request, reservation.createError()));
       reservation.release();
       const { id = 0, exactId } = request;
       const sent = this.sink.send({ ...reply, id, ...(exactId && { exactId }) });
@@ -165,12 +166,19 @@ export class BatchPipeline {
     const { replyBudget, sink } = this;
     const generation = replyBudget.begin(mayBeLarge);
     const reply = await this.executeBatch(request, reservation);
-    const results = this.fitResultsToReplyLimit(reply.results ?? [], request);
+    const results = this.fitResultsToReplyLimit(
+      this.adaptReply(request, reply).results ?? [],
+      request,
+    );
     const bytes = sumValueBytes(results);
     replyBudget.end(mayBeLarge, bytes, generation);
     const { id = 0, exactId } = request;
     await sink.send(withFields(reply, { results, id, ...(exactId && { exactId }) }));
     replyBudget.releaseBytes(bytes);
+  }
+
+  private adaptReply(request: BatchRequest, reply: BatchReply): BatchReply {
+    return this.sink.isRetried ? adaptRetriedReply(request, reply) : reply;
   }
 
   private fitResultsToReplyLimit(

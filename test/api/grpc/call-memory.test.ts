@@ -163,6 +163,7 @@ describe('the memory of many Pipeline streams', () => {
     const running: ((reply: BatchReply) => void)[] = [];
     const sink = {
       ended: false,
+      isRetried: false,
       access: () => undefined,
       send: (reply: BatchReply) => Promise.resolve(void replies.push(reply)),
     };

@@ -3,7 +3,11 @@ import { randomBytes } from 'node:crypto';
 import { Client, credentials, Metadata } from '@grpc/grpc-js';
 import { expect } from 'chai';
 import type { RpcMethod } from '../../../proto/definitions.js';
-import { OutcomeCode, type SessionMessage } from '../../../proto/messages.js';
+import {
+  OutcomeCode,
+  type OperationMessage,
+  type SessionMessage,
+} from '../../../proto/messages.js';
 import { healthWatchPath } from '../../../src/api/grpc/grpc-js/health-watches.js';
 import { messageOf } from '../../../src/runtime/errors.js';
 import { parsePort } from '../../../src/testing/ports.js';
@@ -132,6 +136,28 @@ describe('writes that a gRPC library retries', function () {
     const findWarnings = (): unknown => cluster.logTail(node, 1000).match(/has no session/g);
     await cluster.waitFor('a warning', 30_000, () => Promise.resolve(findWarnings() !== null));
     expect(findWarnings()).to.have.length(1);
+  });
+
+  it('D920: need a session on a Pipeline too, where they fail with an unknown outcome', async () => {
+    const key = bytes('piped');
+    // A stream of one request and one reply looks like a unary call.
+    const send = async (write: OperationMessage): Promise<unknown> => {
+      const { results = [] } = await sendRetry(1, rpc.pipeline, { operations: [write] });
+      return results.map(({ error, increment: done }) => done?.value ?? error?.outcome);
+    };
+    const session = createSession();
+    expect(await send({ increment: { key, delta: 1 } })).to.eql([OutcomeCode.UNKNOWN]);
+    for (let attempt = 1; attempt <= 2; attempt++)
+      expect(await send({ increment: { key, delta: 1, session } })).to.eql([1]);
+    expect(await send({ delete: { key: bytes(''), session } })).to.eql([OutcomeCode.UNKNOWN]);
+    expect(await send({ get: { key: bytes('') } })).to.eql([OutcomeCode.NOT_APPLIED]);
+  });
+
+  it('are refused if they change the cluster', async () => {
+    const command = JSON.stringify({ kind: 'createShard', replication: 1 });
+    expect(await sendRetry(1, rpc.changeCluster, { command }).catch(messageOf)).to.match(
+      /INVALID_ARGUMENT.*may have been applied: remove its retry policy/,
+    );
   });
 
   it('D403: end, as do watches, when their node is cut off from all others', async () => {

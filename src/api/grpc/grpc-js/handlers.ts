@@ -128,7 +128,11 @@ async function serveAdmin(
     // Check the permissions again, because the message may arrive long after its headers.
     const access = call.reauthorize();
     const forwarded = call.forwarded && access === undefined;
-    const reply = await row.handle(request.request, { access, forwarded });
+    const reply = await row.handle(request.request, {
+      access,
+      forwarded,
+      previousAttempts: call.previousAttempts,
+    });
     if (request.cancelled) return;
     const unread = new UnreadReplies(host.terms.memory, {
       flushedBytes: () => 0,
@@ -172,7 +176,7 @@ class GrpcJsResponder implements StreamResponder {
     stream.on('cancelled', () => {
       this.call.close();
     });
-    this.call.begin(admitted.path, admitted.timeout, admitted.startedMs);
+    this.call.begin(admitted, admitted.timeout, admitted.startedMs);
   }
 
   write(parts: readonly Uint8Array[]): void {

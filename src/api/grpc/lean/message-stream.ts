@@ -65,7 +65,7 @@ export class MessageStream implements StreamConsumer, StreamResponder, Evictable
     stream.onDrain = () => {
       call.onDrained();
     };
-    call.begin(incoming.path, incoming.timeout, listener.terms.clock.monotonicMs());
+    call.begin(incoming, incoming.timeout, listener.terms.clock.monotonicMs());
     if (method.kind === 'bidi') void call.serve(() => method.handle(this.readMessages(), call));
   }
 
