@@ -9,9 +9,17 @@ export const autopilotMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'placement-ignores-zones',
     breaks: 'A new shard has its majority in one zone (D370)',
     file: 'src/meta/topology/placement.ts',
-    find: '2 * this.countInZone(id, others) + ',
+    find: '2 * this.rankCrowding(id, others) + ',
     replace: '',
     checks: [replicaTests],
+  },
+  {
+    name: 'placement-ignores-addresses',
+    breaks: 'A new shard has its majority on one machine (D921)',
+    file: 'src/meta/topology/placement.ts',
+    find: 'this.countInZone(id, others) + onMachine',
+    replace: 'this.countInZone(id, others) + 0 * onMachine',
+    checks: [tests('meta/shared-address', 'D921')],
   },
   {
     name: 'repair-fills-the-reserve',

@@ -1,4 +1,5 @@
 /** The labels, the weight and the leader priority of a node. */
+import { parseAddress } from './address.js';
 
 export const defaultWeight = 100;
 
@@ -17,4 +18,18 @@ export function isLabel(text: string): boolean {
 export function addZoneLabel(labels: readonly string[], zone: string | undefined): string[] {
   const isNeeded = zone !== undefined && !labels.some((label) => label.startsWith('zone='));
   return [...labels, ...(isNeeded ? [`zone=${zone}`] : [])];
+}
+
+/**
+ * Returns the name of the machine that a node runs on, as far as it is known: its `host` label, or else
+ * the host of its peer address. A loopback address names no machine, so that a cluster for development
+ * can stand for a real one.
+ */
+export function findMachine(
+  hostLabel: string | undefined,
+  peerAddress: string,
+): string | undefined {
+  if (hostLabel !== undefined) return hostLabel;
+  const host = parseAddress(peerAddress)?.host.toLowerCase();
+  return host === undefined || /^(127\.[\d.]+|::1|localhost)$/.test(host) ? undefined : host;
 }

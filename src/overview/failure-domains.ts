@@ -1,8 +1,9 @@
 /**
- * A failure domain is a set of nodes that can fail together: a node, a host or a zone. A node without
- * the label `host` is its own host, and a host without the label `zone` is its own zone.
+ * A failure domain is a set of nodes that can fail together: a node, a host or a zone. A host without
+ * the label `zone` is its own zone.
  */
 import type { NodeInfo } from '../../proto/messages.js';
+import { findMachine } from '../config/labels.js';
 import type { NodeStatus } from './overview.js';
 
 /** Returns the display name of a node's domain, such as 'zone a'. */
@@ -12,14 +13,21 @@ export function findLabel({ labels }: NodeInfo, name: string): string | undefine
   return labels.find((label) => label.startsWith(`${name}=`))?.slice(name.length + 1);
 }
 
+/** Returns the host on which a group can have only one replica. A node without the label is its own. */
 export function getHost(node: NodeInfo): string {
   const label = findLabel(node, 'host');
   return label === undefined ? `node ${node.nodeId}` : `host ${label}`;
 }
 
+/** Works like `getHost`, but nodes without the label fail together if they share an address. */
+export function getMachine(node: NodeInfo): string {
+  const machine = findMachine(findLabel(node, 'host'), node.peerAddress);
+  return machine === undefined ? `node ${node.nodeId}` : `host ${machine}`;
+}
+
 export function getZone(node: NodeInfo): string {
   const label = findLabel(node, 'zone');
-  return label === undefined ? getHost(node) : `zone ${label}`;
+  return label === undefined ? getMachine(node) : `zone ${label}`;
 }
 
 export function hasZone({ node }: NodeStatus): boolean {

@@ -5,7 +5,7 @@
 import {
   FailureDomains,
   findLabel,
-  getHost,
+  getMachine,
   getZone,
   hasZone,
   type GetDomain,
@@ -42,7 +42,7 @@ export function computeFaultTolerance(cluster: ClusterOverview): FaultTolerance 
   };
   const tolerated = {
     nodes: countTolerated(({ nodeId }) => `node ${nodeId}`),
-    hosts: countTolerated(getHost),
+    hosts: countTolerated(getMachine),
     zones: nodes.some(hasZone) ? countTolerated(getZone) : null,
   };
   const hint = tolerated.zones === null ? noZonesHint : describeSilentZones(overview);
@@ -90,7 +90,8 @@ function describeTolerance(
   if (groups.some(isUnavailable)) return 'Some groups are unavailable already';
   if (tolerated.nodes === 0) return 'The loss of one node can now make a group unavailable';
   const counts = new Map([['node', tolerated.nodes]]);
-  if (nodes.some(({ node }) => findLabel(node, 'host') !== undefined))
+  const sharesMachine = new FailureDomains(nodes, getMachine).count < nodes.length;
+  if (sharesMachine || nodes.some(({ node }) => findLabel(node, 'host') !== undefined))
     counts.set('host', tolerated.hosts);
   if (tolerated.zones !== null) counts.set('zone', tolerated.zones);
   const survived = [...counts]

@@ -101,8 +101,9 @@ export function* spreadOverZones(input: RuleInput): Generator<Action> {
         replica,
         (id) => isBetter(id) && placement.allowsMove(replica, from, id),
       );
-      const zone = findNode(topology, from)?.labels['zone'] ?? '';
-      const reason = `${sharing + 1} of its ${shard.replicas.length} replicas are in zone ${zone}`;
+      const zone = findNode(topology, from)?.labels['zone'];
+      const place = zone === undefined ? 'on one machine' : `in zone ${zone}`;
+      const reason = `${sharing + 1} of its ${shard.replicas.length} replicas are ${place}`;
       yield to === undefined
         ? awaitRoom(input, shard, { from, isEligible: isBetter }, reason)
         : moveReplica(shard, { from, to }, reason);

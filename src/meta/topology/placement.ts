@@ -4,7 +4,7 @@
  *
  * 1. The host has no other replica of the group, and the disk keeps twice its reserve free. A node
  *    that fails this rule is never chosen.
- * 2. The zone has the fewest other replicas of the group.
+ * 2. The zone, and then the machine (`getNodeMachine`), has the fewest other replicas of the group.
  * 3. The disk stays below the low watermark.
  * 4. The host, and then the node on it, has the lowest `(replicas + 1/2) / weight`. This is the
  *    Sainte-Laguë method, by which nodes of equal weight end up within one replica of each other.
@@ -19,8 +19,10 @@ import { getSetting } from './settings.js';
 import {
   findShard,
   getNodeHost,
+  getNodeMachine,
   getNodeZone,
   listPossibleMembers,
+  type NodeRecord,
   type ReplicaRecord,
   type Topology,
 } from './topology.js';
@@ -77,6 +79,13 @@ interface NodeLoad extends PlacementLoad {
   readonly isUp: boolean;
   readonly host: HostLoad;
   readonly zone: string;
+  readonly machine: string;
+}
+
+/** The functions that name the failure domains over which a placement spreads a group. */
+interface Domains {
+  readonly getZone: (node: NodeRecord) => string;
+  readonly getMachine: (node: NodeRecord) => string;
 }
 
 /** The load of a host, summed over those of its nodes that are up. */
@@ -92,7 +101,11 @@ export class Placement {
   private readonly hosts = new Set<HostLoad>();
   private readonly figures: SpaceFigures | undefined;
 
-  private constructor(topology: Topology, getZone: typeof getNodeZone, figures?: SpaceFigures) {
+  private constructor(
+    topology: Topology,
+    { getZone, getMachine }: Domains,
+    figures?: SpaceFigures,
+  ) {
     this.figures = figures;
     this.watermarks = getDiskWatermarks(getSetting(topology.settings, 'diskPercentMax'));
     const hosts = new Map<string, HostLoad>();
@@ -108,7 +121,8 @@ export class Placement {
       };
       // A read replica takes no voters, so it is treated like a node that is down (D667).
       const isUp = state === 'up' && record.role !== 'reader';
-      const node = { id, isUp, host, zone: getZone(record), weight, replicas: 0, leaders: 0 };
+      const [zone, machine] = [getZone(record), getMachine(record)];
+      const node = { id, isUp, host, zone, machine, weight, replicas: 0, leaders: 0 };
       hosts.set(name, host);
       this.nodes.set(id, node);
       if (!isUp) continue;
@@ -128,15 +142,15 @@ export class Placement {
 
   /** Creates a placement over the nodes that are up, starting from their current replicas. */
   static fromTopology(topology: Topology, figures?: SpaceFigures): Placement {
-    return new Placement(topology, getNodeZone, figures);
+    return new Placement(topology, { getZone: getNodeZone, getMachine: getNodeMachine }, figures);
   }
 
   /**
-   * Creates a placement that ignores zones and disks. `apply` uses it for commands that name no
+   * Creates a placement that ignores zones, addresses and disks. `apply` uses it for commands that name no
    * nodes, so its choices must never change (D16).
    */
   static ignoringZones(topology: Topology): Placement {
-    return new Placement(topology, getNodeHost);
+    return new Placement(topology, { getZone: getNodeHost, getMachine: getNodeHost });
   }
 
   /** The number of hosts with a node that is up, which limits the replication factor. */
@@ -160,7 +174,7 @@ export class Placement {
   rank(id: NodeId, { others, bytes }: NewReplica): number {
     if (this.countMissingBytes(id, bytes, 'required') > 0) return Infinity;
     if (!this.isOnFreeHost(id, others)) return Infinity;
-    return 2 * this.countInZone(id, others) + (this.hasRoom(id, bytes) ? 0 : 1);
+    return 2 * this.rankCrowding(id, others) + (this.hasRoom(id, bytes) ? 0 : 1);
   }
 
   /** Counts the nodes among `others` that are in the same zone as node `id`. */
@@ -207,14 +221,14 @@ export class Placement {
     return { kind: 'space', node, missingBytes: this.countMissingBytes(node, 0, 'required') };
   }
 
-  /** Returns true if a move does not concentrate the group in a zone. */
+  /** Returns true if a move does not concentrate the group in a zone or on a machine. */
   keepsSpread({ others }: NewReplica, from: NodeId, to: NodeId): boolean {
-    return this.countInZone(to, others) <= this.countInZone(from, others);
+    return this.rankCrowding(to, others) <= this.rankCrowding(from, others);
   }
 
   /**
    * Returns true if node `to` may hold the replica (rule 1), and the move keeps the group's spread
-   * over the zones.
+   * over the zones and machines.
    */
   isSafeMove(replica: NewReplica, from: NodeId, to: NodeId): boolean {
     return from !== to && this.keepsSpread(replica, from, to) && this.rank(to, replica) < Infinity;
@@ -284,6 +298,13 @@ export class Placement {
     const placed = Array.from({ length: count }, () => this.placeShard(replication));
     const nodes = [...this.hosts].flatMap((host) => host.nodes);
     return balanceLeaders(placed, new Map(nodes.map(({ id, weight }) => [id, weight])));
+  }
+
+  /** Ranks a node by rule 2. One replica in its zone outweighs any number on its machine. */
+  private rankCrowding(id: NodeId, others: readonly NodeId[]): number {
+    const machine = this.nodes.get(id)?.machine;
+    const onMachine = others.filter((other) => this.nodes.get(other)?.machine === machine).length;
+    return (others.length + 1) * this.countInZone(id, others) + onMachine;
   }
 
   /** Returns true if a node is up, and none of `others` is on its host. */

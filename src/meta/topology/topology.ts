@@ -10,6 +10,7 @@ import {
   type NodeId,
   type ReplicaId,
 } from '../../../raft/index.js';
+import { findMachine } from '../../config/labels.js';
 import { baseClusterLevel } from '../../config/level.js';
 import type { SlotMap, SlotRange } from '../../slots/slot-map.js';
 import { slotCount, type Slot } from '../../slots/slot.js';
@@ -390,17 +391,26 @@ export function getGroupGeneration(topology: Topology, group: GroupId): Generati
 
 /**
  * Returns the name of a node's host. A node without a `host` label counts as its own
- * host, so that several nodes can share a machine in tests.
+ * host. `apply` refuses two replicas of a group on one host, so this must never change.
  */
 export function getNodeHost(node: NodeRecord): string {
   const label = node.labels['host'];
   return label === undefined ? `node ${node.id}` : `host ${label}`;
 }
 
-/** Returns the name of a node's zone. Without a `zone` label, its host counts as a zone. */
+/**
+ * Works like `getNodeHost`, but nodes without a label share a machine if they share an address. That is a
+ * guess, and addresses change, so placement avoids such a machine but does not rule it out.
+ */
+export function getNodeMachine(node: NodeRecord): string {
+  const machine = findMachine(node.labels['host'], node.peerAddress);
+  return machine === undefined ? `node ${node.id}` : `host ${machine}`;
+}
+
+/** Returns the name of a node's zone. Without a `zone` label, its machine counts as a zone. */
 export function getNodeZone(node: NodeRecord): string {
   const label = node.labels['zone'];
-  return label === undefined ? getNodeHost(node) : `zone ${label}`;
+  return label === undefined ? getNodeMachine(node) : `zone ${label}`;
 }
 
 /** Returns the slot map used for routing, or undefined if the cluster is not initialized. */
