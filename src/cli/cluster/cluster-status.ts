@@ -39,7 +39,7 @@ import {
   printJson,
   printTable,
 } from '../output.js';
-import { escapeControls, paint } from '../terminal.js';
+import { escapeToOneLine, paint } from '../terminal.js';
 
 /** With more groups than this, the table omits the healthy shards. */
 const shardsShownMax = 32;
@@ -125,7 +125,7 @@ function printStatus(overview: ClusterOverview, problems: readonly Problem[]): v
     describeStandby(overview),
     awaitsPromotion(topology) ? '' : describeBackups(overview),
     describeRestorePoints(overview),
-    computeFaultTolerance(overview).text,
+    escapeToOneLine(computeFaultTolerance(overview).text),
   ];
   for (const text of summaries) if (text !== '') console.log(text);
   console.log(
@@ -141,10 +141,10 @@ function printProblems(problems: readonly Problem[]): void {
   for (const [index, problem] of problems.entries()) {
     const { text, remedy } = problem;
     console.log(
-      `${makesUnhealthy(problem) ? paint.red('!') : paint.yellow('!')} ${escapeControls(text)}`,
+      `${makesUnhealthy(problem) ? paint.red('!') : paint.yellow('!')} ${escapeToOneLine(text)}`,
     );
     if (remedy !== '' && remedy !== problems[index + 1]?.remedy)
-      console.log(`  ${escapeControls(remedy)}`);
+      console.log(`  ${escapeToOneLine(remedy)}`);
   }
 }
 
@@ -166,7 +166,7 @@ function printNodes({ topology, nodes, groups }: ClusterOverview): void {
     nodes.map(({ node, reply }) => [
       isReadReplica(node) ? `${node.nodeId} (reader)` : String(node.nodeId),
       reply === undefined ? paint.red('no answer') : formatNodeState(node.state),
-      ...(hasZones ? [findLabel(node, 'zone') ?? ''] : []),
+      ...(hasZones ? [escapeToOneLine(findLabel(node, 'zone') ?? '')] : []),
       node.clientAddress,
       reply?.version ?? '',
       String(
@@ -273,7 +273,7 @@ function printAutopilot(overview: ClusterOverview): void {
   if (autopilot === null) return;
   console.log(`\nautopilot: ${autopilot.mode}`);
   for (const [title, text] of describePlan(autopilot))
-    console.log(`  ${title}: ${escapeControls(text)}`);
+    console.log(`  ${title}: ${escapeToOneLine(text)}`);
   if (autopilot.recent.length === 0) return;
   console.log('');
   printTable(
