@@ -31,6 +31,8 @@ const placeholderField = randomUUID();
 /** The time to live of the temporary key, so that an interrupted copy leaves nothing behind. */
 export const temporaryKeyTtlMs = 10 * 60_000;
 export const temporaryKeyExpiredMessage = `the temporary copy expired after ${temporaryKeyTtlMs / 60_000} minutes without progress: start again`;
+/** A rename fails with this message if a pin separates a key from its temporary copy. */
+export const otherSlotMessage = 'the keys lie in more than one slot';
 
 /**
  * The first page is short, because the element size is still unknown: an element may have 1 MiB,

@@ -25,6 +25,7 @@ import {
   createTemporaryKey,
   groupIntoBatches,
   hasActiveTime,
+  otherSlotMessage,
   removeActiveTimes,
   splitIntoElements,
   temporaryKeyExpiredMessage,
@@ -142,7 +143,7 @@ export class CollectionWriter {
   ): Promise<Outcome | 'renamed'> {
     for (let attempt = 1; attempt <= writeAttemptsMax; attempt++) {
       const reply = await this.rename(copy, type, expiry).catch((error: unknown) => {
-        if (!messageOf(error).startsWith('the keys lie in more than one slot')) throw error;
+        if (!messageOf(error).startsWith(otherSlotMessage)) throw error;
         return this.moveToPin(copy, type, expiry);
       });
       if (reply === absentCopyReply) return 'expired';

@@ -2,15 +2,18 @@
  * Reads, writes and compares keys of any type on one side of an import, hiding the type-specific
  * Redis commands.
  */
+import type { CollectionType } from '../../backup/values/dump-item.js';
 import { noBytes } from '../../runtime/bytes.js';
 import { parseScore, toBytes, type Element, type ValueType } from '../../rdb/format.js';
 import {
   appendBytesMax,
   buildAddCommands,
   buildAppendCommands,
+  buildCleanupCommands,
   buildRenameCommands,
   createTemporaryKey,
   isTemporaryKey,
+  otherSlotMessage,
   removeActiveTimes,
   temporaryKeyExpiredMessage,
   writeAttemptsMax,
@@ -41,6 +44,7 @@ const lengthCommands: Readonly<Record<ValueType, string>> = {
   stream: 'XLEN',
 };
 
+const absentKeyMessage = 'no such key';
 const busyKeyMessage = 'Target key name already exists';
 
 export class RedisStore {
@@ -243,11 +247,7 @@ export class RedisStore {
     command: RedisArgv,
   ): Promise<boolean> {
     for (let attempt = 1; attempt <= writeAttemptsMax; attempt++) {
-      const reply = await this.connection.executeArgv(command).catch((error: unknown) => {
-        if (error instanceof KeyRejected && error.message.includes(busyKeyMessage)) return null;
-        throw error;
-      });
-      if (reply !== null) return true;
+      if (await this.tryWrite(command)) return true;
       // An attempt whose reply was lost may have written the key.
       const found = await this.compare(key, value);
       if (found === 'equal' || found === 'different') return found === 'equal';
@@ -279,10 +279,9 @@ export class RedisStore {
         for (const field of type === 'hash' ? batch : [])
           lastFieldExpiryMs = Math.max(lastFieldExpiryMs, getFieldExpiry(field) || Infinity);
       }
-      const rename = buildRenameCommands(key, copy, type, value, replaces);
       let found: Awaited<ReturnType<typeof compareContents>> = 'vanished';
       for (let attempt = 1; found === 'vanished' && attempt <= writeAttemptsMax; attempt++) {
-        if ((await connection.executeTransaction(rename)).at(-2) !== 0) return true;
+        if (await this.rename(key, copy, { ...value, type }, replaces)) return true;
         found = await compareContents(this.server, key, copy);
       }
       await this.delete(copy);
@@ -290,12 +289,47 @@ export class RedisStore {
     } catch (error) {
       if (!(error instanceof KeyRejected)) throw error;
       await this.delete(copy);
-      if (error.message !== 'no such key') throw error;
+      if (error.message !== absentKeyMessage) throw error;
       // The copy is gone because the value has expired, or because an earlier attempt has renamed it.
       const isExpired = hasExpired(value.expiresAtMs) || mayHaveExpired(lastFieldExpiryMs);
       if (isExpired && replaces) await this.delete(key);
       if (!isExpired && !(await this.has(key))) throw interrupted;
       return true;
+    }
+  }
+
+  /** Resolves to false if the key exists and is kept. The copy then stays too. */
+  private async rename(
+    key: Buffer,
+    copy: Buffer,
+    { type, expiresAtMs }: { readonly type: CollectionType; readonly expiresAtMs: number },
+    replaces: boolean,
+  ): Promise<boolean> {
+    const { connection } = this;
+    try {
+      const commands = buildRenameCommands(key, copy, type, { expiresAtMs }, replaces);
+      return (await connection.executeTransaction(commands)).at(-2) !== 0;
+    } catch (error) {
+      if (!(error instanceof KeyRejected && error.message.startsWith(otherSlotMessage)))
+        throw error;
+    }
+    // The key has a pin that does not include its copy.
+    for (const command of buildCleanupCommands(copy, type)) await connection.executeArgv(command);
+    const payload = await connection.execute('DUMP', copy);
+    if (!Buffer.isBuffer(payload)) throw new KeyRejected('refused', absentKeyMessage);
+    if (!(await this.tryWrite(buildRestoreCommand(key, expiresAtMs, payload, replaces))))
+      return false;
+    await this.delete(copy);
+    return true;
+  }
+
+  /** Executes a SET or a RESTORE. Resolves to false if its key exists and is kept. */
+  private async tryWrite(command: RedisArgv): Promise<boolean> {
+    try {
+      return (await this.connection.executeArgv(command)) !== null;
+    } catch (error) {
+      if (error instanceof KeyRejected && error.message.includes(busyKeyMessage)) return false;
+      throw error;
     }
   }
 }

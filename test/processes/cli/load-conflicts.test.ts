@@ -132,6 +132,7 @@ function buildImportValues(word: string): Readonly<Record<string, RedisValue>> {
     string: { ...small, type: 'string' },
     small: { ...small, type: 'set' },
     stream: { ...small, type: 'stream', firstBatch: rows },
+    pinned: { ...small, type: 'stream', firstBatch: rows },
     large: { ...small, type: 'list', laterBatches: Readable.from([small.firstBatch]) },
   };
 }
@@ -207,7 +208,9 @@ describe('kv load into keys that exist', function () {
 
   it('D919: is matched by the writes of redis import, which keep a key that was created after their comparison', () =>
     withCluster(async ({ client, cluster }) => {
-      const url = parseRedisUrl(`redis://${cluster.node(1).redisPlainAddress}`, 45_000);
+      const quorate = new QuorateCommand(cluster.endpoints);
+      await quorate.expect('slot pin import:pinned --shard 1 --wait', 0, /pin/);
+      const url = parseRedisUrl(`redis://${cluster.node(1).redisAddress}`, 45_000);
       const store = new RedisStore(await RedisConnection.open(url));
       const writeAll = (word: string, replaces = false): Promise<boolean[]> =>
         Promise.all(
@@ -226,7 +229,7 @@ describe('kv load into keys that exist', function () {
         }
         for (const name of Object.keys(buildImportValues('')))
           expect(await ask(client, `DUMP import:${name}`), name).to.include('live');
-        expect(await store.connection.execute('KEYS', 'import:*')).to.have.length(4);
+        expect(await store.connection.execute('KEYS', 'import:*')).to.have.length(5);
         expect(await writeAll('stale', true)).not.to.include(false);
       } finally {
         store.connection.close();
