@@ -115,9 +115,9 @@ export class BatchLoader {
     }
   }
 
-  /** Throws UsageError if the input has ended within a collection. */
-  requireCompleteCollections(): void {
-    this.collections.requireComplete();
+  /** Rejects with UsageError if the input has ended within a collection. */
+  requireCompleteCollections(): Promise<void> {
+    return this.collections.requireComplete();
   }
 
   private getLevel(): Promise<number> {

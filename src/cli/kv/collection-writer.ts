@@ -126,8 +126,9 @@ export class CollectionWriter {
     return comparison;
   }
 
-  /** Throws UsageError if a collection has been begun but not finished. */
-  requireComplete(): void {
+  /** If collections have been begun but not finished, deletes their copies and rejects with UsageError. */
+  async requireComplete(): Promise<void> {
+    for (const { name } of this.copiesByKey.values()) await this.client.delete({ key: name });
     const [copy] = this.copiesByKey.values();
     if (copy !== undefined)
       throw new UsageError(
