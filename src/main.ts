@@ -15,10 +15,12 @@ import {
 } from './config/config.js';
 import { CertificateError, listCertificateFiles } from './auth/credentials.js';
 import { HistoryContradicted } from './config/contradiction.js';
+import { refuseExposedPlaintext } from './config/exposure.js';
 import { becomeDataOwner, explainDataError } from './config/node-directory-owner.js';
 import { UsageError } from './runtime/command-errors.js';
 import { readRocksDbVersion, requireBinding, UnsupportedPlatform } from './config/host-platform.js';
 import { IdentityMismatch } from './config/identity.js';
+import { serverExitCode as exitCode } from './config/exit-codes.js';
 import { KvError, messageOf } from './runtime/errors.js';
 import { serveSupervisor, exitWithSupervisor, readSupervisorOptions } from './instances/channel.js';
 import { planInstances } from './instances/plan.js';
@@ -31,9 +33,6 @@ import { RestartableNode } from './node/restartable-node.js';
 import { detectResources, listMemoryWarnings } from './config/resources.js';
 import { tuneRuntime } from './config/runtime.js';
 import { installSignalDefaults, onStopSignal, waitForStopSignal } from './runtime/signals.js';
-
-/** The server exits with 1 after a failure at run time, and with 2 for invalid options or an unsupported platform. */
-const exitCode = { failed: 1, usage: 2 } as const;
 
 const toKebabCase = (name: string): string =>
   name.replace(/[A-Z]/g, (letter) => `-${letter.toLowerCase()}`);
@@ -53,7 +52,7 @@ function parseArguments(args: readonly string[]): { config: Config; print: boole
     .showHelpAfterError('(--help lists the options)')
     .exitOverride();
   for (const name of optionNames) {
-    const value = name === 'bootstrap' ? '[value]' : '<value>';
+    const value = name === 'bootstrap' || name === 'insecure' ? '[value]' : '<value>';
     const option = command.createOption(`--${toKebabCase(name)} ${value}`, describeOption(name));
     // Each use of this flag adds rules, whereas other flags replace their earlier value.
     if (name === 'watchRetain')
@@ -78,6 +77,7 @@ export async function runServer(args: readonly string[]): Promise<void> {
   let parsed, plan;
   try {
     parsed = parseArguments(args);
+    refuseExposedPlaintext(parsed.config);
     plan = planInstances(parsed.config);
     if (!parsed.print && parsed.config.engine === 'rocksdb') requireBinding();
   } catch (error) {
@@ -121,10 +121,10 @@ export async function runServer(args: readonly string[]): Promise<void> {
   if (plan !== undefined) {
     const { runInstances } = await import('./instances/service.js');
     const options = { ...plan, config, log, clock: systemClock, program: import.meta.filename };
-    const isClean = await runInstances(options).catch((error: unknown) =>
+    const code = await runInstances(options).catch((error: unknown) =>
       exitOnFatalError(log, error),
     );
-    process.exit(isClean === true ? 0 : exitCode.failed);
+    process.exit(code ?? exitCode.failed);
   }
   await serve(config, log, waitForStopSignal, (id) => {
     nodeId = id;
@@ -201,14 +201,19 @@ function exitOnFatalError(log: Log, error: unknown): void {
     },
     messageOf(error),
   );
-  process.exit(exitCode.failed);
+  process.exit(error instanceof ConfigInvalid ? exitCode.usage : exitCode.failed);
 }
 
 /** Returns true for error types whose message already tells the operator what to fix. */
 function isOperatorError(error: Error): boolean {
-  return [IdentityMismatch, HistoryContradicted, CertificateError, KvError, UsageError].some(
-    (kind) => error instanceof kind,
-  );
+  return [
+    ConfigInvalid,
+    IdentityMismatch,
+    HistoryContradicted,
+    CertificateError,
+    KvError,
+    UsageError,
+  ].some((kind) => error instanceof kind);
 }
 
 function exitOnUncaughtErrors(log: Log): void {

@@ -37,6 +37,7 @@ RUN if [ -d /opt/quorate/node_modules/rocksdb/build/Release ]; then \
 RUN install -d -o 10001 -g 0 -m 0770 /data
 
 # Options are environment variables, so that `quorate probe` sees the same ones as the server.
+# The node listens on all interfaces, so it starts only with QUORATE_TLS or QUORATE_INSECURE=true.
 ENV PATH=/opt/quorate/node_modules/.bin:${PATH} \
     QUORATE_DATA_DIRECTORY=/data \
     QUORATE_LISTEN_HOST=:: \

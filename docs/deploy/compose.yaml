@@ -21,8 +21,8 @@ x-environment: &environment
   QUORATE_CLUSTER_ID: compose
   QUORATE_SEEDS: q0,q1,q2
   QUORATE_BOOTSTRAP: 'true'
-  # A new cluster starts with as few shards as it needs. QUORATE_BOOTSTRAP_SHARDS overrides this.
-  QUORATE_BOOTSTRAP_SHARDS_DEFAULT: auto
+  # The nodes need no TLS, because their ports are published only on 127.0.0.1.
+  QUORATE_INSECURE: 'true'
   # After the first start, put the identity that `cluster status` shows into the file `.env`.
   QUORATE_EXPECT_CLUSTER: ${QUORATE_EXPECT_CLUSTER:-}
   QUORATE_REDIS_PLAIN_ADDRESS: '[::]:6379'

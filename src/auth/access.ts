@@ -2,9 +2,14 @@
  * Authentication and role-based access control (RBAC). A request is checked once, on the node where it enters
  * the cluster. Nodes have all permissions, because a node that forwards a request has already checked it.
  * Only the calls of a script are checked where they execute, against the `KeyGrant` that travels with it.
+ *
+ * While access control is off, there are no permissions to check. A caller on another machine then needs a
+ * certificate of the cluster's CA, unless the node runs with `--insecure`.
  */
 import { createHash, timingSafeEqual } from 'node:crypto';
+import type { Socket } from 'node:net';
 import type { Duplex } from 'node:stream';
+import { isLoopbackHost, readSocketHost } from '../config/address.js';
 import { KvError, notAppliedError, unavailableError } from '../runtime/errors.js';
 import type { ConnectionBudget } from './connection-budget.js';
 import type { Identity } from './identity.js';
@@ -21,6 +26,8 @@ export interface AccessControlOptions {
   readonly isCurrent: () => boolean;
   /** Returns the identity in the client certificate of a connection. */
   readonly identify: (socket: Duplex) => Identity | undefined;
+  /** The option `--insecure`: while access control is off, callers on other machines need no certificate. */
+  readonly isInsecure: boolean;
   /** The node's connection limiter, which is told whether logins are required. */
   readonly budget?: ConnectionBudget;
   /** Returns the current time in Unix milliseconds. */
@@ -39,6 +46,22 @@ export class CertificateExpired extends KvError {
       outcome: 'notApplied',
       retryAfterMs: 25,
     });
+  }
+}
+
+/** Thrown while access control is off, if a caller on another machine has no valid certificate. */
+export class CertificateRequired extends KvError {
+  constructor(identity: Identity | undefined) {
+    const refusal =
+      identity?.kind === 'rejected'
+        ? `the certificate was refused, because ${identity.reason}. `
+        : '';
+    super(
+      `${refusal}While access control is off, this node serves other machines only if they have a certificate of ` +
+        'its CA: use one (quorate cert user NAME), connect through 127.0.0.1, run quorate auth enable, or ' +
+        'start the nodes with QUORATE_INSECURE=true',
+      { code: 'KV_UNAUTHENTICATED', outcome: 'notApplied' },
+    );
   }
 }
 
@@ -163,6 +186,28 @@ export class AccessControl {
     return this.rules !== undefined;
   }
 
+  /** Tells whether a connection is served without credentials while access control is off. */
+  trustsAddress(socket: Pick<Socket, 'remoteAddress' | 'localAddress'>): boolean {
+    return this.options.isInsecure || isLoopbackHost(readSocketHost(socket) ?? '');
+  }
+
+  /** Admits a caller from an untrusted address while access control is off, or throws KvError. */
+  requireCertificate(identity: Identity | undefined): void {
+    const { isCurrent, onDenied, wallMs } = this.options;
+    if (identity === undefined || identity.kind === 'rejected') {
+      // The newer permissions may turn access control on, and so admit the caller's token.
+      if (!isCurrent()) throw outdatedPermissionsError();
+      onDenied(
+        '',
+        'a call from another machine without a certificate, while access control is off',
+      );
+      throw new CertificateRequired(identity);
+    }
+    if ((identity.expiresAtMs ?? Infinity) > wallMs()) return;
+    onDenied(identity.kind === 'user' ? identity.name : '', 'the certificate has expired');
+    throw new CertificateExpired();
+  }
+
   /** Rebuilds the rules. Called when the permissions have changed. */
   reload(): void {
     const permissions = this.options.permissions();
@@ -254,9 +299,7 @@ class AccessRules {
    */
   private assertUpToDate(): void {
     if (this.permissions !== undefined && this.options.isCurrent()) return;
-    throw unavailableError('this node has not loaded the latest permissions yet: try again', {
-      retryAfterMs: 200,
-    });
+    throw outdatedPermissionsError();
   }
 }
 
@@ -265,14 +308,30 @@ export class Caller {
   private readonly accessControl: AccessControl;
   /** Reads the identity from the certificate. This costs 50 us, so the result is cached. */
   private readonly identify: () => Identity | undefined;
+  private readonly hasTrustedAddress: boolean;
   private cachedIdentity: { readonly is: Identity | undefined } | undefined;
   private lastRules: AccessRules | undefined;
   private lastToken: string | undefined;
   private authentication: Authentication = { access: undefined, expiresAtMs: 0 };
 
-  constructor(control: AccessControl, identify: () => Identity | undefined) {
+  /** `hasTrustedAddress` is the result of `AccessControl.trustsAddress` for the caller's connection. */
+  constructor(
+    control: AccessControl,
+    identify: () => Identity | undefined,
+    hasTrustedAddress = false,
+  ) {
     this.accessControl = control;
     this.identify = identify;
+    this.hasTrustedAddress = hasTrustedAddress;
+  }
+
+  static fromSocket(control: AccessControl, socket: Socket): Caller {
+    return new Caller(control, () => control.identify(socket), control.trustsAddress(socket));
+  }
+
+  /** False if the caller may do everything without a token or certificate. */
+  get needsCredentials(): boolean {
+    return !this.hasTrustedAddress || this.accessControl.isEnabled;
   }
 
   /**
@@ -281,7 +340,10 @@ export class Caller {
    */
   access(token?: string): UserPermissions | undefined {
     const { rules } = this.accessControl;
-    if (rules === undefined) return undefined;
+    if (rules === undefined) {
+      if (!this.hasTrustedAddress) this.accessControl.requireCertificate(this.getIdentity());
+      return undefined;
+    }
     const isSame = rules === this.lastRules && token === this.lastToken;
     if (!isSame || this.authentication.expiresAtMs <= this.accessControl.options.wallMs()) {
       this.lastRules = undefined;
@@ -332,6 +394,12 @@ const decodeHash = (hash: string): Buffer => Buffer.from(hash, 'hex');
 function abbreviateKey(key: Uint8Array): string {
   const text = Buffer.from(key.subarray(0, 64)).toString();
   return key.byteLength > 64 ? `${text}...` : text;
+}
+
+function outdatedPermissionsError(): KvError {
+  return unavailableError('this node has not loaded the latest permissions yet: try again', {
+    retryAfterMs: 200,
+  });
 }
 
 function forbiddenError(message: string): KvError {

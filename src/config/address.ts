@@ -1,5 +1,5 @@
 /** Parses and formats network addresses of the form host:port. */
-import { isIPv6, type Socket } from 'node:net';
+import { isIPv4, isIPv6, type Socket } from 'node:net';
 
 export interface Address {
   readonly host: string;
@@ -59,6 +59,11 @@ export function isListenOnlyAddress(address: string): boolean {
 /** Returns true for the addresses that stand for all interfaces of a machine. */
 export function isWildcardHost(host: string): boolean {
   return host === '0.0.0.0' || host === '::';
+}
+
+/** Returns true for `localhost`, and for the IP addresses that only the own machine can reach. */
+export function isLoopbackHost(host: string): boolean {
+  return host === 'localhost' || host === '::1' || (isIPv4(host) && host.startsWith('127.'));
 }
 
 /**

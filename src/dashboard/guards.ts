@@ -7,6 +7,7 @@ import type { IncomingHttpHeaders, IncomingMessage } from 'node:http';
 import { isIP } from 'node:net';
 import { TLSSocket } from 'node:tls';
 import { Caller, type AccessControl, type UserPermissions } from '../auth/access.js';
+import { isLoopbackHost, readSocketHost } from '../config/address.js';
 import { ApiError } from './api-error.js';
 import type { Session } from './protocol.js';
 
@@ -89,12 +90,19 @@ export function identifyViewer(
   accessControl: AccessControl | undefined,
   configuredMode: Viewer['mode'] | undefined,
 ): Viewer {
-  // Without permissions, anyone who reaches the port could act, so that needs `--dashboard full`.
-  if (accessControl?.isEnabled !== true)
+  if (accessControl?.isEnabled !== true) {
+    // The HTTP port asks for no certificate, so other machines have no way to log in.
+    if (accessControl?.trustsAddress(socket) === false)
+      throw new ApiError(
+        'forbidden',
+        'while access control is off, the dashboard is served only on loopback: run quorate auth enable, ' +
+          'or start the node with QUORATE_INSECURE=true',
+      );
+    // Without permissions, anyone who is served could act, so that needs `--dashboard full`.
     return { mode: configuredMode ?? 'view', login: 'none', access: undefined };
+  }
   const mode = configuredMode ?? 'full';
-  const isPrivate =
-    socket instanceof TLSSocket || /^((::ffff:)?127\.|::1$)/.test(socket.remoteAddress ?? '');
+  const isPrivate = socket instanceof TLSSocket || isLoopbackHost(readSocketHost(socket) ?? '');
   if (!isPrivate) return { mode, login: 'insecure', access: undefined };
   // Browsers remember Basic credentials from /metrics, and attach them by themselves.
   const { authorization = '' } = headers;

@@ -4,6 +4,7 @@
  */
 import { fork, type ChildProcess } from 'node:child_process';
 import type { Config } from '../config/config.js';
+import { serverExitCode } from '../config/exit-codes.js';
 import { addAllocatorVariables } from '../config/runtime.js';
 import type { Topology } from '../meta/topology/topology.js';
 import type { Cancel, Clock } from '../runtime/clock.js';
@@ -33,6 +34,8 @@ export interface InstanceOptions {
   readonly program: string;
   readonly clock: Clock;
   readonly log: Log;
+  /** Called when the instance has exited because of its options, which all instances share. */
+  readonly onInvalidOptions: () => void;
 }
 
 export class InstanceProcess {
@@ -154,6 +157,7 @@ export class InstanceProcess {
     // handler, and no leadership to transfer.
     this.hasFailed = code !== 0 && !stopSignals.some((each) => each === signal);
     for (const finish of this.pendingRequests.values()) finish(new Error(description));
+    if (code === serverExitCode.usage) this.options.onInvalidOptions();
     this.onStarted?.(false);
     // The first start of instance 1 validates the options and data directory for all instances, so
     // its failure stops the service instead of causing a restart.

@@ -5,17 +5,20 @@
  * instead of 7400. The functions are pure.
  */
 import { join } from 'node:path';
-import { formatAddress, isWildcardHost, redisPortOffset, type Address } from '../config/address.js';
-import { portOffsetPerInstance, resolveHttpListenAddress } from '../config/address.js';
+import {
+  formatAddress,
+  isWildcardHost,
+  portOffsetPerInstance,
+  type Address,
+} from '../config/address.js';
 import type { Config } from '../config/config.js';
+import { listListenAddresses, type ListenAddress } from '../config/exposure.js';
 
 const portMax = 65_535;
 
-export interface InstancePort extends Address {
+export interface InstancePort extends ListenAddress {
   /** The number of the instance on its host, starting at 1. */
   readonly instance: number;
-  /** The name of the option that sets this address. */
-  readonly option: keyof Config;
   /** False for the default Redis port, because a node starts even if that port is taken. */
   readonly isRequired: boolean;
 }
@@ -52,32 +55,16 @@ export function instanceConfig(host: Config, instance: number): Config {
   };
 }
 
-const addressOptions = [
-  'clientAddress',
-  'peerAddress',
-  'httpAddress',
-  'redisAddress',
-  'redisPlainAddress',
-  'redisSentinelAddress',
-] as const;
-
 /** Lists the addresses that an instance listens on. */
 export function listInstancePorts(host: Config, instance: number): readonly InstancePort[] {
   const config = instanceConfig(host, instance);
-  const { clientAddress: client, listenHost } = config;
-  const redis = { ...client, port: client.port - redisPortOffset };
-  // These ports do not simply follow --listen-host.
-  const ownHosts: Partial<Record<InstancePort['option'], string | undefined>> = {
-    httpAddress: resolveHttpListenAddress(config).host,
-    redisPlainAddress: config.redisPlainAddress?.host,
-    redisSentinelAddress: config.redisSentinelAddress?.host,
-  };
-  return addressOptions.flatMap((option) => {
-    const address = config[option] ?? (option === 'redisAddress' ? redis : 'off');
-    if (address === 'off' || address.port <= 0) return [];
-    const at = ownHosts[option] ?? (listenHost || address.host);
-    return { instance, option, host: at, port: address.port, isRequired: address !== redis };
-  });
+  return listListenAddresses(config)
+    .filter(({ port }) => port > 0)
+    .map((address) => ({
+      ...address,
+      instance,
+      isRequired: address.option !== 'redisAddress' || config.redisAddress !== undefined,
+    }));
 }
 
 /** Returns the configuration errors that would prevent these instances from running on one host. */

@@ -1,12 +1,13 @@
 /** Implements `quorate server --instances`: supervises the instances until a stop signal arrives. */
+import { serverExitCode } from '../config/exit-codes.js';
 import { countFittingInstances, detectResources } from '../config/resources.js';
 import { listInstancePorts } from './layout.js';
 import { checkPortsFree } from './free-ports.js';
 import { Supervisor, type SupervisorOptions } from './supervisor.js';
 import { stopSignals } from '../runtime/signals.js';
 
-/** Runs the instances until they have all stopped. Resolves to true if none of them failed. */
-export async function runInstances(options: SupervisorOptions): Promise<boolean> {
+/** Runs the instances until they have all stopped. Resolves to the exit code of the service. */
+export async function runInstances(options: SupervisorOptions): Promise<number> {
   const { config, count, instances, log } = options;
   const resources = detectResources();
   const fitting = countFittingInstances(config, resources);
@@ -26,5 +27,6 @@ export async function runInstances(options: SupervisorOptions): Promise<boolean>
   await Promise.race([signalled, supervisor.run()]);
   const isClean = await supervisor.stop();
   log('info', {}, 'all instances have stopped');
-  return isClean;
+  if (supervisor.hasInvalidOptions) return serverExitCode.usage;
+  return isClean ? 0 : serverExitCode.failed;
 }

@@ -31,6 +31,8 @@ export interface SupervisorOptions extends InstancePlan {
 }
 
 export class Supervisor {
+  /** True once an instance has refused its options. That ends `run`, because no restart would help. */
+  hasInvalidOptions = false;
   private readonly options: SupervisorOptions;
   private readonly instanceNumbers: Set<number>;
   private readonly processes = new Map<number, InstanceProcess>();
@@ -64,7 +66,7 @@ export class Supervisor {
         // An instance that has not joined yet starts later, once instance 1 has its `host` label.
         if (folders.hasJoined(directory)) this.startInstance(instance);
       });
-    while (!this.isStopping) {
+    while (!this.isStopping && !this.hasInvalidOptions) {
       await this.runLoggingErrors('this host', () => this.reconcile());
       await sleep(this.options.clock, reconcileIntervalMs);
     }
@@ -110,7 +112,10 @@ export class Supervisor {
   private startInstance(instance: number): InstanceProcess | undefined {
     if (this.isStopping || this.processes.has(instance)) return undefined;
     const config = (): Config => this.buildConfig(instance);
-    const started = new InstanceProcess({ ...this.options, instance, config });
+    const onInvalidOptions = (): void => {
+      this.hasInvalidOptions = true;
+    };
+    const started = new InstanceProcess({ ...this.options, instance, config, onInvalidOptions });
     this.processes.set(instance, started);
     return started;
   }

@@ -123,6 +123,7 @@ async function obtainNodeId(
   const closePort = await openWaitingPort({
     ...port,
     server: chooseServer(config),
+    config,
     clock,
     dataDirectory,
     source: discovery,

@@ -54,9 +54,13 @@ export type MigrationStatsSource = (
 /** The size above which an operator should split a shard, unless the autopilot is on. */
 export const shardGibMax = 16;
 
-const permissionsOffWarning =
-  'requires TLS, but permissions are off, so everyone who reaches it may read and write all keys: create users, ' +
-  'then run `quorate auth enable`';
+function formatPermissionsOffWarning(isInsecure: boolean): string {
+  const who = isInsecure ? 'who reaches it' : 'on its machine or with a certificate of its CA';
+  return (
+    `requires TLS, but permissions are off, so everyone ${who} may read and write all keys: create users, ` +
+    'then run `quorate auth enable`'
+  );
+}
 
 export class NodeStatus {
   /** Why a node with `--seeds` knows no cluster yet, unless it only waits for `cluster init`. */
@@ -351,7 +355,7 @@ export class NodeStatus {
       ...tls,
       warnings: [
         ...tls.warnings,
-        ...(isOpen ? [permissionsOffWarning] : []),
+        ...(isOpen ? [formatPermissionsOffWarning(config.insecure)] : []),
         ...this.listPeerWarnings(),
         ...listCatchUpWarnings(infrastructure.host),
         ...this.memoryWarnings,

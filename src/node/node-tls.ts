@@ -9,6 +9,7 @@ import { CertificateError, Credentials } from '../auth/credentials.js';
 import { createTlsDialer } from '../auth/dial.js';
 import { formatAddress } from '../config/address.js';
 import type { Config } from '../config/config.js';
+import { listExposedAddresses } from '../config/exposure.js';
 import type { Cancel, Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
 
@@ -16,7 +17,6 @@ const dayMs = 86_400_000;
 /** The node warns when its certificate expires within this many days. */
 const expiryWarningDays = 30;
 const peersRejectWarning = 'no other node can work with this one';
-const loopbackPattern = /^(127\.\d+\.\d+\.\d+|::1|localhost)$/;
 
 export interface NodeTlsOptions {
   readonly config: Config;
@@ -84,9 +84,7 @@ export class NodeTls {
 
   /** True if the node has no TLS and listens on an address that other machines can reach. */
   get isExposed(): boolean {
-    const { listenHost, clientAddress, peerAddress } = this.options.config;
-    const hosts = listenHost === '' ? [clientAddress.host, peerAddress.host] : [listenHost];
-    return this.ports === undefined && hosts.some((host) => !loopbackPattern.test(host));
+    return this.ports === undefined && listExposedAddresses(this.options.config).length > 0;
   }
 
   status(): Required<Pick<StatusReply, 'tls' | 'plainConnections' | 'warnings'>> {
@@ -102,11 +100,13 @@ export class NodeTls {
   }
 
   private warnings(): string[] {
-    const { clientAddress, tls } = this.options.config;
+    const { config } = this.options;
+    const { tls } = config;
     const found: string[] = [];
-    if (this.isExposed)
+    const [exposed] = this.isExposed ? listExposedAddresses(config) : [];
+    if (exposed !== undefined)
       found.push(
-        `${formatAddress(clientAddress)} can be reached from other machines, and has no TLS: ` +
+        `${formatAddress(exposed)} can be reached from other machines, and has no TLS: ` +
           'start the node with --tls',
       );
     if (this.ports?.options.mode === 'prefer')

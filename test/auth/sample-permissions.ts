@@ -50,6 +50,7 @@ export class TestControl extends AccessControl {
       permissions: () => state.rights,
       isCurrent: () => state.isOld !== true,
       identify: () => state.identity,
+      isInsecure: false,
       wallMs: () => state.nowMs ?? 0,
       onDenied: (user, reason) => refusals.push(`${user}: ${reason}`),
     });

@@ -26,7 +26,7 @@ clusterDomain: cluster.local
 
 # These values apply to the first start only.
 bootstrap:
-  # If false, the pods wait for `quorate cluster init` or `quorate backup restore`. Both accept `--shards auto`.
+  # If false, the pods wait for `quorate cluster init` or `quorate backup restore`.
   enabled: true
   # The number of shards, or auto for as few as the cluster needs. The autopilot adds more as it grows.
   shards: auto
@@ -37,11 +37,15 @@ bootstrap:
 
 tls:
   # A Secret with the ca.crt, tls.crt and tls.key of a node, which all pods share. They pick up a
-  # renewed certificate without a restart. Without TLS, any pod can read and change everything.
+  # renewed certificate without a restart. It is required unless `insecure` is true.
   #   quorate cert ca && quorate cert user admin
   #   quorate cert node pod --host localhost,NAME.NAMESPACE.svc.cluster.local
   #   kubectl create secret generic quorate-tls --from-file=pod
   secretName: ''
+
+# If true, clients need no credentials unless access control is on, so any pod can read and change
+# everything. It is needed without TLS, and while you turn on TLS or access control in a running cluster.
+insecure: false
 
 # Scheduled backups, which a pod of its own takes with `quorate backup run`.
 backup:

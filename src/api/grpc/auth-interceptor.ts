@@ -53,10 +53,10 @@ export class AuthInterceptor {
     this.environment = terms;
     this.socket = socket;
     this.connection = connection;
-    this.caller = accessControl && new Caller(accessControl, () => accessControl.identify(socket));
+    this.caller = accessControl && Caller.fromSocket(accessControl, socket);
     // A valid certificate already authenticates the client, so protect the connection from eviction
     // even before its first call.
-    if (accessControl?.isEnabled === true && this.caller?.isAuthenticated(undefined) === true)
+    if (this.caller?.needsCredentials === true && this.caller.isAuthenticated(undefined))
       this.markAuthenticated();
   }
 
@@ -65,7 +65,7 @@ export class AuthInterceptor {
    * unrestricted. Throws KvError if the call is denied.
    */
   authorize({ path, cluster, authorization }: IncomingCall): UserPermissions | undefined {
-    if (!this.hasLoggedIn && this.environment.accessControl?.isEnabled === true)
+    if (!this.hasLoggedIn && this.caller?.needsCredentials === true)
       this.stopCongestionCheck ??= this.watchCongestion();
     const clusterError =
       cluster === undefined
@@ -140,9 +140,8 @@ export class AuthInterceptor {
    * them. This applies only to health and reflection calls.
    */
   isAnonymous({ path, authorization }: IncomingCall): boolean {
-    const { caller, environment } = this;
-    if (caller === undefined || environment.accessControl?.isEnabled !== true || !isPublicRpc(path))
-      return false;
+    const { caller } = this;
+    if (caller?.needsCredentials !== true || !isPublicRpc(path)) return false;
     return !caller.isAuthenticated(authorization);
   }
 }

@@ -140,16 +140,16 @@ export class HttpEndpoint {
 }
 
 /**
- * Creates the handler of `/metrics`. `authenticate` checks the `authorization` header, and throws if
- * permissions are enabled and the user is unknown.
+ * Creates the handler of `/metrics`. `authenticate` throws if the sender of a request may not read
+ * the metrics.
  */
 export function createMetricsHandler(
   metrics: Metrics,
-  authenticate: (authorization: string | undefined) => void,
+  authenticate: (request: IncomingMessage) => void,
 ): HttpHandler {
   return async (request, response) => {
     try {
-      authenticate(request.headers.authorization);
+      authenticate(request);
     } catch (error) {
       // This header makes browsers prompt for credentials; the password is the token.
       response.setHeader('www-authenticate', 'Basic realm="quorate"');

@@ -162,8 +162,8 @@ async function readRightsWith(
 }
 
 const permissionsOffWarning =
-  'warning: permissions are off in this cluster, so everyone who reaches a node may read and write all keys: ' +
-  'start every node with --tls-mode require, create users, and run quorate auth enable';
+  'warning: permissions are off in this cluster, so every client may read and write all keys, and a node with ' +
+  '--insecure serves anyone who reaches it: start every node with --tls-mode require, create users, and run quorate auth enable';
 
 /**
  * Waits until every node that is not down enforces permissions. A node that does not would serve

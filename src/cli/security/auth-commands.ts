@@ -66,7 +66,9 @@ function addEnableDisableListCommands(auth: Command): void {
   withClientFlags(
     auth
       .command('disable')
-      .description('stop enforcing permissions: every client may do everything'),
+      .description(
+        'stop enforcing permissions; other machines then need a certificate, unless the nodes have --insecure',
+      ),
   ).action((flags: ClientFlags) =>
     withClient(flags, (client) =>
       applyMetadataChange(client, flags, { kind: 'enableRights', enabled: false }),

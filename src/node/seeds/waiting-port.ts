@@ -1,10 +1,15 @@
 /**
  * The client port of a node that has no id yet. It answers Admin.Discover, and refuses every other
- * RPC with a retryable error that says what the node is waiting for.
+ * RPC with a retryable error that says what the node is waiting for. Without `--insecure`, a caller on
+ * another machine needs a certificate for Discover too.
  */
 import { serviceDefinition } from '../../../proto/definitions.js';
 import { GrpcPort, type GrpcPortOptions } from '../../api/grpc/grpc-port.js';
 import { createMethodTable } from '../../api/grpc/method-table.js';
+import { AccessControl } from '../../auth/access.js';
+import { identifyPeer, type Identity } from '../../auth/identity.js';
+import { emptyPermissions } from '../../auth/permissions.js';
+import type { Config } from '../../config/config.js';
 import { defaultLimits } from '../../config/limits.js';
 import { unavailableError, type KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
@@ -18,10 +23,36 @@ export interface WaitingPortOptions extends Pick<
   GrpcPortOptions,
   'server' | 'host' | 'port' | 'tls' | 'budget'
 > {
+  readonly config: Pick<Config, 'insecure' | 'tlsName'>;
   readonly clock: Clock;
   readonly dataDirectory: string;
   /** The node's current report, and what it is waiting for. */
   readonly source: { readonly report: NodeReport; readonly reason: string };
+}
+
+/**
+ * Turns a caller without a certificate away with the port's retryable error. The caller may have a token
+ * that the cluster accepts, so it should try another node.
+ */
+class WaitingAccessControl extends AccessControl {
+  private readonly createError: () => KvError;
+
+  constructor({ config, clock }: WaitingPortOptions, createError: () => KvError) {
+    super({
+      permissions: () => emptyPermissions,
+      isCurrent: () => true,
+      identify: (socket) => identifyPeer(socket, config.tlsName),
+      isInsecure: config.insecure,
+      wallMs: () => clock.wallMs(),
+      onDenied: () => undefined,
+    });
+    this.createError = createError;
+  }
+
+  override requireCertificate(identity: Identity | undefined): void {
+    if (identity === undefined || identity.kind === 'rejected') throw this.createError();
+    super.requireCertificate(identity);
+  }
 }
 
 /** Opens the port, and returns the function that closes it. Rejects if the address is in use. */
@@ -42,7 +73,8 @@ export async function openWaitingPort(options: WaitingPortOptions): Promise<() =
       .map(({ path }) => [path, refuseUnary]),
   );
   const adminNames = Object.keys({ ...serviceDefinition('Admin'), ...serviceDefinition('Backup') });
-  const terms = { limits: defaultLimits, clock, deadlines: new Deadlines(clock) };
+  const accessControl = new WaitingAccessControl(options, createError);
+  const terms = { limits: defaultLimits, clock, deadlines: new Deadlines(clock), accessControl };
   const methods = createMethodTable({
     limits: terms.limits,
     unaryMethods,

@@ -3,7 +3,8 @@
  * its TLS certificate.
  */
 import type { UserPermissions, AccessControl } from '../../auth/access.js';
-import { Caller, CertificateExpired } from '../../auth/access.js';
+import { Caller, CertificateExpired, CertificateRequired } from '../../auth/access.js';
+import { KvError } from '../../runtime/errors.js';
 import { toKvError } from '../../wire/status.js';
 import type { Socket } from 'node:net';
 
@@ -22,21 +23,34 @@ export class Login {
    */
   user: string | undefined;
   private readonly accessControl: AccessControl;
-  private readonly socket: Socket;
-  private caller: Caller | undefined;
+  private readonly caller: Caller;
   private token: string | undefined;
 
   constructor(control: AccessControl, socket: Socket) {
     this.accessControl = control;
-    this.socket = socket;
+    this.caller = Caller.fromSocket(control, socket);
   }
 
-  /**
-   * Returns whether access control is on. While it is off, every command is allowed and no password
-   * is needed.
-   */
+  /** Returns whether the client needs a token or certificate. If not, every command is allowed. */
   get isRequired(): boolean {
+    return this.caller.needsCredentials;
+  }
+
+  /** Returns whether access control is on. While it is off, the node checks no password. */
+  get acceptsPasswords(): boolean {
     return this.accessControl.isEnabled;
+  }
+
+  /** Returns the error of a client that no password can help, because it needs a certificate. */
+  findMissingCertificate(): CertificateRequired | undefined {
+    if (this.acceptsPasswords) return undefined;
+    try {
+      this.getPermissions();
+      return undefined;
+    } catch (error) {
+      if (!(error instanceof KvError)) throw error;
+      return error instanceof CertificateRequired ? error : undefined;
+    }
   }
 
   /**
@@ -47,7 +61,7 @@ export class Login {
     if (!this.isRequired) return undefined;
     this.hasCertificateExpired = false;
     try {
-      const access = this.getCaller().access(this.token);
+      const access = this.caller.access(this.token);
       this.user = access?.user;
       return access;
     } catch (error) {
@@ -58,17 +72,12 @@ export class Login {
 
   /** Returns whether the client has valid credentials, or needs none. */
   get isAuthenticated(): boolean {
-    return !this.isRequired || this.getCaller().isAuthenticated(this.token);
+    return !this.isRequired || this.caller.isAuthenticated(this.token);
   }
 
   /** Returns whether the client may read a stored key now. It may not if its token was revoked. */
   mayRead(key: Uint8Array): boolean {
     return this.isAuthenticated && this.getPermissions()?.covers('read', key) !== false;
-  }
-
-  private getCaller(): Caller {
-    const control = this.accessControl;
-    return (this.caller ??= new Caller(control, () => control.identify(this.socket)));
   }
 
   /**
@@ -83,7 +92,8 @@ export class Login {
       const access = this.getPermissions();
       isValid = user === defaultUserName || access?.user === user;
     } catch (error) {
-      if (toKvError(error).code !== 'KV_UNAUTHENTICATED') throw error;
+      if (error instanceof CertificateRequired || toKvError(error).code !== 'KV_UNAUTHENTICATED')
+        throw error;
     } finally {
       if (!isValid) [this.token, this.user] = previous;
     }

@@ -61,6 +61,9 @@ export class AdmissionControl {
       this.isAdmitted = this.tryAdmit();
       return this.isAdmitted ? undefined : 'ERR max number of clients reached';
     }
+    // Like Redis in protected mode, the node explains the refusal and closes the connection.
+    const refusal = this.login.findMissingCertificate();
+    if (refusal !== undefined) return `DENIED ${refusal.message}`;
     if (count > preAuthArgumentsMax) return 'ERR Protocol error: unauthenticated multibulk length';
     if (bytes > preAuthCommandBytesMax) return 'ERR Protocol error: unauthenticated bulk length';
     if (this.commandCount <= preAuthCommandsMax) return undefined;

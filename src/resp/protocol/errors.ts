@@ -1,4 +1,5 @@
 /** Maps Quorate's errors to Redis error replies, which clients classify by their first word. */
+import { CertificateRequired } from '../../auth/access.js';
 import type { KvError } from '../../runtime/errors.js';
 import { WrongTypeError } from '../../shard/values/keyspace.js';
 import { error, type Reply } from './reply.js';
@@ -29,7 +30,11 @@ export function kvErrorToReply(failure: KvError, isRead: boolean): Reply {
     case 'KV_WRONG_TYPE':
       return error(new WrongTypeError().message);
     case 'KV_UNAUTHENTICATED':
-      return error('NOAUTH Authentication required.');
+      return error(
+        failure instanceof CertificateRequired
+          ? `DENIED ${message}`
+          : 'NOAUTH Authentication required.',
+      );
     case 'KV_FORBIDDEN':
       return error(`NOPERM ${message}`);
     default:

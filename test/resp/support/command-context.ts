@@ -86,6 +86,7 @@ export function createTestContext(overrides: Partial<TestContext> = {}): TestCon
       permissions: () => emptyPermissions,
       isCurrent: () => true,
       identify: () => undefined,
+      isInsecure: true,
       wallMs: () => 0,
       onDenied: notTested,
     }),

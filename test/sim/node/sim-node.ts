@@ -377,6 +377,7 @@ export class SimNode {
       redisTrackingMib: 64,
       redisFlush: false,
       redisSentinelName: 'mymaster',
+      insecure: true,
       tlsMode: 'require',
       tlsName: 'node.quorate',
       seeds: [],

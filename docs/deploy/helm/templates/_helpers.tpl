@@ -65,14 +65,14 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- if .Values.tls.secretName -}}
 {{- $_ := set $options "tls" "/etc/quorate/tls" -}}
 {{- end -}}
+{{- if .Values.insecure -}}
+{{- $_ := set $options "insecure" true -}}
+{{- else if not .Values.tls.secretName -}}
+{{- fail "set tls.secretName, or set insecure=true to let anyone who reaches a pod read and change everything. To upgrade a release without TLS, set insecure=true" -}}
+{{- end -}}
 {{- if and .Values.bootstrap.enabled (not .isReader) (not (.Values.standby).from) -}}
 {{- $_ := set $options "bootstrap" true -}}
-{{- if eq (toString .Values.bootstrap.shards) "auto" -}}
-{{- /* After a rollback, version 0.4.0 ignores this variable, but would reject auto in the option itself. */ -}}
-{{- $_ := set $options "bootstrap-shards-default" "auto" -}}
-{{- else -}}
 {{- $_ := set $options "bootstrap-shards" .Values.bootstrap.shards -}}
-{{- end -}}
 {{- $_ := set $options "bootstrap-replicas" .Values.bootstrap.replicas -}}
 {{- if .Values.tls.secretName -}}
 {{- $_ := set $options "bootstrap-admin" .Values.bootstrap.admin -}}
