@@ -158,6 +158,8 @@ export async function executePlan(
       nodeEnvironment: (node) => ({
         ...mergeNemesisEnvironments(able, folder, node, directoryOf(node)),
         ...buildPriorityVariable(plan, node),
+        // The nodes listen beyond loopback, in private namespaces. An older release would reject the flag.
+        QUORATE_INSECURE: 'true',
       }),
     });
     say(

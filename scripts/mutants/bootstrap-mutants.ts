@@ -64,4 +64,29 @@ export const bootstrapMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: '',
     checks: [tests('cluster/permission-cache', 'D96')],
   },
+  {
+    name: 'prefer-counts-as-tls',
+    breaks: 'A node with --tls-mode prefer serves other machines in plaintext (D900)',
+    file: 'src/config/exposure.ts',
+    find: " && config.tlsMode === 'require'",
+    replace: '',
+    checks: [tests('config/exposure', 'D900')],
+  },
+  {
+    name: 'serve-strangers-without-access-control',
+    breaks: 'While access control is off, other machines need no certificate (D901)',
+    file: 'src/auth/access.ts',
+    find: 'if (!this.hasTrustedAddress) this.accessControl.requireCertificate(this.getIdentity());',
+    replace: '',
+    checks: [tests('auth/other-machines', 'D901')],
+  },
+  {
+    name: 'upgrade-locks-clients-out',
+    breaks:
+      'A rolling upgrade goes on although it locks out the clients without a certificate (D902)',
+    file: 'src/config/exposure.ts',
+    find: 'cluster.level >= closedByDefaultLevel',
+    replace: 'cluster.level >= closedByDefaultLevel - 1',
+    checks: [tests('config/exposure', 'D902')],
+  },
 ];

@@ -115,7 +115,7 @@ describe('access control', () => {
     change({ ...state.rights, tokens: [] });
     expect(errorOf(user).message).to.include('revoked');
     change({ ...state.rights, enabled: false });
-    expect(user()).to.equal(undefined);
+    expect(errorOf(user).message).to.include('While access control is off');
   });
 
   it('returns a retryable error for an unknown user or token while a permission update is pending', () => {
@@ -137,9 +137,9 @@ describe('access control', () => {
         'KV_UNAVAILABLE',
       );
     expect(new Caller(control, () => ({ kind: 'node' })).access()).to.equal(undefined);
-    expect(new Caller(new TestControl({ rights: emptyPermissions }), noOne).access()).to.equal(
-      undefined,
-    );
+    expect(
+      new Caller(new TestControl({ rights: emptyPermissions }), noOne, true).access(),
+    ).to.equal(undefined);
   });
 });
 

@@ -10,9 +10,9 @@ function load(flags: Flags): Config {
 }
 
 describe('the options that go with --seeds', () => {
-  it('default to 8 shards with up to 3 replicas, and to permissions for admin if TLS is required', () => {
+  it('default to auto shards with up to 3 replicas, and to permissions for admin if TLS is required', () => {
     const resolve = (flags: Flags): unknown => resolveBootstrapOptions(load(flags));
-    expect(resolve({})).to.deep.equal({ shards: 8, replicas: 3, admin: undefined });
+    expect(resolve({})).to.deep.equal({ shards: 'auto', replicas: 3, admin: undefined });
     expect(resolve({ seeds: 'q0', tls: 'x' })).to.include({ replicas: 1, admin: 'admin' });
     expect(resolve({ tls: 'x', tlsMode: 'prefer' })).to.include({ admin: undefined });
     expect(resolve({ expectCluster: 'prod/0123456789ab' })).to.equal(undefined);

@@ -160,7 +160,7 @@ describe('the actions of the dashboard', () => {
         dataDirectory: '/a b',
       });
       expect(command).to.equal(
-        "npx quorate server --cluster-id test --seeds q1:7400,q2:7400,q3:7400 --data-directory '/a b' --advertise-host q9",
+        "npx quorate server --cluster-id test --seeds q1:7400,q2:7400,q3:7400 --data-directory '/a b' --advertise-host q9 --insecure",
       );
       for (const wrong of [{ labels: 'zone' }, { host: '0.0.0.0' }, { host: 'q9:1' }])
         expect(await page.outcome('POST api/add-node', { host: 'q9', ...wrong })).to.match(

@@ -40,6 +40,8 @@ describe("a node's TLS status and warnings", () => {
       { clientAddress: '10.0.0.1:7400' },
       { peerAddress: 'db1:7401' },
       { listenHost: '0.0.0.0' },
+      { redisPlainAddress: '[::]:6379' },
+      { httpAddress: '10.0.0.1:7402' },
     ]) {
       lines = [];
       const tls = open(flags);

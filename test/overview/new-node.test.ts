@@ -23,6 +23,8 @@ describe('the command that starts a new node', () => {
   });
 
   it('keeps the Redis port closed if it is closed on the serving node', () => {
-    expect(format(5, { isRedisOff: true })).to.match(/ --advertise-host q9 --redis-address off$/);
+    expect(format(5, { isRedisOff: true })).to.match(
+      / --advertise-host q9 --redis-address off --insecure$/,
+    );
   });
 });

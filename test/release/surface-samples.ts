@@ -14,6 +14,7 @@ export const serverOptions: readonly Readonly<Record<string, string | number | b
     httpAddress: '10.0.0.2:7502',
     initialCluster: '1=10.0.0.1:7501/10.0.0.1:7500,2=10.0.0.2:7501/10.0.0.2:7500',
     tls: 'certificates',
+    insecure: true,
     tlsMode: 'prefer',
     tlsName: 'node.prod',
     labels: 'host=b,zone=1',

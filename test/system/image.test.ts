@@ -23,6 +23,11 @@ describe('the built image, under podman', function () {
     expect(user).to.equal('10001');
   });
 
+  it('starts no node that would serve other machines without credentials', async () => {
+    const script = 'quorate server --cluster-id c --seeds 127.0.0.1 2>&1; echo "exit code $?"';
+    expect(await runShell(script)).to.match(/QUORATE_INSECURE=true[^]*exit code 2/);
+  });
+
   it("keeps none of npm's settings or logs from the build", async () => {
     const script = 'find /root /run -type f -size +0 -path "*npm*"';
     expect(await runShell(script, '--user=0')).to.equal('');

@@ -13,7 +13,7 @@ import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import type { BystanderOptions, BystanderReport } from './bystanders.js';
 import type { TurnReport } from './turn-probe.js';
 
-/** The number of shards that `--bootstrap` creates. */
+/** These benchmarks use several shards unless they name a number, so that every node leads some. */
 export const defaultShards = 8;
 const timeoutMs = 120_000;
 

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { findUnknownVariables, loadConfig, type Config } from '../../../src/config/config.js';
+import { loadConfig, type Config } from '../../../src/config/config.js';
 import {
   buildInitCommand,
   buildReport,
@@ -44,14 +44,8 @@ describe('the number of shards of a new cluster', () => {
     expect(countShards([1, 1, 1], { autoShardsMin: 5000 })).to.equal(1024);
   });
 
-  it('defaults to 8, or to the variable of the deployment files', () => {
-    const environment = { QUORATE_BOOTSTRAP_SHARDS_DEFAULT: 'auto' };
-    expect(load({}).bootstrapShards).to.equal(8);
-    expect(load({}, environment).bootstrapShards).to.equal('auto');
-    expect(load({}, { ...environment, QUORATE_BOOTSTRAP_SHARDS: '4' }).bootstrapShards).to.equal(4);
-    expect(findUnknownVariables(environment)).to.deep.equal([]);
-    expect(() => load({}, { QUORATE_BOOTSTRAP_SHARDS_DEFAULT: 'few' })).to.throw(
-      '(from QUORATE_BOOTSTRAP_SHARDS_DEFAULT): must be auto or an integer from 1 to 1024',
-    );
+  it('is chosen with auto by default', () => {
+    expect(load({}).bootstrapShards).to.equal('auto');
+    expect(load({}, { QUORATE_BOOTSTRAP_SHARDS: '4' }).bootstrapShards).to.equal(4);
   });
 });

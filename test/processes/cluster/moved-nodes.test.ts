@@ -46,6 +46,7 @@ describe('a node with --listen-host', function () {
       const [clients = '', peers = ''] = known;
       cluster.startNode(1, {
         'listen-host': '0.0.0.0',
+        insecure: 'true',
         'client-address': clients,
         'peer-address': peers,
         'initial-cluster': `1=${peers}/${clients}`,

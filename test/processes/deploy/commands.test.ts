@@ -183,7 +183,7 @@ describe('as processes', function () {
       platform.start(node);
       await platform.waitFor('the pod is alive', () => platform.passes(node, 'liveness'));
       await quorate(backup, 'backup verify /backup');
-      expect(await quorate(backup, 'backup restore /backup --shards auto --replicas 1')).to.contain(
+      expect(await quorate(backup, 'backup restore /backup --replicas 1')).to.contain(
         "'admin' may do everything",
       );
       await platform.waitFor('the pod is ready', () => platform.passes(node, 'readiness'));

@@ -225,8 +225,12 @@ export interface StatefulSet extends Manifest {
 
 export const namespace = 'shop';
 
-export const toHelmFlags = (values: readonly string[]): readonly string[] =>
-  ['image.repository=registry.example/quorate', ...values].flatMap((value) => ['--set', value]);
+/** Adds the values that the chart requires: an image, and `insecure` unless `values` enable TLS. */
+export function toHelmFlags(values: readonly string[]): readonly string[] {
+  const hasTls = values.some((value) => value.includes('tls.secretName='));
+  const needed = ['image.repository=registry.example/quorate', `insecure=${!hasTls}`];
+  return [...needed, ...values].flatMap((value) => ['--set', value]);
+}
 
 /** Renders the chart as the release `db`, with values such as `replicaCount=5`. */
 export function renderChart(...values: string[]): Promise<readonly Manifest[]> {

@@ -159,6 +159,14 @@ describe('the Helm chart', function () {
     expect(await readFailure(renderChart('replicaCount=2'))).to.contain('needs its own pod');
   });
 
+  it('needs TLS or insecure, and passes insecure to the nodes only on request', async () => {
+    expect(await readFailure(renderChart('insecure=false'))).to.contain('set insecure=true');
+    const readOption = async (values: string): Promise<string | undefined> =>
+      (await readChartWorkloads(values))[0]?.env['QUORATE_INSECURE'];
+    expect(await readOption('tls.secretName=tls')).to.equal(undefined);
+    expect(await readOption('tls.secretName=tls,insecure=true')).to.equal('true');
+  });
+
   it('keeps the pod template when it scales, so that no pod restarts', async () => {
     const three = findStatefulSet(await renderChart());
     const five = findStatefulSet(await renderChart('replicaCount=5'));
