@@ -77,7 +77,7 @@ export async function runServer(args: readonly string[]): Promise<void> {
   let parsed, plan;
   try {
     parsed = parseArguments(args);
-    refuseExposedPlaintext(parsed.config);
+    if (!parsed.print) refuseExposedPlaintext(parsed.config);
     plan = planInstances(parsed.config);
     if (!parsed.print && parsed.config.engine === 'rocksdb') requireBinding();
   } catch (error) {
