@@ -3,6 +3,7 @@
  * recovery when its own generation is higher than the topology's, and repeats the report until it
  * is recorded. The group's membership does not change until then. After a recovery of the metadata
  * group itself, every shard reports its members, because recent changes may have been lost.
+ * A closed shard also reports its closure, if that was among them.
  */
 import { isJoint, isReader, type GroupId, type RaftStatus } from '../../raft/index.js';
 import type { HostedGroup } from '../group/host.js';
@@ -10,13 +11,17 @@ import type { CommandOf } from '../meta/commands/schema.js';
 import { getGroupGeneration, findShard } from '../meta/topology/topology.js';
 import type { Cancel, Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
+import type { ShardClosure } from '../shard/apply/command.js';
 import type { ClusterView } from './cluster-view.js';
+import { findLostClosure } from './shard-closure.js';
 
 export interface RecoveryReporterOptions {
   readonly clock: Clock;
   readonly log: Log;
   readonly host: { readonly allGroups: () => readonly RecoveredGroup[] };
   readonly view: Pick<ClusterView, 'topology'>;
+  /** Returns the closure of a local shard, and undefined for the metadata group. */
+  readonly getClosure: (group: GroupId) => ShardClosure | undefined;
   /**
    * Proposes a JSON-encoded metadata command. Rejects if the metadata group is unreachable or
    * rejects the command.
@@ -34,6 +39,7 @@ export class RecoveryReporter {
   private readonly options: RecoveryReporterOptions;
   /** Each group has at most one report in flight, and does not wait for those of other groups. */
   private readonly reportsInFlight = new Set<GroupId>();
+  private isReportingClosure = false;
 
   constructor(options: RecoveryReporterOptions) {
     this.options = options;
@@ -41,14 +47,36 @@ export class RecoveryReporter {
   }
 
   private reportRecoveries(): void {
-    const { host, view } = this.options;
+    const { host, view, getClosure } = this.options;
     const { topology } = view;
     if (topology.version === 0) return;
     for (const group of host.allGroups()) {
       if (!group.isLeader || this.reportsInFlight.has(group.id)) continue;
+      const logged = getClosure(group.id);
+      const lost = logged && findLostClosure(topology, logged);
+      if (lost !== undefined) void this.reportClosure(group.id, JSON.stringify(lost));
       if (group.generation <= getGroupGeneration(topology, group.id)) continue;
       const members = listCommittedMembers(group.status());
       if (members.length > 0) void this.reportRecovery(group, members);
+    }
+  }
+
+  /** All shards have the same closure, so one report at a time is enough. */
+  private async reportClosure(group: GroupId, command: string): Promise<void> {
+    const { log, run } = this.options;
+    if (this.isReportingClosure) return;
+    this.isReportingClosure = true;
+    try {
+      await run(command);
+      log('warn', { group }, 'recorded the closure that a forced recovery had lost');
+    } catch (error) {
+      log(
+        'warn',
+        { group, error: String(error) },
+        'cannot record the closure of this shard yet: retrying',
+      );
+    } finally {
+      this.isReportingClosure = false;
     }
   }
 

@@ -97,6 +97,11 @@ export function createGeneration(wallMs: number, random: number): Generation {
   return Math.floor(wallMs / 1000) * generationRandomBound + random;
 }
 
+/** Returns the time at which the plan with this generation was made, in Unix milliseconds. */
+export function findPlanTimeMs(generation: Generation): number {
+  return Math.floor(generation / generationRandomBound) * 1000;
+}
+
 export function planRecovery(
   listings: readonly ReplicaListing[],
   { force, giveUpUnusable, generation, keptNodes = [] }: PlanOptions,

@@ -2,12 +2,15 @@
  * Offline access to the data directory of a stopped node, to list its replicas and to force their
  * recovery (rule D07).
  */
+import assert from 'node:assert/strict';
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import {
+  EntryKind,
   forceRecovery,
   nodeId,
   replicaId,
+  type Entry,
   type NodeId,
   type RestoredState,
 } from '../../raft/index.js';
@@ -17,6 +20,7 @@ import {
   RocksEngine,
   replicaPrefix,
   type Engine,
+  type EngineBatch,
   type LogWrite,
   type RecoveredGroup,
 } from '../../storage/index.js';
@@ -43,6 +47,13 @@ export class RecoveryRejected extends Error {
 
 /** Whether a forced recovery is carried out by this call, or was already completed earlier. */
 export type RecoveryVerdict = 'recovers' | 'done before';
+
+/** A state machine that keeps its whole state in memory, so that its batches need not be written. */
+interface MemoryMachine {
+  load(): Promise<void>;
+  apply(entries: readonly Entry[], batch: EngineBatch): Promise<unknown>;
+  onWritten(): void;
+}
 
 export class StoppedNode {
   private readonly node: NodeId;
@@ -107,9 +118,14 @@ export class StoppedNode {
 
   /**
    * Durably makes this node's replica the only voter of its group. With `dryRun`, only validates
-   * the plan. Throws `RecoveryRejected` if the replica does not match the plan.
+   * the plan. Throws `RecoveryRejected` if the replica does not match the plan. The group
+   * applies `firstCommand` before any that is proposed after the recovery.
    */
-  async recover(plan: PlannedRecovery, dryRun: boolean): Promise<RecoveryVerdict> {
+  async recover(
+    plan: PlannedRecovery,
+    dryRun: boolean,
+    firstCommand?: Uint8Array,
+  ): Promise<RecoveryVerdict> {
     const { group, replica, generation } = plan;
     const recovered = this.log.recovered.find((each) => each.group === group);
     const reject = (detail: string): never => {
@@ -129,12 +145,44 @@ export class StoppedNode {
     if (dryRun) return 'recovers';
     const { state, reset } = await this.restoreReplica(recovered);
     const member = { id: replicaId(replica), node: this.node };
-    await this.append({
-      group: recovered.group,
-      reset,
-      ...forceRecovery(state, member, generation),
-    });
+    const forced = forceRecovery(state, member, generation);
+    const entries: Entry[] = [...forced.entries];
+    if (firstCommand !== undefined) {
+      const index = state.lastIndex + entries.length + 1;
+      entries.push({
+        index,
+        term: forced.hardState.term,
+        kind: EntryKind.command,
+        data: firstCommand,
+      });
+    }
+    await this.append({ group: recovered.group, reset, ...forced, entries });
     return 'recovers';
+  }
+
+  /**
+   * Returns a state machine that has applied the whole log of this node's replica, or undefined if the group has
+   * no usable one here. Nothing is written.
+   */
+  async replay<M extends MemoryMachine>(
+    group: number,
+    createMachine: (engine: Engine, prefix: Uint8Array) => M,
+  ): Promise<M | undefined> {
+    const recovered = this.log.recovered.find((each) => each.group === group);
+    if (recovered === undefined) return undefined;
+    const { usable, appliedIndex, lastIndex: last } = await this.describeReplica(recovered);
+    if (!usable) return undefined;
+    const machine = createMachine(this.engine, replicaPrefix(recovered.group, recovered.replica));
+    await machine.load();
+    for (let from = appliedIndex + 1; from <= last;) {
+      const entries = await this.log.read({ group: recovered.group, from, last, bytesMax: MiB });
+      assert(entries.length > 0, 'the log of a usable replica continues from its applied entry');
+      const commands = entries.filter(({ kind }) => kind === EntryKind.command);
+      await machine.apply(commands, this.engine.batch());
+      from += entries.length;
+      machine.onWritten();
+    }
+    return machine;
   }
 
   private append(write: LogWrite): Promise<void> {

@@ -36,6 +36,8 @@ class Target {
   }
 }
 
+const floor = 1.8e15;
+
 describe('the import of a slot from a backup', () => {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-backup-'));
   const repository = new BackupRepository(new DirectoryStore(directory));
@@ -58,7 +60,14 @@ describe('the import of a slot from a backup', () => {
       chains: [each],
     }));
     const target = new Target();
-    const options = { client: target, shardId: 1, repository, manifest, onDone: () => undefined };
+    const options = {
+      client: target,
+      shardId: 1,
+      floor,
+      repository,
+      manifest,
+      onDone: () => undefined,
+    };
     // Each attempt gets two replies, which is too few to import the slot in one go.
     let interruptions = 0;
     for (let isDone = false; !isDone && interruptions < 20;) {
@@ -77,7 +86,7 @@ describe('the import of a slot from a backup', () => {
     expect(interruptions).to.be.within(3, 10);
     const state = target.shards.stateAt(target.shards.target, slot);
     const { ownership, epoch, change, keys } = state;
-    const wanted = { ownership: SlotOwnership.owned, epoch: 1, change: 1e9 + 9, keys: 1000 };
+    const wanted = { ownership: SlotOwnership.owned, epoch: 1, change: floor, keys: 1000 };
     expect({ ownership, epoch, change, keys }).to.deep.equal(wanted);
     for (const n of [0, 500, 999])
       expect((await target.shards.target.get(`{a}${n}`))?.value).to.deep.equal(value(n));
@@ -95,7 +104,14 @@ describe('the import of a slot from a backup', () => {
       chains: [each],
     }));
     const target = new Target();
-    const options = { client: target, shardId: 1, repository, manifest, onDone: () => undefined };
+    const options = {
+      client: target,
+      shardId: 1,
+      floor,
+      repository,
+      manifest,
+      onDone: () => undefined,
+    };
     const run = (): Promise<void> => new ShardImport({ ...options, level: 5 }).run(homes);
     expect(String(await run().catch((error: unknown) => error))).to.equal('Error: interrupted');
     const progress = { kind: 'changes', after: 9, through: 1e9 + 9 } as const;
@@ -119,10 +135,51 @@ describe('the import of a slot from a backup', () => {
       await target.stepMigration({ ...request, steps: request.steps.slice(1) });
       return target.stepMigration(request);
     };
-    const options = { shardId: 1, level: 5, repository, manifest, onDone: () => undefined };
+    const options = { shardId: 1, level: 5, floor, repository, manifest, onDone: () => undefined };
     await new ShardImport({ ...options, client: { stepMigration } }).run(homes);
     const state = target.shards.stateAt(target.shards.target, slot);
     expect(state).to.include({ ownership: SlotOwnership.owned, keys: 10 });
+  });
+
+  /** Writes a backup, and returns a function that runs one attempt. */
+  async function prepareImport(
+    target: Target,
+    client: Pick<Target, 'stepMigration'> = target,
+  ): Promise<(floor: number) => Promise<void>> {
+    const cut = createFakeCut([{ slot, chunks: [records.slice(0, 10)] }]);
+    const { manifest } = await writeBackup(repository, cut);
+    const homes = manifest.slots.map((each) => ({ ...each, slot, totals: each, chains: [each] }));
+    target.left = 100;
+    const options = { client, shardId: 1, level: 9, repository, manifest, onDone: () => undefined };
+    return (own) => new ShardImport({ ...options, floor: own }).run(homes);
+  }
+
+  for (const kind of ['chunk', 'activate'])
+    it(`D905: adopts the higher floor that another attempt sends before its ${kind} step`, async () => {
+      const target = new Target();
+      const progress = { kind: 'changes', after: 9, through: floor + 5 } as const;
+      const run = await prepareImport(target, {
+        stepMigration: async (request) => {
+          if (request.steps.some((each) => decodeStep(new ByteReader(each)).kind === kind))
+            await target.shards.chunk([{ slot, progress, records: [] }]);
+          return target.stepMigration(request);
+        },
+      });
+      await run(floor);
+      const state = target.shards.stateAt(target.shards.target, slot);
+      expect(state).to.include({ ownership: SlotOwnership.owned, change: floor + 5 });
+    });
+
+  it('D905: continues at the floor however close that is, and takes the gap only beyond it', async () => {
+    const changes: number[] = [];
+    for (const each of [10, 11, 9]) {
+      const target = new Target();
+      await (
+        await prepareImport(target)
+      )(each);
+      changes.push(target.shards.stateAt(target.shards.target, slot).change);
+    }
+    expect(changes).to.deep.equal([10, 11, 1e9 + 9]);
   });
 
   for (const field of ['sum', 'keys'] as const)
@@ -139,7 +196,14 @@ describe('the import of a slot from a backup', () => {
       }));
       const target = new Target();
       target.left = 100;
-      const options = { client: target, shardId: 1, repository, manifest, onDone: () => undefined };
+      const options = {
+        client: target,
+        shardId: 1,
+        floor,
+        repository,
+        manifest,
+        onDone: () => undefined,
+      };
       const reason: unknown = await new ShardImport({ ...options, level: 5 })
         .run(homes)
         .catch((e: unknown) => e);

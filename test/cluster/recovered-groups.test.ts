@@ -97,6 +97,7 @@ function topologyAfter(
     log: () => undefined,
     host: { allGroups: () => [group] },
     view: { topology },
+    getClosure: () => undefined,
     run: (text) => {
       const command = parseMetaCommand(JSON.parse(text), 0);
       now = applyCommand(now, { command }).topology;

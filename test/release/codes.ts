@@ -188,7 +188,8 @@ const commands: Readonly<
   hash: codec.encodeHashCommand(timeMs),
   verify: codec.encodeVerifyCommand(timeMs),
   recount: codec.encodeRecountCommand(slot(7), timeMs),
-  closure: codec.encodeClosureCommand({ mapVersion: 7, isClosed: true }, timeMs),
+  closure: codec.encodeClosureCommand({ mapVersion: 7, isClosed: true, standby: 'dr/1' }, timeMs),
+  floor: codec.encodeFloorCommand(timeMs * 1000, timeMs),
   advance: codec.encodeAdvanceCommand([{ first: 0, last: 99 }], timeMs),
   flush: codec.encodeFlushCommand([{ first: 0, last: 99 }], timeMs),
   prepare: rounds.encodePrepareCommand([encodePrepare({ round, parts: [part] })], timeMs),
@@ -324,6 +325,7 @@ const steps: Readonly<Record<SlotStepKind, object>> = {
   indexedFreeze: {},
   indexedHandover: {},
   unconditionalPromote: {},
+  promoteAtFloor: {},
 };
 const parts: readonly ChunkPart[] = [
   {

@@ -7,6 +7,7 @@ import {
   encodeFlushCommand,
   encodeWrites,
 } from '../../src/shard/apply/codecs/command-codec.js';
+import type { ShardClosure } from '../../src/shard/apply/command.js';
 import { MemoryEngine } from '../../storage/index.js';
 import { put, write } from './support/command-texts.js';
 import { grantWithKeys, renew } from './support/leases.js';
@@ -19,8 +20,8 @@ import { listLargeKeys, smallRounds } from './transactions/small-rounds.js';
 import { TextJob } from './transactions/text-jobs.js';
 import { keyOn, World } from './transactions/world.js';
 
-const closed = { mapVersion: 5, isClosed: true };
-const reopened = { mapVersion: 6, isClosed: false };
+const closed = { mapVersion: 5, isClosed: true, standby: 'dr/1' } as const;
+const reopened = { mapVersion: 6, isClosed: false } as const;
 const close = encodeClosureCommand(closed, 1000);
 const refusal = { code: 'KV_UNAVAILABLE', outcome: 'notApplied', message: /is closed/ };
 
@@ -55,7 +56,7 @@ describe('the state machine of a closed shard', () => {
       await replica.copyTo(new MemoryEngine(), 2),
     ]) {
       await each.apply([putKey('refused')]);
-      expect(each.machine.keys).to.equal(0);
+      expect([each.machine.keys, each.machine.closure]).to.eql([0, closed]);
       await each.apply([encodeClosureCommand(reopened, 1000), close, putKey('applied')]);
       expect(each.machine.keys).to.equal(1);
     }
@@ -68,7 +69,7 @@ describe('the leader of a closed shard', () => {
     served = ServedShard.leading();
   });
 
-  async function follow(closure: typeof closed): Promise<void> {
+  async function follow(closure: ShardClosure): Promise<void> {
     served.shard.followClosure(closure);
     await served.settle();
   }
@@ -84,6 +85,19 @@ describe('the leader of a closed shard', () => {
     expect(served.replica.index).to.equal(index);
     await follow(reopened);
     expect((await served.written(write(put('a', 'v')))).results[0]).to.include({ applied: true });
+  });
+
+  it('D910: refuses the reads, scans and read-only jobs that a node with an old topology forwards', async () => {
+    await served.written(write(put('a', 'v')));
+    await follow(closed);
+    const stale = { kind: 'stale', maxStalenessMs: 60_000 } as const;
+    const calls = [served.read(['a']), served.read(['a'], stale), served.scan()];
+    await served.settle();
+    for (const call of calls) expect(call.error.message).to.match(refusal.message);
+    expect(await run(served, 'STRLEN a')).to.equal(refusal.code);
+    await rejects(served.shard.transactions.check({ round: undefined, reads: [] }), refusal);
+    await follow(reopened);
+    expect(await served.values(['a'])).to.eql(['v']);
   });
 
   it('D873: refuses a job whose commit follows the closure in the log', async () => {
@@ -139,6 +153,7 @@ describe('the leader of a closed shard', () => {
         expect((await world.outcome(world.submit(createJob()))).error?.message).to.match(
           refusal.message,
         );
+        await world.resolve(world.leader(1).shard.logClosure(reopened));
         expect([...new Set(await world.finalValues(keys))]).to.eql([undefined]);
       } finally {
         await world.close();

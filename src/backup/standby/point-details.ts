@@ -18,12 +18,16 @@ const count = z.number().int().nonnegative();
 const detailsSchema = z.object({
   /** The number of keys in the whole cluster. */
   keys: count.exactOptional(),
-  /** The sum of the change numbers of all hash slots. Every write raises it, so it orders the states of one cluster. */
+  /** The sum of the change numbers, if it is below 2^53. */
   changes: z.number().exactOptional(),
+  /** A larger sum, in decimal digits. */
+  largeChanges: z.string().regex(/^\d+$/).exactOptional(),
   logTimes: z.array(z.tuple([count, count, count]).readonly()).readonly(),
 });
 
-export type PointDetails = z.output<typeof detailsSchema> & {
+export type PointDetails = Pick<z.output<typeof detailsSchema>, 'keys' | 'logTimes'> & {
+  /** The sum of the change numbers of all hash slots. Every write raises it, so it orders the states of one cluster. */
+  readonly changes?: bigint;
   readonly configuration: Configuration | undefined;
 };
 
@@ -31,6 +35,11 @@ export type PointDetails = z.output<typeof detailsSchema> & {
 export const unknownDetails: PointDetails = { logTimes: [], configuration: undefined };
 
 type SlotFacts = Pick<ManifestSlot, 'slot' | 'pin' | 'change' | 'keys' | 'logTimeMs'>;
+
+/** Adds exactly. The sum exceeds 2^53 after a restore, where a float would not tell two states one write apart. */
+export function sumChangeNumbers(changes: readonly number[]): bigint {
+  return changes.reduce((sum, change) => sum + BigInt(change), 0n);
+}
 
 export function describeBackup({
   slots,
@@ -43,7 +52,7 @@ export function describeBackup({
   }));
   return {
     keys: sumBy(slots, ({ keys }) => keys),
-    changes: sumBy(hashSlots, ({ change }) => change),
+    changes: sumChangeNumbers(hashSlots.map(({ change }) => change)),
     logTimes: joinLogTimes(hashSlots.sort((a, b) => a.slot - b.slot)),
     configuration,
   };
@@ -71,8 +80,14 @@ export function describeLonePoint(
 
 export function encodeDetails({
   configuration,
-  ...details
+  changes,
+  ...rest
 }: PointDetails): Pick<UpdateStandbyRequest, 'details' | 'configuration'> {
+  const isLarge = changes !== undefined && changes > Number.MAX_SAFE_INTEGER;
+  const sum = isLarge
+    ? { largeChanges: String(changes) }
+    : changes !== undefined && { changes: Number(changes) };
+  const details: z.input<typeof detailsSchema> = { ...rest, ...sum };
   return { details: JSON.stringify(details), configuration: JSON.stringify(configuration ?? null) };
 }
 
@@ -82,8 +97,12 @@ export function decodeDetails({
   configuration,
 }: StandbyDetailsReply): PointDetails | undefined {
   if (typeof configuration !== 'string') return undefined;
+  const { changes, largeChanges, ...rest } = detailsSchema.parse(JSON.parse(details));
+  // An agent of 0.6.0 stores a rounded sum, which orders nothing.
+  const sum = largeChanges ?? (Number.isSafeInteger(changes) ? changes : undefined);
   return {
-    ...detailsSchema.parse(JSON.parse(details)),
+    ...rest,
+    ...(sum !== undefined && { changes: BigInt(sum) }),
     configuration: configurationSchema.nullable().parse(JSON.parse(configuration)) ?? undefined,
   };
 }

@@ -122,7 +122,7 @@ export class Primary {
     // The leaders would also log the reopening by themselves, but only within a second.
     if ((await this.logInShards(await this.access.topology())).includes(true))
       throw new Unhealthy(
-        'a planned promotion has closed the primary again: see quorate cluster status',
+        'a shard is still closed, for a new promotion or one that a forced recovery has lost: see quorate cluster status, and repeat this command',
       );
     return Boolean(closure);
   }

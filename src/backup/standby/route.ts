@@ -54,7 +54,8 @@ export async function findDetour(
   const changes = await records.countChanges(target);
   if (later !== undefined) {
     const onTheWay = await countChangesAtRestart(source, target.point, later.point.number);
-    if ((describeBackup(later).changes ?? 0) >= Math.max(changes, onTheWay)) return undefined;
+    const { changes: inBackup = 0n } = describeBackup(later);
+    if (inBackup >= changes && inBackup >= onTheWay) return undefined;
   }
   const own = applied ?? target;
   const isEarlier = async (): Promise<boolean> => {
@@ -75,17 +76,17 @@ async function countChangesAtRestart(
   source: StandbySource,
   after: number,
   last: number,
-): Promise<number> {
+): Promise<bigint> {
   let previous: PointHeader | undefined;
   for await (const header of source.log.readHeaders(countUp(after + 1, last))) {
     if (header instanceof UnreadablePoint || header.previousHash === undefined) {
-      if (previous === undefined) return 0;
+      if (previous === undefined) return 0n;
       const state = { point: previous.number, hash: previous.hash, backup: '' };
-      return (await source.readDetails(state).catch(ignoreUnreadable))?.changes ?? 0;
+      return (await source.readDetails(state).catch(ignoreUnreadable))?.changes ?? 0n;
     }
     previous = header;
   }
-  return 0;
+  return 0n;
 }
 
 function createRewindError(

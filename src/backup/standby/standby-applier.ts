@@ -211,7 +211,7 @@ export class StandbyApplier {
     if (!target || !applied) return false;
     if (backup.point.number <= target.point && (await this.options.source.holds(target)))
       return false;
-    return (describeBackup(backup).changes ?? 0) < (await this.records.countChanges(target));
+    return (describeBackup(backup).changes ?? 0n) < (await this.records.countChanges(target));
   }
 }
 

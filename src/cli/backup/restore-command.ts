@@ -9,6 +9,7 @@ import { slotCount } from '../../slots/slot.js';
 import { withClient } from '../options.js';
 import { formatBytes, formatCount, printJson } from '../output.js';
 import { startProgressBar } from '../terminal.js';
+import { checkClock, type ClockFlags } from './check-clock.js';
 import { withChosenState, type ChosenState, type StateFlags } from './choose-state.js';
 import { progressBarOptions, openRepository, summarizeBackup } from './repository-commands.js';
 import {
@@ -27,7 +28,7 @@ import {
   type LayoutFlags,
 } from './new-cluster.js';
 
-export interface RestoreFlags extends LayoutFlags, ConfigurationFlags, StateFlags {
+export interface RestoreFlags extends LayoutFlags, ConfigurationFlags, StateFlags, ClockFlags {
   readonly dryRun?: boolean;
 }
 
@@ -43,9 +44,11 @@ export async function runRestore(
       return restoredFrom || undefined;
     });
   const request = { name, at: flags.at, point: flags.point, findBegunRestore };
-  await withChosenState(await openRepository(path), request, (state) =>
-    (flags.dryRun === true ? previewState : restoreState)(state, options, flags),
-  );
+  await withChosenState(await openRepository(path), request, async (state) => {
+    const check = { ...flags, endpoints: options.endpoints, takenMs: state.manifest.takenMs };
+    await withClient(flags, (client) => checkClock(client, check));
+    await (flags.dryRun === true ? previewState : restoreState)(state, options, flags);
+  });
 }
 
 async function previewState(

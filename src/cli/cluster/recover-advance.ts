@@ -1,4 +1,4 @@
-/** Implements `quorate recover advance`, which makes revisions rise across a forced recovery. */
+/** Implements `quorate recover advance`, for the slots that a forced recovery below cluster level 9 could not raise. */
 import type { QuorateClient } from '../../client/index.js';
 import { slotCount, type Slot } from '../../slots/slot.js';
 import { formatSpans, iterateSlots, toSortedSpans } from '../../slots/slot-spans.js';

@@ -48,7 +48,7 @@ export function recoverCommand(): Command {
     .option('--within <seconds>', 'how long to wait for slots that are moving', '60')
     .addHelpText(
       'after',
-      '\nRun it before clients return. Repeating it is harmless. The exit code is 3 if slots are left.',
+      '\nA recovery raises the revisions itself, and recover apply says if this command is needed too.\nThe exit code is 3 if slots are left.',
     )
     .action((flags: ClientFlags & { readonly within: string }) => {
       const waitMs = 1000 * parseInteger('--within', flags.within, 0, 86_400);

@@ -8,7 +8,15 @@ import { z } from 'zod';
 import { readContradiction, removeContradiction } from '../../config/contradiction.js';
 import { becomeDataOwner, explainDataError } from '../../config/node-directory-owner.js';
 import { Identity } from '../../config/identity.js';
-import type { PlannedRecovery, ReplicaListing } from '../../group/recovery-plan.js';
+import { hasFeature } from '../../config/level.js';
+import {
+  createGeneration,
+  findPlanTimeMs,
+  generationRandomBound,
+  planRecovery,
+  type PlannedRecovery,
+  type ReplicaListing,
+} from '../../group/recovery-plan.js';
 import type { StoppedNode } from '../../group/stopped-node.js';
 import {
   Unhealthy,
@@ -18,9 +26,17 @@ import {
   printWarning,
   type OutputFormat,
 } from '../output.js';
+import { MetaMachine } from '../../meta/meta-machine.js';
 import { messageOf } from '../../runtime/errors.js';
+import {
+  encodeAdvanceCommand,
+  encodeFloorCommand,
+} from '../../shard/apply/codecs/command-codec.js';
+import { requireClockAfter, toRevisionFloor } from '../../shard/base/revision-floor.js';
+import { pinSlotMax } from '../../slots/slot.js';
 
 const formatVersion = 1;
+const metadataGroup = 0;
 
 const nonNegativeInt = z.number().int().nonnegative();
 const replicaListingSchema = z.strictObject({
@@ -29,6 +45,10 @@ const replicaListingSchema = z.strictObject({
   nodeId: nonNegativeInt,
   /** The group in which a leader has contradicted this node, if that has stopped it. */
   contradictedGroup: nonNegativeInt.optional(),
+  /** The cluster level, if this node has a usable replica of the metadata group. */
+  level: nonNegativeInt.optional(),
+  /** The time of the listing on the node's machine, in Unix milliseconds. */
+  listedMs: nonNegativeInt.optional(),
   replicas: z.array(
     z.strictObject({
       group: nonNegativeInt,
@@ -51,6 +71,8 @@ const replicaListingSchema = z.strictObject({
 const planSchema = z.strictObject({
   version: z.literal(formatVersion),
   clusterId: z.string(),
+  /** The highest cluster level of any listing, or 0 if none has one. */
+  level: nonNegativeInt.default(0),
   recoveries: z.array(
     z.strictObject({
       group: nonNegativeInt,
@@ -99,7 +121,9 @@ export async function runList(flags: {
     const contradictedGroup = readContradiction(path)?.group;
     if (contradictedGroup !== undefined) printWarning(describeStop(nodeId, contradictedGroup));
     if (flags.output === 'json') {
-      printJson({ version: formatVersion, clusterId, nodeId, contradictedGroup, replicas });
+      const metadata = await node.replay(metadataGroup, (...at) => new MetaMachine(...at));
+      const facts = { level: metadata?.topology.level, listedMs: Date.now(), contradictedGroup };
+      printJson({ version: formatVersion, clusterId, nodeId, ...facts, replicas });
       return;
     }
     printTable(
@@ -135,8 +159,6 @@ export async function runPlan(
     );
   if (new Set(listings.map(({ nodeId }) => nodeId)).size < listings.length)
     throw new UsageError('two lists come from the same node');
-  const { createGeneration, planRecovery, generationRandomBound } =
-    await import('../../group/recovery-plan.js');
   const { force = false, giveUpUnusable = false, keepContradicted = false } = flags;
   const stops = listings.flatMap(({ nodeId: node, contradictedGroup: group }) =>
     group === undefined ? [] : [{ node, group }],
@@ -148,12 +170,17 @@ export async function runPlan(
   if (!keepContradicted)
     for (const { node, group } of stops)
       printWarning(`${describeStop(node, group)}: only --keep-contradicted keeps its history`);
-  const generation = createGeneration(Date.now(), randomInt(generationRandomBound));
+  const nowMs = Date.now();
+  toRevisionFloor(nowMs);
+  for (const { nodeId, listedMs = 0 } of listings)
+    requireClockAfter(nowMs, listedMs, `node ${nodeId} was listed`);
+  const generation = createGeneration(nowMs, randomInt(generationRandomBound));
   const { recoveries, alive, hopeless, passedOver } = planRecovery(
     listings.flatMap(({ replicas }) => replicas),
     { force, giveUpUnusable, generation, keptNodes: keepContradicted ? stops : [] },
   );
-  printJson({ version: formatVersion, clusterId, recoveries });
+  const level = Math.max(...listings.map((each) => each.level ?? 0));
+  printJson({ version: formatVersion, clusterId, level, recoveries });
   for (const each of recoveries) console.error(describeRecovery(each));
   if (alive.length > 0)
     console.error(
@@ -176,7 +203,7 @@ export async function runApply(flags: {
   readonly yes?: boolean;
 }): Promise<void> {
   const { dryRun = false, yes = false } = flags;
-  const { clusterId, recoveries } = readJsonFile(flags.plan, planSchema);
+  const { clusterId, level, recoveries } = readJsonFile(flags.plan, planSchema);
   console.error(dataLossWarning);
   if (!yes && !dryRun)
     throw new UsageError(
@@ -188,12 +215,28 @@ export async function runApply(flags: {
         `this is cluster '${identity.clusterId}', the plan is for '${clusterId}'`,
       );
     const localRecoveries = recoveries.filter((each) => each.node === identity.nodeId);
+    const nowMs = Date.now();
+    for (const { generation } of localRecoveries)
+      requireClockAfter(nowMs, findPlanTimeMs(generation), 'the plan was made');
+    const raise = encodeRaiseCommand(level, nowMs);
     // A dry run validates every recovery before the first replica is changed.
     for (const each of localRecoveries) await node.recover(each, true);
     for (const each of localRecoveries) {
-      const verdict = await node.recover(each, dryRun);
+      const verdict = await node.recover(
+        each,
+        dryRun,
+        each.group === metadataGroup ? undefined : raise,
+      );
       console.log(`${dryRun ? 'would be: ' : ''}${verdict}: ${describeRecovery(each)}`);
     }
+    if (
+      !hasFeature(level, 'risingTokens') &&
+      localRecoveries.some(({ group }) => group !== metadataGroup)
+    )
+      printWarning(
+        'the lists do not show cluster level 9, so slots that are moving or locked keep their revisions: ' +
+          'run quorate cluster upgrade and quorate recover advance before clients return',
+      );
     const stop = readContradiction(path);
     if (stop === undefined) {
       if (localRecoveries.length === 0)
@@ -209,6 +252,13 @@ export async function runApply(flags: {
     if (!dryRun) removeContradiction(path);
     console.log(`${dryRun ? 'would be: ' : ''}released: node ${identity.nodeId} may start again`);
   });
+}
+
+/** Returns the command that takes a recovered shard beyond the revisions of its lost writes. It leaves the log time alone. */
+function encodeRaiseCommand(level: number, nowMs: number): Uint8Array {
+  return hasFeature(level, 'risingTokens')
+    ? encodeFloorCommand(toRevisionFloor(nowMs), 0)
+    : encodeAdvanceCommand([{ first: 0, last: pinSlotMax }], 0);
 }
 
 function describeStop(node: number, group: number): string {

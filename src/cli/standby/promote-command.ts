@@ -8,6 +8,7 @@ import { StandbySource } from '../../backup/standby/source.js';
 import type { StandbyClient } from '../../backup/standby/standby-records.js';
 import { describeState } from '../../backup/standby/targets.js';
 import type { QuorateClient } from '../../client/index.js';
+import { checkClock, type ClockFlags } from '../backup/check-clock.js';
 import { parseStateFlags, type StateFlags } from '../backup/choose-state.js';
 import {
   applyConfiguration,
@@ -16,11 +17,12 @@ import {
   type ConfigurationFlags,
 } from '../backup/new-cluster.js';
 import { openRepository } from '../backup/repository-commands.js';
-import { withClient, type ClientFlags } from '../options.js';
+import { parseEndpoints, withClient, type ClientFlags } from '../options.js';
 import { printJson, UsageError } from '../output.js';
 import { withPrimary, type PrimaryFlags } from './primary-access.js';
 
 export type PromoteFlags = ClientFlags &
+  ClockFlags &
   ConfigurationFlags &
   PrimaryFlags &
   StateFlags &
@@ -40,6 +42,10 @@ export async function runPromote(path: string | undefined, flags: PromoteFlags):
   await withClient(flags, async (client) => {
     const topology = await client.topology();
     const record = requireStandby(topology);
+    if (record.state !== 'promoted') {
+      const takenMs = record.applied?.takenMs ?? 0;
+      await checkClock(client, { ...flags, endpoints: parseEndpoints(flags.endpoints), takenMs });
+    }
     const source = repository && new StandbySource(repository, record.source);
     const configure = async (
       saved: Configuration | undefined,

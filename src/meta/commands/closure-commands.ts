@@ -5,6 +5,7 @@
  * latest request to close it. For example, `standby reopen` cancels a promotion, and a new one finds the
  * cluster still closed. The reopening then fails, because it has not cancelled that one.
  */
+import { lacksClosure } from '../topology/closure.js';
 import type { Topology } from '../topology/topology.js';
 import { changed, rejected, unchanged, type CommandEffect } from './effect.js';
 import { isPermissionCommand } from './permission-schema.js';
@@ -13,10 +14,15 @@ import { movesKeys } from './standby-commands.js';
 
 export function applyCloseCluster(
   topology: Topology,
-  { standby, nowMs }: CommandOf<'closeCluster'>,
+  { standby, loggedVersion, nowMs }: CommandOf<'closeCluster'>,
 ): CommandEffect {
   const version = topology.version + 1;
-  const { closure = { standby, sinceMs: nowMs, firstVersion: version }, clusterId } = topology;
+  const fresh = { standby, sinceMs: nowMs, firstVersion: version, lastVersion: version };
+  if (loggedVersion !== undefined)
+    return lacksClosure(topology, { standby, mapVersion: loggedVersion })
+      ? changed({ ...topology, closure: fresh })
+      : unchanged();
+  const { closure = fresh, clusterId } = topology;
   if (closure.standby !== standby)
     return rejected(
       'isClosed',
@@ -30,7 +36,8 @@ export function applyReopenCluster(
   { lastVersion }: CommandOf<'reopenCluster'>,
 ): CommandEffect {
   if (closure === undefined) return unchanged();
-  if (closure.lastVersion === lastVersion) return changed(topology);
+  if (closure.lastVersion === lastVersion)
+    return changed({ ...topology, reopenedVersion: topology.version + 1 });
   return rejected(
     'isClosed',
     `a planned promotion has just closed cluster '${topology.clusterId}' again: stop it, and repeat this command`,

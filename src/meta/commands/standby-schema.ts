@@ -37,6 +37,8 @@ export const standbyCommandSchemas = [
   z.strictObject({
     kind: z.literal('closeCluster'),
     standby: standbySourceSchema,
+    /** A shard sets this to the map version of its closure, if the topology has lost that. */
+    loggedVersion: uintSchema.exactOptional(),
     nowMs: uintSchema,
   }),
   z.strictObject({ kind: z.literal('reopenCluster'), lastVersion: uintSchema }),

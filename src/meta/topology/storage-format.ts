@@ -78,6 +78,7 @@ const headerSchema = z.strictObject({
   backups: backupScheduleSchema.exactOptional(),
   standby: standbySchema.exactOptional(),
   closure: closureSchema.exactOptional(),
+  reopenedVersion: z.number().int().positive().exactOptional(),
   restoredFrom: z.string().exactOptional(),
 });
 const nodeSchema = z.strictObject({
@@ -306,6 +307,7 @@ function encodeHeader(topology: Topology): string {
     ...(topology.backups && { backups: backupScheduleSchema.parse(topology.backups) }),
     ...(topology.standby && { standby: standbySchema.parse(topology.standby) }),
     ...(topology.closure && { closure: closureSchema.parse(topology.closure) }),
+    reopenedVersion: topology.reopenedVersion,
     restoredFrom: topology.restoredFrom,
   });
 }

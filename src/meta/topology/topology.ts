@@ -321,6 +321,8 @@ export interface Topology {
   readonly standby?: StandbyRecord;
   /** The closure is present while the cluster refuses clients for a planned promotion of its standby. */
   readonly closure?: ClosureRecord;
+  /** The map version of the latest reopening. Only this opens a shard, because a forced recovery can lose a closure. */
+  readonly reopenedVersion?: number;
   /** The next id to allocate for each kind of object. Ids are never reused. */
   readonly next: {
     readonly node: number;

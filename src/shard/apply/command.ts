@@ -240,10 +240,10 @@ export interface CommandResult {
 }
 
 /** Whether the cluster was closed at a map version; see apply-closure.ts. */
-export interface ShardClosure {
-  readonly mapVersion: number;
-  readonly isClosed: boolean;
-}
+export type ShardClosure =
+  | { readonly mapVersion: number; readonly isClosed: false }
+  /** `standby` is the identity of the cluster for whose promotion this one is closed. */
+  | { readonly mapVersion: number; readonly isClosed: true; readonly standby: string };
 
 /** Stores or removes the checkpoint of a lease. */
 export type CheckpointChange =

@@ -44,7 +44,7 @@ import { applyFlush } from './commands/apply-flush.js';
 import { CommandApplier } from './commands/command-applier.js';
 import { decodeCommand, type Command } from './codecs/command-codec.js';
 import { decodeInitialSlots, encodeInitialSlots } from './codecs/slot-span-codec.js';
-import type { CommandResult } from './command.js';
+import type { CommandResult, ShardClosure } from './command.js';
 import { StoredCheckpoints } from './leases/stored-checkpoints.js';
 import { ExpiringKeys } from './state/expiring-keys.js';
 import { readEarliestExpiries } from './state/expiry-index.js';
@@ -257,9 +257,9 @@ export class ShardMachine implements StateMachine<CommandResult> {
     return this.summary.closure.isClosed;
   }
 
-  /** The map version from which `isClosed` comes. */
-  get closureVersion(): number {
-    return this.summary.closure.mapVersion;
+  /** The latest closure or reopening that the shard has applied. */
+  get closure(): ShardClosure {
+    return this.summary.closure;
   }
 
   get hasSlotJournal(): boolean {
@@ -570,6 +570,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     const dropped = this.isFlushing ? 'any' : this.unwrittenState.droppedStreams;
     const { events, leaseChanges, hasLevel5Records, closure, entryTerm, mismatchedSlots } =
       this.unwrittenState;
+    const { revisionFloor } = this.unwrittenState;
     const roundEvents = this.rounds.publish();
     for (const slot of this.unwrittenState.repairedSlots) this.ranks.dropSlot(slot);
     this.prefixBitmaps.onInserted(this.unwrittenState.insertedKeys);
@@ -577,7 +578,15 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.unwrittenState = undefined;
     this.isFlushing = false;
     const wasClosed = this.isClosed;
-    this.summary = { logTimeMs, keys, hasLevel4Records, hasSlotJournal, hasLevel5Records, closure };
+    this.summary = {
+      logTimeMs,
+      keys,
+      hasLevel4Records,
+      hasSlotJournal,
+      hasLevel5Records,
+      closure,
+      revisionFloor,
+    };
     this.onLogTime(logTimeMs);
     if (this.initialSlots !== initialSlots) this.layoutVersion++;
     this.initialSlots = initialSlots;

@@ -160,6 +160,8 @@ const stepCodes = {
   indexedHandover: 19,
   /** Like `promote`, but a replica with another key count also starts serving. */
   unconditionalPromote: 20,
+  /** Like `unconditionalPromote`, but its `change` is a revision floor. Requires cluster level 9. */
+  promoteAtFloor: 21,
 } as const;
 const chunkCode = 11;
 /** The code of an `importBegin` step whose slots have pins. */
@@ -221,6 +223,7 @@ export const standbySteps: ReadonlySet<MigrationStep['kind']> = new Set<Migratio
   'replay',
   'promote',
   'unconditionalPromote',
+  'promoteAtFloor',
 ]);
 
 /** The steps that the source shard applies. The target applies all others. */

@@ -16,6 +16,7 @@ import { toKeyValue } from '../apply/commands/slot-write-applier.js';
 import { isExpired } from '../apply/state/stored-values.js';
 import type { CommandResult, KeyValue } from '../apply/command.js';
 import {
+  closedError,
   lockedAtFollowerError,
   readError,
   sessionTokenAheadError,
@@ -78,24 +79,27 @@ export class ReadGate {
 
   /**
    * Calls `done` when the local state is fresh enough for `level`. On a read replica that lags, `done`
-   * gets `laggingReaderError`, unless the caller cannot forward the read.
+   * gets `laggingReaderError`. A closed shard refuses the read, because its standby may have later writes.
+   * Neither applies to the shard's own work, which passes false for `isForClient`.
    */
   whenReadable(
     level: ReadLevel,
     done: (error: KvError | undefined, lease: ReadLease) => void,
-    canForward = true,
+    isForClient = true,
   ): void {
-    if (this.canAnswerLocally(level)) {
+    // A replica that is closed takes the round, because it may have missed the reopening.
+    if (this.canAnswerLocally(level) && !this.machine.isClosed) {
       if (this.isReader && this.isHalfStale(level)) this.readerRounds.refreshAhead();
       done(undefined, undefined);
       return;
     }
-    const rounds = canForward && this.isReader ? this.readerRounds : this.group;
+    const rounds = isForClient && this.isReader ? this.readerRounds : this.group;
     // ReadIndex also brings a lagging replica up to date, which benefits later stale and session
     // reads.
     rounds.readIndex({ lease: level.kind === 'lease' }, (outcome: RoundOutcome) => {
       if (outcome.kind === 'lagging') done(laggingReaderError, undefined);
       else if (outcome.kind !== 'ready') done(readError(outcome.reason), undefined);
+      else if (isForClient && this.machine.isClosed) done(closedError(), undefined);
       else if (this.hasLostSessionWrites(level)) done(sessionTokenAheadError(), undefined);
       else done(undefined, outcome);
     });
@@ -103,17 +107,17 @@ export class ReadGate {
 
   /** Resolves when all previously acknowledged writes are applied here. Rejects with KvError. */
   waitForReadIndex(): Promise<ReadLease> {
-    return this.waitUntilReadable(linearizable, { canForward: false });
+    return this.waitUntilReadable(linearizable, { isForClient: false });
   }
 
   /** Works like `whenReadable`, but returns a promise, which rejects with KvError. */
-  waitUntilReadable(level: ReadLevel, { canForward = true } = {}): Promise<ReadLease> {
+  waitUntilReadable(level: ReadLevel, { isForClient = true } = {}): Promise<ReadLease> {
     return new Promise((resolve, reject) => {
       const settle = (error: KvError | undefined, lease: ReadLease): void => {
         if (error === undefined) resolve(lease);
         else reject(error);
       };
-      this.whenReadable(level, settle, canForward);
+      this.whenReadable(level, settle, isForClient);
     });
   }
 

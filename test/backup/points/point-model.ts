@@ -67,7 +67,8 @@ export class PointModel {
   /** The changes since the last point. Each element becomes one sorted run. */
   private journal: RecordsBySlot[] = [new Map()];
   private state: PointState | undefined;
-  private lastChange = 0;
+  /** A test raises this to model a cluster that was restored. */
+  lastChange = 0;
 
   constructor(store: BackupStore = new MemoryStore(), clock = systemClock) {
     this.repository = new BackupRepository(store, (line) => this.warnings.push(line), clock);

@@ -151,7 +151,7 @@ describe('a backup', function () {
         // Skip the last reply, an expiry time, because a load recomputes it from the remaining TTL.
         expect((await answers(second)).slice(0, -1)).to.deep.equal(before.slice(0, -1));
         const next = await second.put({ key: bytes('key-0'), value: bytes('new') });
-        expect(next.revision).to.be.greaterThan(last.revision + 1e9 - 1);
+        expect(next.revision).to.be.greaterThan(Math.max(last.revision, 1e15));
       } finally {
         second.close();
         await fresh.stop();

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { cpSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { cpSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../../src/client/index.js';
@@ -57,7 +57,7 @@ async function isWhole(cluster: LocalCluster, last: number): Promise<boolean> {
 describe('a cluster that lost its majority', function () {
   this.timeout(180_000);
 
-  it('D07: recovers from one survivor, and the old majority neither serves nor wins an election when it returns', () =>
+  it('D07, D906: recovers from one survivor, and the old majority neither serves nor wins an election when it returns', () =>
     withCluster({ nodes: 3, shards: 2 }, async ({ cluster, client, directory }) => {
       const keys = Array.from({ length: 40 }, (_, n) => `k${n}`);
       for (const key of keys) await client.put({ key: bytes(key), value: bytes('old') });
@@ -78,6 +78,14 @@ describe('a cluster that lost its majority', function () {
       const listing = join(directory, 'listing.json');
       const plan = join(directory, 'plan.json');
       writeFileSync(listing, await expectRecover(['list', ...at, '-o', 'json'], 0, /"replicas"/));
+      const future = join(directory, 'future.json');
+      const listed = readFileSync(listing, 'utf8');
+      writeFileSync(
+        future,
+        listed.replace(/"listedMs": \d+/, `"listedMs": ${Date.now() + 3_600_000}`),
+      );
+      await expectRecover(['plan', future], 2, /is before node 1 was listed/);
+      const plannedMs = Date.now();
       const planned = await recover('plan', listing);
       expect(planned.err).to.match(
         /metadata continues from replica 1 of node 1 .* generation \d{15,}, with/,
@@ -91,9 +99,9 @@ describe('a cluster that lost its majority', function () {
 
       cluster.startNode(1);
       const survivor = new QuorateClient({ endpoints: [one.clientAddress], timeoutMs: 20_000 });
-      const advance = ['advance', '--endpoints', one.clientAddress, '--timeout', '20000'];
-      await expectRecover(advance, 0, /advanced the revisions of 16,384 slots/);
-      expect((await survivor.put(fence)).revision).to.be.above(lostFence);
+      expect((await survivor.put(fence)).revision).to.be.above(
+        Math.max(lostFence, plannedMs * 1000),
+      );
       for (const key of keys) {
         expect(text((await survivor.get({ key: bytes(key) })).kv?.value)).to.equal('old');
         expect((await survivor.get({ key: bytes(`lost-${key}`) })).found).to.equal(false);

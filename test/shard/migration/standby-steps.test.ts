@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { sendSteps } from '../../../src/backup/restoring/import-steps.js';
 import { noBytes } from '../../../src/runtime/bytes.js';
-import { changeNumberGap } from '../../../src/shard/apply/commands/apply-advance.js';
+import { changeNumberGap } from '../../../src/shard/base/revision-floor.js';
 import {
   buildStepArgs,
   type MigrationRecord,
@@ -124,6 +124,14 @@ for (const mode of ['in one batch', 'with a restart after each'] as const)
         expect(shard.slotState(slot).ownership).to.equal(SlotOwnership.owned);
         expect(shard.replica.mismatchedSlots).to.deep.equal([slot]);
       });
+
+    it('D726: continue exactly at the floor, also if their source was restored a moment ago', async () => {
+      const floor = 1.8e15;
+      await apply(reimport(1, floor - 5), chunk(1));
+      const steps = [promote(1, { change: floor })];
+      await sendSteps({ stepMigration: (request) => shard.execute(request) }, 1, steps, []);
+      expect(shard.slotState(slot)).to.include({ ownership: SlotOwnership.owned, change: floor });
+    });
 
     it('D726: raise the change number above that of every target, and the log time to that of the point', async () => {
       const steps = [reimport(1), chunk(1), replay(2, 0, 'a=2'), reimport(3, 5), chunk(3)];

@@ -24,7 +24,8 @@
  *                 key whose checkpoint is cleared
  *   verify (20)   (empty)
  *   recount (21)  slot u16, which may be a pin
- *   closure (22)  map version u64, is closed u8
+ *   closure (22)  see closure-codec.ts
+ *   floor (23)    revision floor u64
  *   operation   = kind u8: put (1) key, value, ttl u64, condition, flags u8 (1: return previous)
  *                          delete (2) key, condition, flags
  *                          increment (3) key, delta as f64, ttl u64
@@ -99,6 +100,7 @@ export const commandKind = {
   verify: 20,
   recount: 21,
   closure: 22,
+  floor: 23,
 } as const;
 const operationKind = {
   put: 1,
@@ -175,6 +177,8 @@ export type Command =
   | { readonly kind: 'recount'; readonly logTimeMs: number; readonly slot: Slot }
   /** Closes or reopens the shard (apply-closure.ts). Requires cluster level 9. */
   | { readonly kind: 'closure'; readonly logTimeMs: number; readonly closure: ShardClosure }
+  /** Raises all change numbers (apply-floor.ts). Requires cluster level 9. */
+  | { readonly kind: 'floor'; readonly logTimeMs: number; readonly floor: number }
   | { readonly kind: 'step'; readonly logTimeMs: number; readonly step: MigrationStep }
   | { readonly kind: 'pin'; readonly logTimeMs: number; readonly step: PinStep }
   /**
@@ -357,6 +361,12 @@ export function encodeClosureCommand(closure: ShardClosure, logTimeMs: number): 
   return writer.finish();
 }
 
+export function encodeFloorCommand(floor: number, logTimeMs: number): Uint8Array {
+  const writer = beginCommand(commandKind.floor, logTimeMs);
+  writer.u64(floor);
+  return writer.finish();
+}
+
 export function encodeMigrationStep(step: MigrationStep, logTimeMs: number): Uint8Array {
   const writer = beginCommand(commandKind.step, logTimeMs);
   encodeStep(writer, step);
@@ -421,6 +431,8 @@ function decodeBody(reader: ByteReader, kind: number, logTimeMs: number): Comman
       return { kind: 'recount', logTimeMs, slot: toSlotOrPin(reader.u16()) };
     case commandKind.closure:
       return { kind: 'closure', logTimeMs, closure: decodeClosure(reader) };
+    case commandKind.floor:
+      return { kind: 'floor', logTimeMs, floor: reader.u64() };
     case commandKind.step:
       return { kind: 'step', logTimeMs, step: decodeStep(reader) };
     case commandKind.pin:

@@ -3,11 +3,11 @@
  * whose records it would misread.
  *
  *   summary = version u8, log time u64, key count u64, and from version 4: has journal u8,
- *             and from version 5: the closure, as map version u64, is closed u8
+ *             and from version 5: the closure (closure-codec.ts), revision floor u64
  *
  * Version 2 means that the shard has records of cluster level 4, such as collections. Version 3
  * means that it also has a slot journal, and version 4 that it has taken part in a round or
- * buffered a session. Version 5 means that it has ever been closed.
+ * buffered a session. Version 5 means that it has ever been closed, or has a revision floor.
  */
 import { ByteReader, ByteWriter } from '../../../runtime/bytes.js';
 import type { ShardClosure } from '../command.js';
@@ -24,6 +24,7 @@ export const emptySummary: ShardSummary = {
   hasSlotJournal: false,
   hasLevel5Records: false,
   closure: neverClosed,
+  revisionFloor: 0,
 };
 
 export function encodeSummary(summary: ShardSummary): Uint8Array {
@@ -33,12 +34,15 @@ export function encodeSummary(summary: ShardSummary): Uint8Array {
   writer.u64(summary.logTimeMs);
   writer.u64(summary.keys);
   if (version > 3) writer.bool(summary.hasSlotJournal);
-  if (version > 4) encodeClosure(writer, summary.closure);
+  if (version > 4) {
+    encodeClosure(writer, summary.closure);
+    writer.u64(summary.revisionFloor);
+  }
   return writer.finish();
 }
 
 function chooseVersion(summary: ShardSummary): (typeof summaryVersions)[number] {
-  if (summary.closure.mapVersion > 0) return 5;
+  if (summary.closure.mapVersion > 0 || summary.revisionFloor > 0) return 5;
   if (summary.hasLevel5Records) return 4;
   if (summary.hasSlotJournal) return 3;
   return summary.hasLevel4Records ? 2 : 1;
@@ -56,5 +60,6 @@ export function decodeSummary(stored: Uint8Array): ShardSummary {
     hasSlotJournal: version > 3 ? reader.bool() : version > 2,
     hasLevel5Records: version > 3,
     closure: version > 4 ? decodeClosure(reader) : neverClosed,
+    revisionFloor: version > 4 ? reader.u64() : 0,
   };
 }

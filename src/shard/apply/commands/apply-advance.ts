@@ -1,14 +1,12 @@
 /**
- * Applies `quorate recover advance`. A forced recovery can lose writes, whose revisions would then
- * be issued again. Raising each slot's change number far beyond them keeps fencing tokens rising.
+ * Raises change numbers by a constant gap, beyond the revisions of the writes that a forced recovery has
+ * lost. From cluster level 9, apply-floor.ts does that.
  */
 import { iterateSlots, slotsToSpans, type SlotSpan } from '../../../slots/slot-spans.js';
+import { changeNumberGap } from '../../base/revision-floor.js';
 import { SlotOwnership } from '../../migration/slot-state.js';
 import { hasPinInTransfer } from './apply-pin.js';
 import type { WorkingState } from '../state/working-state.js';
-
-/** More changes than one slot can have lost in a forced recovery, or made since a backup. */
-export const changeNumberGap = 1e9;
 
 /**
  * Advances the given hash slots and pins, and returns those that it has advanced. It leaves out a

@@ -11,6 +11,7 @@
 import { groupId } from '../../../../raft/index.js';
 import { isPin } from '../../../slots/pins.js';
 import { slotOf, type Slot } from '../../../slots/slot.js';
+import { raiseToFloor } from './apply-floor.js';
 import { hasPinInTransfer } from './apply-pin.js';
 import type {
   ChunkPart,
@@ -52,12 +53,15 @@ export function applyMigrationStep(state: WorkingState, step: MigrationStep): vo
   if (kind === 'packedChunk') return;
   // `CommandApplier` passes the steps of a standby to apply-standby.ts.
   if (kind === 'replay' || kind === 'reimport') return;
-  if (kind === 'promote' || kind === 'unconditionalPromote') return;
+  if (kind === 'promote' || kind === 'unconditionalPromote' || kind === 'promoteAtFloor') return;
   for (const args of step.slots) stepHandlers[kind]({ state, slot: args.slot, id, peer }, args);
 }
 
 type StepHandler = (target: StepContext, args: SlotStepArgs) => void;
-type HandledKind = Exclude<SlotStepKind, 'reimport' | 'promote' | 'unconditionalPromote'>;
+type HandledKind = Exclude<
+  SlotStepKind,
+  'reimport' | 'promote' | 'unconditionalPromote' | 'promoteAtFloor'
+>;
 
 const stepHandlers: Readonly<Record<HandledKind, StepHandler>> = {
   exportBegin: applyExportBegin,
@@ -357,6 +361,7 @@ export function activateImportedSlot(target: StepContext, args: SlotStepArgs): u
   markTransfer(target, 'activate', migration);
   slot.lastEndedMigration = target.id;
   slot.migration = undefined;
+  raiseToFloor(target.state, [target.slot]);
   recheckExpiry(target, slot);
 }
 

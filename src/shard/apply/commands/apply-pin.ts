@@ -26,6 +26,7 @@ import {
 import { storeSessionRecord } from '../sessions/stored-sessions.js';
 import { decodeSessionRecord } from '../codecs/value-codec.js';
 import type { WorkingState } from '../state/working-state.js';
+import { raiseToFloor } from './apply-floor.js';
 
 export function applyPinStep(state: WorkingState, step: PinStep): void {
   // The step may change both slots, so neither may be locked (T2).
@@ -96,6 +97,7 @@ function activatePin(state: WorkingState, { pin, id }: Extract<PinStep, { kind: 
   edited.epoch = 1;
   edited.lastEndedMigration = id;
   edited.migration = undefined;
+  raiseToFloor(state, [pin]);
   if (expiring) state.dueTimes.lowerTo(pin, 0);
 }
 

@@ -6,11 +6,11 @@
  * moving to. That id is a fencing token. For example, once a slot has applied a step of target 8,
  * it ignores a delayed step of target 7.
  */
+import { changeNumberGap, raiseChangeNumber } from '../../base/revision-floor.js';
 import type { MigrationStep, ReplayPart, SlotStepArgs } from '../../migration/migration-step.js';
 import { SlotOwnership, type SlotMigration } from '../../migration/slot-state.js';
 import type { ApplySteps } from '../apply-steps.js';
 import type { WorkingState } from '../state/working-state.js';
-import { changeNumberGap } from './apply-advance.js';
 import {
   activateImportedSlot,
   applyImportBegin,
@@ -24,7 +24,11 @@ export function* applyStandbyStep(state: WorkingState, step: MigrationStep): App
     for (const part of step.parts) yield* replayPart({ state, slot: part.slot, id, peer }, part);
   if (step.kind === 'reimport')
     for (const args of step.slots) restartImport({ state, slot: args.slot, id, peer }, args);
-  if (step.kind === 'promote' || step.kind === 'unconditionalPromote')
+  if (
+    step.kind === 'promote' ||
+    step.kind === 'unconditionalPromote' ||
+    step.kind === 'promoteAtFloor'
+  )
     for (const args of step.slots)
       promoteSlot({ state, slot: args.slot, id, peer }, args, step.kind);
 }
@@ -83,7 +87,7 @@ function* replayPart(
 function promoteSlot(
   context: StepContext,
   args: SlotStepArgs,
-  kind: 'promote' | 'unconditionalPromote',
+  kind: 'promote' | 'unconditionalPromote' | 'promoteAtFloor',
 ): void {
   const { state, slot, id } = context;
   const migration = findOpenImport(context);
@@ -92,7 +96,10 @@ function promoteSlot(
   if (kind === 'promote' && state.slot(slot).keys !== args.keys) return;
   const sealed = state.getMutableSlotState(slot);
   sealed.ownership = SlotOwnership.ready;
-  sealed.change = Math.max(args.change, migration.through) + changeNumberGap;
+  sealed.change =
+    kind === 'promoteAtFloor'
+      ? raiseChangeNumber(migration.through, args.change)
+      : Math.max(args.change, migration.through) + changeNumberGap;
   sealed.migration = { ...migration, id, logTimeMs: args.logTimeMs };
   activateImportedSlot(context, { ...args, change: sealed.change });
 }

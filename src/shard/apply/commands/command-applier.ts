@@ -8,6 +8,7 @@ import type { ResultBudget } from '../../../group/state-machine.js';
 import { noKey, type Slot } from '../../../slots/slot.js';
 import { applyAdvance } from './apply-advance.js';
 import { applyClosure, refuseWhileClosed } from './apply-closure.js';
+import { applyFloor, raiseAllToFloor } from './apply-floor.js';
 import { applyPinStep } from './apply-pin.js';
 import { applyStandbyStep } from './apply-standby.js';
 import type { ApplySteps } from '../apply-steps.js';
@@ -112,9 +113,13 @@ export class CommandApplier {
       case 'found':
         // Only the first bootstrap command counts, even if a later leader proposes it again (D30).
         this.state.initialSlots ??= command.slots;
+        raiseAllToFloor(this.state);
         return { logTimeMs, results: [] };
       case 'step':
         yield* this.applyStep(command.step);
+        return { logTimeMs, results: [] };
+      case 'floor':
+        applyFloor(this.state, command.floor);
         return { logTimeMs, results: [] };
       case 'advance':
         return { logTimeMs, results: [], advancedSlots: applyAdvance(this.state, command.slots) };

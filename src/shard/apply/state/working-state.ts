@@ -81,6 +81,8 @@ export interface ShardSummary {
   /** Whether the shard may have locks or buffered sessions, which older binaries would ignore. */
   readonly hasLevel5Records: boolean;
   readonly closure: ShardClosure;
+  /** The change number to which the last forced recovery raises every slot, or 0; see apply-floor.ts. */
+  readonly revisionFloor: number;
 }
 
 export interface WorkingStateOptions {
@@ -139,6 +141,7 @@ export class WorkingState {
   hasSlotJournal: boolean;
   hasLevel5Records: boolean;
   closure: ShardClosure;
+  revisionFloor: number;
   /** The Raft term of the entry that is being applied. */
   entryTerm = 0;
   /** The log index of the entry that is being applied. */
@@ -200,6 +203,7 @@ export class WorkingState {
     this.hasSlotJournal = summary.hasSlotJournal;
     this.hasLevel5Records = summary.hasLevel5Records;
     this.closure = summary.closure;
+    this.revisionFloor = summary.revisionFloor;
     this.rounds = options.rounds;
     this.keyIndex = options.keyIndex;
     this.sessionBuffer = options.sessionBuffer;

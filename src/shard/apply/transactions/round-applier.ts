@@ -3,6 +3,7 @@
  * applies `prepare`, shard 1 `commit`, shard 2 `finish`, and shard 1 `forget`.
  */
 import type { ApplySteps } from '../apply-steps.js';
+import { raiseToFloor } from '../commands/apply-floor.js';
 import type { WorkingState } from '../state/working-state.js';
 import { applyPart, isPartValid } from './part-applier.js';
 import type { DecodedPrepare, RoundCommand } from './part-codec.js';
@@ -58,6 +59,7 @@ function* applyFinish(state: WorkingState, { round, decision }: Finish): ApplySt
   if (decision === 'committed')
     for (const part of prepared.parts) yield* applyPart(state, part, prepared.preparedAtMs);
   state.rounds.finish(state.batch, prepared, decision);
+  raiseToFloor(state, prepared.slots);
 }
 
 function* areValid(state: WorkingState, parts: readonly Part[]): ApplySteps<boolean> {

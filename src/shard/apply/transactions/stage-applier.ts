@@ -6,6 +6,7 @@
  */
 import { isServing } from '../../migration/slot-state.js';
 import type { ApplySteps } from '../apply-steps.js';
+import { raiseToFloor } from '../commands/apply-floor.js';
 import type { WorkingState } from '../state/working-state.js';
 import { unpackNewElements } from './new-elements.js';
 import { applyPart, areRequestsNew } from './part-applier.js';
@@ -84,6 +85,7 @@ function* finishPiece(
   // A committed round lacks pieces only if a forced recovery has lost them.
   if (!prepared.isFinishing && (decision === 'aborted' || !progress.isComplete)) {
     rounds.finish(batch, prepared, 'aborted');
+    raiseToFloor(state, prepared.slots);
     return;
   }
   if (piece === undefined) throw new Error('a piece of a staged round is missing from the engine');
@@ -97,5 +99,7 @@ function* finishPiece(
   rounds.advance(batch, { ...prepared, progress, isFinishing: true }, piece.parts);
   const isLast = progress.appliedPieces === progress.storedPieces;
   state.events?.addMark({ kind: 'piece', round: formatRoundId(round), isLast });
-  if (isLast) rounds.finish(batch, prepared, 'committed');
+  if (!isLast) return;
+  rounds.finish(batch, prepared, 'committed');
+  raiseToFloor(state, prepared.slots);
 }

@@ -17,7 +17,7 @@ import type { Slot } from '../../../slots/slot.js';
 import type { KeyValue } from '../../apply/command.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
 import { decodeVisibleValue, type ReadGate } from '../read-gate.js';
-import { readError } from '../../base/shard-errors.js';
+import { closedError, readError } from '../../base/shard-errors.js';
 import { pageMsMax } from '../shard-scans.js';
 import { openIndexCursor } from './index-cursor.js';
 import { noRecords, type RecordSource, type ViewRecord } from './record-source.js';
@@ -129,6 +129,7 @@ export class ShardViews {
   private async captureWhenReadable(query: ViewQuery): Promise<LocalView> {
     const { group, machine, gate } = this.options;
     await gate.waitForReadIndex();
+    if (machine.isClosed) throw closedError();
     const { loadCount } = machine;
     const only = findIntervalSlot(query.range);
     const isInRange = (slot: Slot): boolean =>

@@ -15,6 +15,7 @@ describe('advancing revisions', () => {
     const migrating = slotOf(bytes('b'));
     const shards = new TwoShards([migrating]);
     const served = new ServedShard(shards.source);
+    served.level = 8;
     served.group.lead();
     await shards.source.write([write(put('{a}1', 'v')), write(put('{b}1', 'v'))]);
     await pinAt(shards.source, { slot, key: bytes('{a}pinned'), isPrefix: false }, 1);
@@ -35,6 +36,12 @@ describe('advancing revisions', () => {
     for (const result of results) expect(result).to.have.property('revision').above(1e9);
     await shards.migrate();
     expect(shards.target.change('b')).to.equal(1);
+  });
+
+  it('raises all slots to the time of the leader from cluster level 9', async () => {
+    const served = ServedShard.leading();
+    expect(await served.shard.advanceRevisions([])).to.deep.equal([{ first: 0, last: 16_383 }]);
+    expect(served.replica.change('a')).to.equal(served.clock.wallMs() * 1000);
   });
 
   it('asks each shard from the command line, and names the slots that are left', async () => {
