@@ -98,6 +98,10 @@ const importRules: readonly ImportRule[] = [
       'src/config',
       'src/group/stopped-node.ts',
       'src/group/recovery-plan.ts',
+      // A recovery reads the cluster level from the metadata, and gives each shard its first command.
+      'src/meta/meta-machine.ts',
+      'src/shard/apply/codecs/command-codec.ts',
+      'src/slots',
     ],
   },
   // Backup code needs shard modules, because backups contain shard records and a restore imports

@@ -77,7 +77,7 @@ export const standbyMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'restore-ignores-floor',
     breaks: 'Two restores of one backup issue the same fencing tokens (D905)',
-    file: 'src/shard/base/revision-floor.ts',
+    file: 'src/slots/revision-floor.ts',
     find: 'change < floor ? floor : change + changeNumberGap',
     replace: 'Math.max(floor, change + changeNumberGap)',
     checks: [tests('backup/shard-import', 'D905')],
@@ -133,7 +133,7 @@ export const standbyMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'restore-trusts-any-clock',
     breaks: 'A restore takes its revisions from a clock that is behind the backup (D911)',
-    file: 'src/shard/base/revision-floor.ts',
+    file: 'src/slots/revision-floor.ts',
     find: 'wallMs < pastMs - clockToleranceMs',
     replace: 'wallMs < 0',
     checks: [tests('cli/check-clock', 'D911')],
@@ -336,8 +336,8 @@ export const standbyMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'promotion-applies-abandoned-points',
     breaks: 'A promotion applies points that its source has given up, and then refuses (D766)',
     file: 'src/backup/standby/route.ts',
-    find: 'Math.max(changes, onTheWay)',
-    replace: 'Math.max(changes, 0 * onTheWay)',
+    find: 'inBackup >= onTheWay',
+    replace: 'inBackup >= 0n * onTheWay',
     checks: [tests('backup/standby/slips', 'D766')],
   },
   {

@@ -8,7 +8,7 @@ import {
   createClockError,
   requireClockAfter,
   toRevisionFloor,
-} from '../../shard/base/revision-floor.js';
+} from '../../slots/revision-floor.js';
 
 export interface ClockFlags {
   readonly trustClock?: boolean;

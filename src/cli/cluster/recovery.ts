@@ -32,7 +32,7 @@ import {
   encodeAdvanceCommand,
   encodeFloorCommand,
 } from '../../shard/apply/codecs/command-codec.js';
-import { requireClockAfter, toRevisionFloor } from '../../shard/base/revision-floor.js';
+import { requireClockAfter, toRevisionFloor } from '../../slots/revision-floor.js';
 import { pinSlotMax } from '../../slots/slot.js';
 
 const formatVersion = 1;
@@ -143,14 +143,14 @@ export async function runList(flags: {
   });
 }
 
-export async function runPlan(
+export function runPlan(
   files: readonly string[],
   flags: {
     readonly force?: boolean;
     readonly giveUpUnusable?: boolean;
     readonly keepContradicted?: boolean;
   },
-): Promise<void> {
+): void {
   const listings = files.map((file) => readJsonFile(file, replicaListingSchema));
   const [clusterId, ...others] = new Set(listings.map((each) => each.clusterId));
   if (clusterId === undefined || others.length > 0)

@@ -89,7 +89,7 @@ describe('a promotion after several mishaps', () => {
     await site.restart().backup();
     const after = await site.point();
     for (const { number: point, hash } of [before, after])
-      expect(await source.readDetails({ point, hash, backup: '' })).to.include({ changes: 6 });
+      expect(await source.readDetails({ point, hash, backup: '' })).to.include({ changes: 6n });
   });
 
   it('advises a point that is applied in part, and its location', async () => {

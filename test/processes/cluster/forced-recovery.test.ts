@@ -82,7 +82,7 @@ describe('a cluster that lost its majority', function () {
       const listed = readFileSync(listing, 'utf8');
       writeFileSync(
         future,
-        listed.replace(/"listedMs": \d+/, `"listedMs": ${Date.now() + 3_600_000}`),
+        listed.replace(/"listedMs":\d+/, `"listedMs": ${Date.now() + 3_600_000}`),
       );
       await expectRecover(['plan', future], 2, /is before node 1 was listed/);
       const plannedMs = Date.now();

@@ -1,7 +1,7 @@
 /** Tests how the slots of a shard reach the floor of a forced recovery. */
 import { expect } from 'chai';
 import { encodeFloorCommand } from '../../../src/shard/apply/codecs/command-codec.js';
-import { changeNumberGap } from '../../../src/shard/base/revision-floor.js';
+import { changeNumberGap } from '../../../src/slots/revision-floor.js';
 import { SlotOwnership } from '../../../src/shard/migration/slot-state.js';
 import { slotOf, toSlotOrPin } from '../../../src/slots/slot.js';
 import { DrivenMigration } from '../../cluster/driven-migration.js';

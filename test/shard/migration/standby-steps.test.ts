@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { sendSteps } from '../../../src/backup/restoring/import-steps.js';
 import { noBytes } from '../../../src/runtime/bytes.js';
-import { changeNumberGap } from '../../../src/shard/base/revision-floor.js';
+import { changeNumberGap } from '../../../src/slots/revision-floor.js';
 import {
   buildStepArgs,
   type MigrationRecord,

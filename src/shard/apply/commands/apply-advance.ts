@@ -3,7 +3,7 @@
  * lost. From cluster level 9, apply-floor.ts does that.
  */
 import { iterateSlots, slotsToSpans, type SlotSpan } from '../../../slots/slot-spans.js';
-import { changeNumberGap } from '../../base/revision-floor.js';
+import { changeNumberGap } from '../../../slots/revision-floor.js';
 import { SlotOwnership } from '../../migration/slot-state.js';
 import { hasPinInTransfer } from './apply-pin.js';
 import type { WorkingState } from '../state/working-state.js';

@@ -8,7 +8,7 @@
 import { KeyKind } from '../../../../storage/index.js';
 import { pinSlotMax, type Slot } from '../../../slots/slot.js';
 import { iterateSlots } from '../../../slots/slot-spans.js';
-import { raiseChangeNumber } from '../../base/revision-floor.js';
+import { raiseChangeNumber } from '../../../slots/revision-floor.js';
 import { isServing, SlotOwnership } from '../../migration/slot-state.js';
 import { collectionIdBytes } from '../../values/element-codec.js';
 import type { WorkingState } from '../state/working-state.js';

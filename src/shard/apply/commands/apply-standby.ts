@@ -6,7 +6,7 @@
  * moving to. That id is a fencing token. For example, once a slot has applied a step of target 8,
  * it ignores a delayed step of target 7.
  */
-import { changeNumberGap, raiseChangeNumber } from '../../base/revision-floor.js';
+import { changeNumberGap, raiseChangeNumber } from '../../../slots/revision-floor.js';
 import type { MigrationStep, ReplayPart, SlotStepArgs } from '../../migration/migration-step.js';
 import { SlotOwnership, type SlotMigration } from '../../migration/slot-state.js';
 import type { ApplySteps } from '../apply-steps.js';

@@ -129,12 +129,8 @@ export class CommandApplier {
       case 'pin':
         applyPinStep(this.state, command.step);
         return { logTimeMs, results: [] };
-      case 'runs': {
-        this.state.hasLevel4Records = true;
-        const runs: CommitResult[] = [];
-        for (const commit of command.commits) runs.push(yield* this.applyCommit(commit));
-        return { logTimeMs, results: [], commitResults: runs };
-      }
+      case 'runs':
+        return { logTimeMs, results: [], commitResults: yield* this.applyCommits(command.commits) };
       case 'prepare':
       case 'commit':
       case 'finish':
@@ -248,6 +244,13 @@ export class CommandApplier {
   }
 
   // ---- optimistic commits
+
+  private *applyCommits(commits: readonly OptimisticCommit[]): ApplySteps<CommitResult[]> {
+    this.state.hasLevel4Records = true;
+    const results: CommitResult[] = [];
+    for (const commit of commits) results.push(yield* this.applyCommit(commit));
+    return results;
+  }
 
   private *applyCommit(commit: OptimisticCommit): ApplySteps<CommitResult> {
     const { readSet, writeSet, receipts = [] } = commit;

@@ -6,7 +6,7 @@
  * Invariant: no change number is ahead of the clock, because no slot changes a million times a second. For
  * example, two restores of one backup that are a minute apart begin 60,000,000 apart.
  */
-import { UsageError } from '../../runtime/command-errors.js';
+import { UsageError } from '../runtime/command-errors.js';
 
 /** More changes than one slot can have lost in a forced recovery, or made since a backup. */
 export const changeNumberGap = 1e9;
