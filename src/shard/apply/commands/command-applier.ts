@@ -8,6 +8,7 @@ import type { ResultBudget } from '../../../group/state-machine.js';
 import { noKey, type Slot } from '../../../slots/slot.js';
 import { applyAdvance } from './apply-advance.js';
 import { applyClosure, refuseWhileClosed } from './apply-closure.js';
+import { applyFloor, raiseAllToFloor } from './apply-floor.js';
 import { applyPinStep } from './apply-pin.js';
 import { applyStandbyStep } from './apply-standby.js';
 import type { ApplySteps } from '../apply-steps.js';
@@ -112,9 +113,13 @@ export class CommandApplier {
       case 'found':
         // Only the first bootstrap command counts, even if a later leader proposes it again (D30).
         this.state.initialSlots ??= command.slots;
+        raiseAllToFloor(this.state);
         return { logTimeMs, results: [] };
       case 'step':
         yield* this.applyStep(command.step);
+        return { logTimeMs, results: [] };
+      case 'floor':
+        applyFloor(this.state, command.floor);
         return { logTimeMs, results: [] };
       case 'advance':
         return { logTimeMs, results: [], advancedSlots: applyAdvance(this.state, command.slots) };
@@ -124,12 +129,8 @@ export class CommandApplier {
       case 'pin':
         applyPinStep(this.state, command.step);
         return { logTimeMs, results: [] };
-      case 'runs': {
-        this.state.hasLevel4Records = true;
-        const runs: CommitResult[] = [];
-        for (const commit of command.commits) runs.push(yield* this.applyCommit(commit));
-        return { logTimeMs, results: [], commitResults: runs };
-      }
+      case 'runs':
+        return { logTimeMs, results: [], commitResults: yield* this.applyCommits(command.commits) };
       case 'prepare':
       case 'commit':
       case 'finish':
@@ -247,6 +248,13 @@ export class CommandApplier {
   }
 
   // ---- optimistic commits
+
+  private *applyCommits(commits: readonly OptimisticCommit[]): ApplySteps<CommitResult[]> {
+    this.state.hasLevel4Records = true;
+    const results: CommitResult[] = [];
+    for (const commit of commits) results.push(yield* this.applyCommit(commit));
+    return results;
+  }
 
   private *applyCommit(commit: OptimisticCommit): ApplySteps<CommitResult> {
     const { readSet, writeSet, receipts = [] } = commit;
