@@ -159,3 +159,19 @@ describe('the target shard of a slot migration, on receiving a migration step', 
     expect((await sent(seal, true)).logged).to.deep.equal(['seal']);
   });
 });
+
+describe('a copy of a value that has kept its lease', () => {
+  it('D916: is logged only from cluster level 9', async () => {
+    const kept = { lease: { key, revision: 1 }, isLeaseKept: true };
+    const value = encodeValue({ revision: 3, ordinal: 0, expiresAtMs: 0, bytes: key, ...kept });
+    const record = { kind: KeyKind.value, key, change: 3, stored: value } as const;
+    for (const step of [chunk(record), packedChunk(record)]) {
+      const { problem, logged } = await sent(step, false, { level: 8 });
+      expect([String(problem).includes('quorate cluster upgrade'), logged]).to.eql([true, []]);
+      expect((await sent(step, false, { level: 9 })).logged).to.eql([step.kind]);
+    }
+    expect(
+      (await sent(packedChunk({ ...record, stored }), false, { level: 8 })).logged,
+    ).to.have.length(1);
+  });
+});

@@ -26,13 +26,15 @@ import { addChecksum, computeRecordChecksum } from '../codecs/content-checksum.j
 import { tallyExpiry, type TallyChange } from '../state/expiring-keys.js';
 import { encodeExpiryKey } from '../state/expiry-index.js';
 import { checkRecord, needsLevel4, readExpiryEntries } from '../codecs/record-change.js';
-import { isStringWithoutExpiry } from '../codecs/value-codec.js';
+import { isStringWithoutExpiry, keptLeaseValueVersion } from '../codecs/value-codec.js';
 import type { WorkingState } from '../state/working-state.js';
 import { deriveScoreKey } from '../../values/element-codec.js';
 import {
   decodeRecord,
   type PackedChunk,
   type PackedChunkStep,
+  type MigrationRecord,
+  type MigrationStep,
 } from '../../migration/migration-step.js';
 
 /** The place of an accepted part's records in its chunk. */
@@ -151,6 +153,20 @@ export function checkPackedChunk({ parts, records }: PackedChunk): void {
       if (record.stored === undefined) throw removedRecordError();
       checkRecord(record);
     }
+}
+
+/** Returns whether a step, whose records have been checked, carries a value that has kept its lease. */
+export function carriesKeptLease(step: MigrationStep): boolean {
+  if (step.kind === 'chunk' || step.kind === 'replay')
+    return step.parts.some(({ records }) => records.some(hasKeptLease));
+  if (step.kind !== 'packedChunk') return false;
+  for (const reader = new ByteReader(step.records); reader.remaining > 0;)
+    if (hasKeptLease(decodeRecord(reader))) return true;
+  return false;
+}
+
+function hasKeptLease({ kind, stored }: MigrationRecord): boolean {
+  return kind === KeyKind.value && stored?.[0] === keptLeaseValueVersion;
 }
 
 function removedRecordError(): RangeError {
