@@ -3,9 +3,8 @@
  * ignores. The compiler needs them, so this first step of the build is itself compiled by esbuild.
  */
 import { existsSync, readFileSync, writeFileSync } from 'node:fs';
-import { basename, join } from 'node:path';
-import { protoDirectory, protoFiles } from '../../proto/files.js';
-import { renderFlatCopy } from './flat-copies.js';
+import { join } from 'node:path';
+import { protoDirectory } from '../../proto/files.js';
 import { renderMessageTypes, renderServiceTypes } from './message-types.js';
 import { loadSchema } from './schema.js';
 
@@ -18,4 +17,3 @@ function writeIfChanged(name: string, text: string): void {
 const schema = loadSchema();
 writeIfChanged('messages.ts', renderMessageTypes(schema));
 writeIfChanged('services.ts', renderServiceTypes(schema));
-for (const file of protoFiles) writeIfChanged(basename(file), renderFlatCopy(file));

@@ -14,7 +14,6 @@ import { commandTimeoutMs } from '../../src/router/calls/command-deadline.js';
 import { pausedChangesMax } from '../../src/cluster/migration/drivers.js';
 import { buildApiLimits } from '../../src/config/api-limits.js';
 import { instancesMax, loadConfig } from '../../src/config/config.js';
-import { ClusterFeatures, supportedClusterLevel } from '../../src/config/level.js';
 import { defaultLimits } from '../../src/config/limits.js';
 import { divideMemory } from '../../src/config/memory-budget.js';
 import { seedsMax } from '../../src/config/seed-options.js';
@@ -102,7 +101,7 @@ const config = loadConfig(
   { cores: 2, memoryMib: 2048, isMemoryLimited: true },
 );
 const memory = divideMemory(config);
-const apiLimits = buildApiLimits(config, ClusterFeatures.at(supportedClusterLevel));
+const apiLimits = buildApiLimits(config);
 
 const count = (value: number): string => value.toLocaleString('en');
 

@@ -164,7 +164,7 @@ export abstract class KvClient extends AdminClient {
   }
 
   /**
-   * Executes a transaction on any keys. Keys of several slots need cluster level 5, and are slower
+   * Executes a transaction on any keys. Keys of several slots are slower
    * than keys with a common `{tag}`.
    */
   async txn(request: Txn, options: OperationOptions = {}): Promise<TxnReply> {
@@ -257,7 +257,7 @@ export abstract class KvClient extends AdminClient {
    * Yields pages of keys in key order, from `start` (inclusive) to `end` (exclusive) and with the
    * `prefix`. Paging skips no key, provided that keys are created in the sort order of the range. After a node
    * failure the range continues behind its last key. The timeout applies to each page. A prefix with
-   * a whole `{tag}` reads only that slot. Needs cluster level 5.
+   * a whole `{tag}` reads only that slot.
    */
   async *range(request: Range, options: OperationOptions = {}): AsyncGenerator<RangeReply, void> {
     checkRequest('range', request);
@@ -268,7 +268,7 @@ export abstract class KvClient extends AdminClient {
 
   /**
    * Returns the first keys of a range, up to 1 MiB. The reply's `more` is true if further keys may follow.
-   * Passing many Redis collections takes several requests, and the timeout applies to each. Needs cluster level 7.
+   * Passing many Redis collections takes several requests, and the timeout applies to each.
    */
   async rangePage(request: Range, options: OperationOptions = {}): Promise<RangePageReply> {
     this.topologyCache.open();
@@ -277,7 +277,7 @@ export abstract class KvClient extends AdminClient {
 
   /**
    * Counts the keys that `deleteRange` would delete. A large range takes several requests, and the
-   * timeout applies to each. Needs cluster level 7.
+   * timeout applies to each.
    */
   async countRange(request: RangeBounds, options: OperationOptions = {}): Promise<number> {
     this.topologyCache.open();
@@ -287,7 +287,7 @@ export abstract class KvClient extends AdminClient {
   /**
    * Deletes the keys of a range, except leases and the keys of locks. It is atomic within one `{tag}`,
    * up to the limits of a transaction. A large range takes several requests, and the timeout applies
-   * to each. A request whose reply is lost is not retried. Needs cluster level 7.
+   * to each. A request whose reply is lost is not retried.
    */
   async deleteRange(
     request: RangeDeletion,

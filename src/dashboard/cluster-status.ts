@@ -5,7 +5,7 @@ import { buildOperatorReply } from '../api/services/admin-service.js';
 import { decodeClusterLevel } from '../config/level.js';
 import { KvError } from '../runtime/errors.js';
 import type { Clock } from '../runtime/clock.js';
-import { describePlan, findTarget, summarizeAutopilot } from '../overview/autopilot.js';
+import { describePlan, findSetting, summarizeAutopilot } from '../overview/autopilot.js';
 import { describeBackups } from '../overview/backups.js';
 import { describeRestorePoints } from '../overview/restore-points.js';
 import { summarizeStandby } from '../overview/standby.js';
@@ -133,7 +133,7 @@ export class ClusterStatus {
       backups: `${describeBackups(overview)} ${describeRestorePoints(overview)}`.trimEnd(),
       ...(standby !== null && standby.state !== 'promoted' && { standby }),
       verification: describeVerification(overview),
-      diskPercentMax: findTarget(topology, 'diskPercentMax') ?? 100,
+      diskPercentMax: findSetting(topology, 'diskPercentMax') ?? 100,
       autopilot: autopilot && {
         mode: autopilot.mode,
         plan: describePlan(autopilot),

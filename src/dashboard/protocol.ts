@@ -99,11 +99,8 @@ export interface Overview extends Gathered {
   /** The most severe problems first. Of the problems of shards, it has at most 100. */
   readonly problems: readonly Problem[];
   readonly problemsOmitted: number;
-  /**
-   * How to relieve busy nodes. Advice does not affect the cluster's health. Behind a load balancer,
-   * the reply may come from a node of release 0.4.0, which omits this field.
-   */
-  readonly advice?: readonly Pick<Problem, 'text' | 'remedy'>[];
+  /** How to relieve busy nodes. Advice does not affect the cluster's health. */
+  readonly advice: readonly Pick<Problem, 'text' | 'remedy'>[];
   /** All nodes except the removed ones. */
   readonly nodes: readonly NodeSummary[];
   /** The metadata group, whose id is 0, and then all shards. */
@@ -366,7 +363,7 @@ export interface Charts extends Gathered {
   readonly redis: ChartSeries;
   /** Writes of the Raft log with their sync. A failed one stops the node, so errors are 0. */
   readonly fsync: ChartSeries;
-  /** The nodes whose latest samples are missing, such as unreachable nodes and older releases. */
+  /** The nodes whose latest samples are missing, such as unreachable nodes. */
   readonly missing: readonly { readonly node: number; readonly reason: string }[];
 }
 
@@ -404,9 +401,7 @@ export type KeyChanges =
       readonly removed: readonly Base64[];
     }
   /** Changes were lost or too many. The page takes a new token and searches again. */
-  | { readonly kind: 'reset' }
-  /** The cluster level is too low for watches. */
-  | { readonly kind: 'unsupported' };
+  | { readonly kind: 'reset' };
 
 /** At most 100 keys, in the order of their slots. A page can be empty and still have a cursor. */
 export interface KeyPage {

@@ -6,18 +6,18 @@
 import { chooseServer } from '../api/grpc/grpc-port.js';
 import { parseAddress } from '../config/address.js';
 import type { ClusterMember, Config } from '../config/config.js';
+import { requireServingLevel } from '../config/level.js';
 import { KvError, unavailableError, invalid } from '../runtime/errors.js';
 import { parseTopology, findNode, type Topology } from '../meta/topology/topology.js';
 import type { Clock } from '../runtime/clock.js';
 import { retry } from '../runtime/retry.js';
 import type { Log } from '../observe/log.js';
 import { MiB } from '../runtime/bytes.js';
-import { createReaderLink, type JoinLink } from './reader-join.js';
 import { checkRoleUnchanged } from '../meta/commands/node-commands.js';
 import type { NodeLink } from '../router/forwarding/node-link.js';
 import { toKvError } from '../wire/status.js';
 import type { NodeIdentity } from './platform.js';
-import { Discovery, requestJoin, type DiscoveryResult } from './seeds/discovery.js';
+import { Discovery, requestJoin, type DiscoveryResult, type SeedLink } from './seeds/discovery.js';
 import { buildReport, emptySeedRecord, type SeedRecord } from './seeds/report.js';
 import { writeSeedRecord } from './seeds/seed-file.js';
 import { openWaitingPort, type WaitingPortOptions } from './seeds/waiting-port.js';
@@ -131,10 +131,20 @@ async function obtainNodeId(
   return { ...found, seedRecord: discovery.record };
 }
 
-async function chooseJoinLink({ config, link, measureDisk }: JoinOptions): Promise<JoinLink> {
-  if (config.role !== 'reader') return link;
-  const { freeBytes } = await measureDisk();
-  return createReaderLink(link, Math.max(0, freeBytes - config.diskReserveMib * MiB));
+/** A cluster below the serving level would admit this node, which could then talk to none of its members. */
+async function chooseJoinLink({ config, link, measureDisk }: JoinOptions): Promise<SeedLink> {
+  const readerFields = config.role === 'reader' && {
+    role: 'reader',
+    usableDiskBytes: Math.max(0, (await measureDisk()).freeBytes - config.diskReserveMib * MiB),
+  };
+  return {
+    discover: (address) => link.discover(address),
+    join: async (address, request) => {
+      const topology = await link.getTopology({ node: undefined, address });
+      requireServingLevel(topology, 'a new node');
+      return link.join(address, { ...request, ...readerFields });
+    },
+  };
 }
 
 function retryAcrossAddresses<T>(

@@ -58,7 +58,6 @@ export class KeyCounts {
   }
 
   private askLeader(shardId: number, withExpiring = false): Promise<ShardKeys> {
-    // An older leader ignores the last two fields: it reports the same keys, but none with a TTL.
     const request = { shardId, withDatabases: true, keysOnly: true, withExpiring };
     return this.retryWhileInUse(withExpiring, () => this.leaderCalls.call('shardFigures', request));
   }

@@ -11,6 +11,7 @@
  * Once a node has been ready, only a cause on the node itself makes it unready (D221). A shard
  * without a quorum affects all nodes alike, and would leave the other shards without an endpoint.
  */
+import { findLevelRefusal } from '../cluster/level-raiser.js';
 import type { HostedGroup } from '../group/host.js';
 import { metadataGroup, type Topology } from '../meta/topology/topology.js';
 import { nameGroups } from '../overview/overview.js';
@@ -113,11 +114,15 @@ export class Readiness {
     return this.sources.clock.monotonicMs() - this.startedMs >= leaderWaitMs;
   }
 
-  /** Describes a node that is stopping, was removed, or is rejected by its peers. */
+  /** Describes a node that is stopping, was removed, is rejected by its peers, or waits for the serving level. */
   private describeExclusion(): string | undefined {
     if (this.isStopping) return 'the node is shutting down';
     // The peers also reject a removed node, but only the message about its removal names the remedy.
-    return this.status.describeRemoval() ?? this.describeRejection();
+    return (
+      this.status.describeRemoval() ??
+      this.describeRejection() ??
+      findLevelRefusal(this.sources.view.topology)?.message
+    );
   }
 
   /** A minority of the nodes may hold the majority of a shard, and then still serves that shard. */

@@ -1,6 +1,6 @@
 /**
  * Encodes the field `failure` in a report of `quorate backup run`. Known damage is a prefix of that
- * text and not a field of its own, so that nodes of version 0.4.0 store and show it too.
+ * text and not a field of its own, because the stored report has no such field.
  *
  * Example: "damaged backups: 2, the newest is 20261231-070233-834-215401; the disk is full".
  */

@@ -1,6 +1,6 @@
 /** Warns about disks that are filling up, or that will fill up long before the others. */
 import { getDiskWatermarks } from '../config/autopilot.js';
-import { findTarget, suggestAutopilot } from './autopilot.js';
+import { findSetting, suggestAutopilot } from './autopilot.js';
 import {
   FailureDomains,
   findLabel,
@@ -31,7 +31,7 @@ const zoneCapacityShareMin = 0.6;
  * both, because the small zone is often why the disks fill up.
  */
 export function listCapacityProblems(overview: ClusterOverview): CapacityProblem[] {
-  const percentMax = findTarget(overview.topology, 'diskPercentMax') ?? 100;
+  const percentMax = findSetting(overview.topology, 'diskPercentMax') ?? 100;
   if (percentMax === 100) return [];
   const problem = findFillingDisks(overview, percentMax) ?? findSmallZone(overview);
   return problem === undefined ? [] : [problem];

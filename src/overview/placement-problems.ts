@@ -3,7 +3,7 @@
  * for the whole cluster. A node that is down causes no such report, because it is reported
  * separately.
  */
-import { findTarget, suggestAutopilot } from './autopilot.js';
+import { findSetting, suggestAutopilot } from './autopilot.js';
 import {
   FailureDomains,
   getHost,
@@ -29,7 +29,7 @@ export function listPlacementProblems(overview: ClusterOverview): PlacementProbl
 }
 
 function findLowReplication({ topology, nodes }: ClusterOverview): PlacementProblem | undefined {
-  const wanted = findTarget(topology, 'replicas') ?? 0;
+  const wanted = findSetting(topology, 'replicas') ?? 0;
   const hosts = new FailureDomains(listStayingNodes(nodes), getHost).count;
   const ids = topology.shards
     .filter((each) => each.replication < wanted)

@@ -3,7 +3,7 @@
  * warnings, and the checks of placement and fault tolerance leave them out (D667).
  */
 import type { NodeInfo, ShardInfo } from '../../proto/messages.js';
-import { findTarget } from './autopilot.js';
+import { findSetting } from './autopilot.js';
 import { formatNames } from './format.js';
 import type { ClusterOverview, NodeStatus } from './overview.js';
 import { findDiskPercent } from './sizes.js';
@@ -31,7 +31,7 @@ export function countReaderShards(shards: readonly ShardInfo[], node: number): n
 
 /** Lists at most one problem for each read replica. */
 export function listReaderProblems({ topology, nodes }: ClusterOverview): readonly ReaderProblem[] {
-  const percentMax = findTarget(topology, 'diskPercentMax') ?? 100;
+  const percentMax = findSetting(topology, 'diskPercentMax') ?? 100;
   return nodes
     .filter(({ node }) => isReadReplica(node))
     .flatMap((reader) => findReaderProblem(reader, percentMax) ?? []);

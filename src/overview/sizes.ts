@@ -1,4 +1,4 @@
-/** Reads the sizes of disks and shards from status replies. Nodes of earlier releases report neither. */
+/** Reads the sizes of disks and shards from status replies. */
 import type { GroupStatusMessage, StatusReply } from '../../proto/messages.js';
 import type { GroupOverview } from './overview.js';
 
@@ -45,7 +45,7 @@ export function findShardBytes(group: GroupOverview): number | undefined {
   return bytes === 0 && keys > 0 ? undefined : bytes;
 }
 
-/** Returns the disk space of a replica. Release 0.4.0 reports only the uncompressed size. */
+/** Returns the disk space of a replica. Until that is measured, it returns the uncompressed size. */
 export function getReplicaDiskBytes({ bytes = 0, diskBytes = 0 }: GroupStatusMessage): number {
   return diskBytes || bytes;
 }

@@ -96,7 +96,7 @@ async function chooseAddresses(
     basePort === 0
       ? await freePorts(5)
       : [base, base + 1, base + 2, base - redisPortOffset, base + 3];
-  // Release 0.1.0 had no Redis ports, so an existing setup may use them for something else.
+  // A cluster is useful without its Redis ports, so another program may keep them.
   const ifFree = async (port: number): Promise<string | undefined> =>
     redis && (await isPortFree(port)) ? `${host}:${port}` : undefined;
   return {
@@ -149,7 +149,7 @@ function buildProxyFlags(node: LocalNode): Variables {
   };
 }
 
-/** Passes the Redis addresses as environment variables, because release 0.1.0 rejects unknown flags. */
+/** Returns the environment variables that set the Redis addresses. */
 export function buildRedisVariables({
   redisAddress = 'off',
   redisPlainAddress = '',

@@ -25,7 +25,7 @@ export const RecordKind = {
 } as const;
 export type RecordKind = (typeof RecordKind)[keyof typeof RecordKind];
 
-/** Marks the reply of a node whose event loop is busy. Versions before 0.5.0 ignore the flag. */
+/** Marks the reply of a node whose event loop is busy. */
 export const busyFlag = 1;
 
 export interface CallRecord {

@@ -276,8 +276,7 @@ export class ShardMerge {
     const passage = passMarks(this.inTransit, shard, moves);
     if (passage.kind === 'passed') return passage;
     // A watch can start in the middle of a migration of keys that it does not cover (D155), so it
-    // must not wait for their handover. Its token still lists the handovers that it has seen,
-    // because a node of version 0.4.0 that resumes the token would wait for them.
+    // must not wait for their handover.
     const needed = moves.filter((mark) => !activatesOtherPin(mark, keys));
     return needed.length < moves.length ? passMarks(this.inTransit, shard, needed) : passage;
   }

@@ -27,12 +27,9 @@ export interface GrpcPortOptions extends Omit<ListenerOptions, 'requestBudget'> 
   readonly port: number;
 }
 
-/** Returns the configuration that a node's options select. Either option selects grpc-js. */
-export function chooseServer({
-  http2,
-  unaryDoor,
-}: Pick<Config, 'http2' | 'unaryDoor'>): ServerKind {
-  return http2 === 'node' || unaryDoor === 'grpc' ? 'grpc-js' : 'lean';
+/** Returns the server that `--http2` selects. */
+export function chooseServer({ http2 }: Pick<Config, 'http2'>): ServerKind {
+  return http2 === 'node' ? 'grpc-js' : 'lean';
 }
 
 export class GrpcPort {

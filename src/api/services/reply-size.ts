@@ -24,16 +24,14 @@ const errorBytesMax = 250;
 
 /**
  * Returns the size limit of a reply, which is what the client says it accepts, up to the node's own
- * limit. A client that says nothing gets the default receive limit of gRPC. The exception is the client
- * libraries and nodes before 0.5.0, which ask for large replies by sending a slot map version.
+ * limit. A client that says nothing gets the default receive limit of gRPC.
  */
 export function getReplyBytesMax(
   header: RequestHeader | null | undefined,
   { replyBytesMax, largeReplyBytesMax }: ApiLimits,
 ): number {
   const acceptedBytes = header?.replyBytesMax ?? 0;
-  if (acceptedBytes > 0) return Math.min(acceptedBytes, largeReplyBytesMax);
-  return (header?.mapVersion ?? 0) > 0 ? largeReplyBytesMax : replyBytesMax;
+  return acceptedBytes > 0 ? Math.min(acceptedBytes, largeReplyBytesMax) : replyBytesMax;
 }
 
 export function returnsValue({ get, put, delete: remove }: OperationMessage): boolean {

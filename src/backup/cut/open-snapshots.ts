@@ -140,7 +140,7 @@ export function createSlotSources(
 export function createChangeRequester(
   cluster: ClusterAccess,
   slots: readonly ChosenSlot<OpenSnapshot>[],
-): NonNullable<Cut['requestChanges']> {
+): Cut['requestChanges'] {
   const sinceBySlot = new Map<number, number>();
   const readers = new Map<number, SnapshotReader>();
   for (const snapshot of new Set(slots.map((slot) => slot.snapshot))) {

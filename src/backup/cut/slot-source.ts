@@ -59,8 +59,8 @@ export interface Cut {
   readonly sources: readonly SlotSource[];
   /**
    * Announces that a slot's changes after the change number `since` will be read, and returns its
-   * change lists (src/shard/export/backup-records.ts). Absent below cluster level 5.
+   * change lists (src/shard/export/backup-records.ts).
    */
-  readonly requestChanges?: (slot: number, since: number) => AsyncIterable<Uint8Array>;
+  readonly requestChanges: (slot: number, since: number) => AsyncIterable<Uint8Array>;
   close(): Promise<void>;
 }

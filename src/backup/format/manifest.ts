@@ -3,7 +3,7 @@
  * JSON file with the fields `format`, `backup`, and `sha256`, the checksum of the JSON text of
  * `backup`. Later versions must read every format that an earlier version has written.
  *
- * A backup with a `base` or with streams has format 2, in which slots may have increments. Its `slots` is
+ * From format 2, slots may have increments. Its `slots` is
  * compressed, because several MiB of JSON would outweigh a small increment. In both formats, a
  * manifest lists every pack that the backup needs, so it never depends on another manifest.
  */
@@ -14,9 +14,7 @@ import { slotOf } from '../../slots/slot.js';
 import { Unhealthy, UsageError } from '../../runtime/command-errors.js';
 import { configurationSchema } from './configuration.js';
 
-/** Format 1 is for full backups without streams. */
-const plainFormat = 1;
-/** Format 2 compresses the list of slots, and allows a base backup and streams. */
+/** Format 1 is only read. Format 2 compresses the list of slots, and allows a base backup and streams. */
 const incrementalFormat = 2;
 /**
  * Format 3 has the same layout as format 2. Its higher number makes earlier releases reject a backup
@@ -76,7 +74,7 @@ const backupSchema = z.object({
   scrubbedUntilMs: nonNegativeInt.exactOptional(),
   /** The earlier backups that version 0.4.0 has found damaged. Later versions mark the packs. */
   damagedBackups: z.array(z.string()).readonly().exactOptional(),
-  /** The settings and permissions. They are absent below cluster level 6. */
+  /** The settings and permissions. Versions before 0.4.0 stored none. */
   configuration: configurationSchema.exactOptional(),
   /**
    * The restore point that has the same cut as this backup, and the hash of its file. Version 0.4.0
@@ -153,15 +151,9 @@ export function listUnconfirmedSlots({ unconfirmedSlots, slots }: Manifest): rea
   );
 }
 
-function chooseFormat({ base, hasStreams, needsLevel6 }: Manifest): number {
-  if (needsLevel6 === true) return level6Format;
-  return base === undefined && hasStreams !== true ? plainFormat : incrementalFormat;
-}
-
 export function encodeManifest(manifest: Manifest): string {
-  const format = chooseFormat(manifest);
-  const backup =
-    format === plainFormat ? manifest : { ...manifest, slots: compressSlots(manifest.slots) };
+  const format = manifest.needsLevel6 === true ? level6Format : incrementalFormat;
+  const backup = { ...manifest, slots: compressSlots(manifest.slots) };
   return JSON.stringify({ format, sha256: hashJson(backup), backup });
 }
 

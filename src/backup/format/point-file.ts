@@ -18,6 +18,16 @@ import { Unhealthy, UsageError } from '../../runtime/command-errors.js';
 import { configurationSchema } from './configuration.js';
 import { decodeSlotTable, encodeSlotTable, slotTableSchema, type PointSlot } from './slot-table.js';
 
+/** The values of a point's `level`. Each is the first cluster level that could store such records. */
+export const pointLevels = {
+  /** The point has records of streams or leases. */
+  streams: 5,
+  /** The point has leased values, expiring hash fields or strings in chunks. */
+  leasedValues: 6,
+  /** This version reads no point with a higher value. */
+  max: 7,
+} as const;
+
 export const logDirectory = 'log';
 /** The header and its newline fit into this many bytes, in this format and in all later ones. */
 export const headerBytesMax = 4 * KiB;

@@ -239,8 +239,7 @@ class BackupWriter {
   async run(): Promise<WrittenBackup> {
     const { base } = this;
     const { configuration, point, scrubbedUntilMs, damagedBackups = [] } = this.options;
-    const { clusterId, identity, takenMs, cutEndMs, isConsistent, requestChanges } =
-      this.clusterSnapshot;
+    const { clusterId, identity, takenMs, cutEndMs, isConsistent } = this.clusterSnapshot;
     const baseSlots = await this.listAvailableBaseSlots();
     // Slots are copied in ascending order, because the snapshot reader prefetches in that order.
     const changed = this.reuseUnchangedSlots(baseSlots).toSorted(
@@ -267,8 +266,7 @@ class BackupWriter {
       ...(point !== undefined && { point }),
       ...compareChecksums(this.clusterSnapshot, slots),
       isConsistent,
-      // Below cluster level 5 the manifest names no base, which keeps it in format 1.
-      ...(base !== undefined && requestChanges !== undefined && { base: base.id }),
+      ...(base !== undefined && { base: base.id }),
       ...((this.hasWrittenLevel5 || base?.hasStreams === true) && { hasStreams: true }),
       ...((this.hasWrittenLevel6 || base?.needsLevel6 === true) && {
         needsLevel6: true,
@@ -379,7 +377,7 @@ class BackupWriter {
    * slots.
    */
   private reuseUnchangedSlots(baseSlots: readonly ManifestSlot[]): readonly SlotSource[] {
-    const { sources: allSources, requestChanges } = this.clusterSnapshot;
+    const { sources: allSources } = this.clusterSnapshot;
     const old = groupBy(baseSlots, findHashSlot);
     const groups = groupBy(allSources, ({ metadata }) => findHashSlot(toManifestEntry(metadata)));
     return [...groups].flatMap(([hashSlot, sources]) => {
@@ -387,10 +385,8 @@ class BackupWriter {
       const isSame =
         previous.length === sources.length &&
         sources.every(({ metadata }) => previous.some((each) => isUnchanged(each, metadata)));
-      const fitsFormat =
-        requestChanges !== undefined || previous.every((slot) => slot.increments === undefined);
       const isClean = !previous.some((slot) => needsCleaning(slot, this.sinceBase));
-      if (!isSame || !fitsFormat || !isClean) return sources;
+      if (!isSame || !isClean) return sources;
       for (const source of sources) source.skip?.();
       for (const slot of previous) this.slots.push(this.shareData(slot));
       return [];
@@ -423,7 +419,6 @@ class BackupWriter {
     for (const source of changed) {
       const previous = baseSlotsByNumber.get(source.metadata.slot);
       if (
-        requestChanges === undefined ||
         previous === undefined ||
         !canExtendChain(previous) ||
         needsCleaning(previous, this.sinceBase)

@@ -11,6 +11,7 @@ import { TransientCutFailure, type ClusterAccess } from '../../backup/cut/cut.js
 import type { ReplicaChecks } from '../../backup/cut/open-snapshots.js';
 import { awaitsPromotion, type ClusterOverview } from '../../overview/overview.js';
 import { processClock } from '../../runtime/clock.js';
+import { requireServingLevel } from '../../config/level.js';
 import { UsageError } from '../../runtime/command-errors.js';
 
 export function createClusterAccess(client: QuorateClient, signal?: AbortSignal): ClusterAccess {
@@ -20,6 +21,7 @@ export function createClusterAccess(client: QuorateClient, signal?: AbortSignal)
     findLeaders: async () => {
       const overview = await fetchVoterOverview(client);
       const { topology, nodes } = overview;
+      requireServingLevel(topology, 'a snapshot');
       for (const { node } of nodes) targetsByAddress.set(node.clientAddress, { topology, node });
       return findShardLeaders(overview);
     },

@@ -8,7 +8,6 @@
 import type { OperationMessage } from '../../../proto/messages.js';
 import { clockToleranceMs, isLastItemOfKey, type DumpItem } from '../../backup/values/dump-item.js';
 import type { QuorateClient } from '../../client/index.js';
-import { decodeClusterLevel, hasFeature } from '../../config/level.js';
 import { recordValueBytesMax } from '../../config/limits.js';
 import { asBuffer, noBytes, toMapKey } from '../../runtime/bytes.js';
 import { groupBy } from '../../runtime/collections.js';
@@ -44,8 +43,6 @@ export class BatchLoader {
   private readonly copyLimit = new Semaphore(copiesInFlightMax);
   /** The cluster's time minus this process's monotonic clock. It is fetched once. */
   private clockOffsetMs: Promise<number> | undefined;
-  /** The cluster level is fetched once, at the first collection or expiry. */
-  private level: Promise<number> | undefined;
 
   constructor(client: QuorateClient, replaces: boolean) {
     this.client = client;
@@ -59,9 +56,7 @@ export class BatchLoader {
    */
   async write(lines: readonly DumpItem[]): Promise<ReadonlyMap<Uint8Array, Outcome>> {
     try {
-      const canPack =
-        lines.some(({ part }) => part) && hasFeature(await this.getLevel(), 'redis74');
-      const items = canPack ? lines.map(packSmallCollection) : lines;
+      const items = lines.map(packSmallCollection);
       const convertExpiry = await this.createExpiryConverter(items);
       const outcomes = new Map(
         items.filter(isLastItemOfKey).map(({ key }): [Uint8Array, Outcome] => [key, 'expired']),
@@ -111,10 +106,6 @@ export class BatchLoader {
     this.collections.requireComplete();
   }
 
-  private getLevel(): Promise<number> {
-    return (this.level ??= this.client.topology().then(({ level }) => decodeClusterLevel(level)));
-  }
-
   /** The converter returns an item with the expiry to write, or undefined if that has passed. */
   private async createExpiryConverter(
     items: readonly DumpItem[],
@@ -124,14 +115,14 @@ export class BatchLoader {
     this.clockOffsetMs ??= this.client
       .readLogTime(expiring.key)
       .then((timeMs) => timeMs - performance.now());
-    const [offsetMs, level] = await Promise.all([this.clockOffsetMs, this.getLevel()]);
+    const offsetMs = await this.clockOffsetMs;
     return ({ expiresAtMs = 0, ...item }) => {
       if (expiresAtMs === 0) return item;
       const now = offsetMs + performance.now();
       const remainingMs = Math.floor(expiresAtMs - now);
       if (remainingMs <= 0) return undefined;
       // A dump has log times, but Redis commands take wall-clock times. If they differ, a TTL is closer.
-      const usesTtl = now - Date.now() > clockToleranceMs || !hasFeature(level, 'redis');
+      const usesTtl = now - Date.now() > clockToleranceMs;
       return usesTtl ? { ...item, ttlMs: remainingMs } : { ...item, expiresAtMs };
     };
   }

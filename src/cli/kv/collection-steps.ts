@@ -32,8 +32,7 @@ export const temporaryKeyTtlMs = 10 * 60_000;
 export const temporaryKeyExpiredMessage = `the temporary copy expired after ${temporaryKeyTtlMs / 60_000} minutes without progress: start again`;
 
 /**
- * The first page is short, because the element size is still unknown: an element may have 1 MiB,
- * and older releases limit a reply to 8 MiB.
+ * The first page is short, because the element size is still unknown: an element may have 4 MiB.
  */
 export const firstPageLength = 3;
 const pageLengthMax = 1000;

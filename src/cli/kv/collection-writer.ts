@@ -5,7 +5,6 @@
  */
 import type { CollectionPart, CollectionType, DumpItem } from '../../backup/values/dump-item.js';
 import type { QuorateClient } from '../../client/index.js';
-import { hasFeature } from '../../config/level.js';
 import { toBytes } from '../../rdb/format.js';
 import { asBuffer, KiB, noBytes, toMapKey } from '../../runtime/bytes.js';
 import { messageOf } from '../../runtime/errors.js';
@@ -23,13 +22,10 @@ import {
   buildCleanupCommands,
   deriveTemporaryKey,
   groupIntoBatches,
-  hasActiveTime,
-  removeActiveTimes,
   splitIntoElements,
   temporaryKeyExpiredMessage,
   temporaryKeyTtlMs,
   type Argv,
-  type Batch,
 } from './collection-steps.js';
 import { haveSameContents } from './compare-keys.js';
 import type { ElementServer } from './element-reader.js';
@@ -56,7 +52,7 @@ export class CollectionWriter {
   private readonly client: QuorateClient;
   private readonly replaces: boolean;
   private readonly copiesByKey = new Map<string, Copy>();
-  private server: Promise<ElementServer> | undefined;
+  private server: ElementServer | undefined;
 
   constructor(client: QuorateClient, replaces: boolean) {
     this.client = client;
@@ -81,8 +77,7 @@ export class CollectionWriter {
       fieldExpiriesMs?.[at] ? [...element, toBytes(fieldExpiriesMs[at])] : element,
     );
     for await (const step of groupIntoBatches(type, elements)) {
-      const adapted = type === 'stream' ? await this.adaptRows(step) : step;
-      const commands = buildAppendCommands(copy.name, type, adapted, copy.elementCount);
+      const commands = buildAppendCommands(copy.name, type, step, copy.elementCount);
       const [found] = await this.execute(key, copy.name, commands);
       if (copy.elementCount > 0 && found !== ':1')
         throw new UsageError(`${formatKey(key)}: ${temporaryKeyExpiredMessage}`);
@@ -177,17 +172,10 @@ export class CollectionWriter {
     { expiresAtMs = 0 }: Expiry,
   ): Promise<Outcome> {
     this.server ??= createElementServer(this.client);
-    const isSame = await haveSameContents(await this.server, asBuffer(key), copy);
+    const isSame = await haveSameContents(this.server, asBuffer(key), copy);
     await this.client.delete({ key: copy });
     if (isSame) return 'loaded';
     return mayHaveExpired(expiresAtMs) ? 'expired' : 'conflict';
-  }
-
-  /** Removes the active times of stream consumers below cluster level 6, where a node may reject them. */
-  private async adaptRows(rows: Batch): Promise<Batch> {
-    if (!rows.some(hasActiveTime)) return rows;
-    const { level = 0 } = await this.client.topology();
-    return hasFeature(level, 'redis74') ? rows : removeActiveTimes(rows);
   }
 
   /** Executes a transaction in the slot of `target`. An error reply names `key`. */
@@ -207,7 +195,7 @@ export class CollectionWriter {
 
 /**
  * Converts a small collection of one part to a payload, which RESTORE writes in one commit and without a
- * copy. Returns any other item unchanged. The payload needs cluster level 6.
+ * copy. Returns any other item unchanged.
  */
 export function packSmallCollection(line: DumpItem): DumpItem {
   const { part, ...item } = line;

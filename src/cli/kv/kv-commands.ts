@@ -319,7 +319,7 @@ async function runDeleteRange(flags: DeleteFlags): Promise<void> {
 
 export function countCommand(): Command {
   return withClientFlags(new Command('count'))
-    .description('count keys, except leases and the keys of locks; needs cluster level 7')
+    .description('count keys, except leases and the keys of locks')
     .option('--prefix <text>', 'only keys with this prefix')
     .option('--start <key>', 'only this key and greater ones')
     .option('--end <key>', 'only keys less than this one')
@@ -402,7 +402,7 @@ export function scanCommand(): Command {
       `maximum number of keys (default: ${tableRowsDefault} in a table, all as JSON)`,
     )
     .option('--keys-only', 'print no values')
-    .option('--sorted', 'in key order; always linearizable; needs cluster level 5')
+    .option('--sorted', 'in key order; always linearizable')
     .option('--reverse', 'in descending key order; implies --sorted')
     .option('--start <key>', 'only this key and greater ones; implies --sorted')
     .option('--end <key>', 'only keys less than this one; implies --sorted')

@@ -17,7 +17,7 @@ The transaction is JSON, from the argument or from standard input ("-"):
    "else":    [{"get": {"key": "a"}}]}
 "put" also takes ttl_ms, lease, if_absent and if_revision, "delete" if_revision, "increment" ttl_ms.
 For binary data use "key_base64", "value_base64".
-Keys of several slots need cluster level 5. Revisions count per slot: each result has its own, and "revision" is
+Revisions count per slot: each result has its own, and "revision" is
 that of the first key's slot.`;
 
 export function addTxnCommand(kv: Command): void {

@@ -208,8 +208,8 @@ export class RedisStore {
   }
 
   /**
-   * Removes the active times of stream consumers if this server would reject them. Quorate supports them
-   * and expiring hash fields from the same cluster level, so one check serves for both.
+   * Removes the active times of stream consumers if this server would reject them. A server that expires
+   * hash fields accepts them too, so one check serves for both.
    */
   adaptBatch(type: ValueType, batch: Batch): Batch {
     if (type !== 'stream' || this.server.hasFieldExpiry) return batch;

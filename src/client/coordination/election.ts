@@ -38,7 +38,7 @@ export async function readLeader<V>(
     request,
     toOperationOptions(scope, options),
   );
-  if (reply !== 'unsupported') {
+  if (reply !== 'overloaded') {
     const { fence, value } = reply;
     return fence === 0 ? undefined : { value: scope.codec.decode(value, prefix.toString()), fence };
   }

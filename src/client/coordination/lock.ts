@@ -1,7 +1,7 @@
 /**
  * Fair locks with fencing tokens. Each contender has a key `lock/{NAME}/ID` under a lease, and the key with the lowest
  * revision holds the lock. The client grants, renews and revokes that lease like any other. The RPCs Lock and TryLock
- * write the key and wait for its turn. Below cluster level 6, or if the node has no room for the call, the client
+ * write the key and wait for its turn. If the node has no room for the call, the client
  * writes the key itself, and watches the key before its own.
  *
  * The lease is stored as `lock/{NAME}.lease/ID`, outside the queue's prefix. Revisions count per slot, so the
@@ -238,7 +238,7 @@ class Contender<V> {
       const key = Buffer.concat([prefix, Buffer.from(id)]);
       const entry = { id, lease, key };
       let revision = await this.acquireWithRpc(entry, waits, callOptions);
-      if (revision === 'unsupported')
+      if (revision === 'overloaded')
         revision = await this.acquireWithKeys(entry, waits, callOptions);
       lease.signal.throwIfAborted();
       if (revision !== undefined) lock = new Lock(scope, { ...entry, revision });
@@ -260,7 +260,7 @@ class Contender<V> {
     { id, lease }: Omit<Ticket, 'revision'>,
     waits: boolean,
     options: OperationOptions,
-  ): Promise<number | undefined | 'unsupported'> {
+  ): Promise<number | undefined | 'overloaded'> {
     const { client, prefix: namespace } = this.scope;
     const { name, value } = this.request;
     const request = { namespace, name, id, value, leaseRevision: lease.id.revision };
@@ -269,7 +269,7 @@ class Contender<V> {
       const reply = await (waits
         ? calls.lock(this.prefix, request, options)
         : calls.tryLock(this.prefix, request, options));
-      return reply === 'unsupported' ? reply : reply.fence;
+      return reply === 'overloaded' ? reply : reply.fence;
     } catch (error) {
       if (asKvError(error).code === 'KV_LOCK_HELD') return undefined;
       throw error;

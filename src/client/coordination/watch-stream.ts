@@ -94,7 +94,7 @@ export class WatchPosition {
   }
 
   /**
-   * Returns the events that a broken call causes. Below cluster level 6 a listing has no tokens. The next listing may
+   * Returns the events that a broken call causes. A listing without a token starts again. The next one may
    * lack keys that this one had, so the application must discard them.
    */
   onBreak(): WatchBatch {

@@ -127,7 +127,7 @@ export class Watch<Event> implements AsyncIterable<Event> {
 
   /**
    * True if a `--watch-retain` rule of the node covers this watch, so that it can resume after restarts and long
-   * disconnections. It is undefined before `ready`, and with nodes before 0.5.0.
+   * disconnections. It is undefined before `ready`.
    *
    * @example
    * const watch = kv.watch({ prefix: '{flags}/' });

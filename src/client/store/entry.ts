@@ -8,7 +8,7 @@ export interface Entry<V> {
   readonly revision: number;
   /** The expiry in milliseconds since 1970, by the shard's log time. Undefined if the key does not expire. */
   readonly expiresAtMs: number | undefined;
-  /** The lease to which the key is attached. `entry` and `list` report it from cluster level 6. */
+  /** The lease to which the key is attached. `entry` and `list` report it. */
   readonly lease?: LeaseId;
 }
 

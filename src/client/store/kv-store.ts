@@ -284,7 +284,7 @@ export class KvStore<V> {
   /**
    * Replaces the value atomically with a compare-and-swap loop, and returns the new value. `compute` runs again after
    * each conflict, so it should have no side effects; it can throw to abort the update. Unless `ttlMs` or `lease` is given,
-   * the key keeps its lease (from cluster level 6) or its expiry (exactly from level 9). If that passes during the call,
+   * the key keeps its lease or its expiry (exactly from level 9). If that passes during the call,
    * the update fails with KV_EXPIRED instead of creating a permanent key.
    *
    * @example
@@ -357,7 +357,7 @@ export class KvStore<V> {
 
   /**
    * Counts the keys of the namespace, or of a range in it, including Redis collections. Leases and the keys of locks
-   * do not count. Needs cluster level 7.
+   * do not count.
    *
    * @example
    * await kv.put('inbox/1', 'hello');
@@ -370,7 +370,7 @@ export class KvStore<V> {
   /**
    * Deletes the keys that `count` counts, and returns their number. It is atomic within one `{tag}`, up to the limits
    * of a transaction. The timeout applies to each request. After an error with the outcome `unknown`, some or all of
-   * the keys may be deleted. Needs cluster level 7.
+   * the keys may be deleted.
    *
    * @example
    * await kv.put('report/2025', 'old');

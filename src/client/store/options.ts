@@ -40,7 +40,7 @@ export interface ListOptions extends ReadOptions {
   /** Stops the listing after this many entries. */
   readonly limit?: number | undefined;
   /**
-   * Lists in the order of the keys' UTF-8 bytes. This needs cluster level 5, always reads linearizably, and neither
+   * Lists in the order of the keys' UTF-8 bytes. This always reads linearizably, and neither
    * uses nor advances a session token. `reverse`, `start` and `end` imply it.
    */
   readonly sorted?: boolean | undefined;

@@ -1,6 +1,6 @@
 /**
  * Builds a transaction with optimistic concurrency control: the writes are applied atomically if every checked key still
- * has the expected revision. Keys of several slots need cluster level 5, and are slower than keys with a common hash tag.
+ * has the expected revision. Keys of several slots are slower than keys with a common hash tag.
  *
  *     await kv.txn().check('x', revision).put('y', '2').commit();
  */

@@ -47,7 +47,7 @@ export function decideOptionalActions(plan: CommandPlan): void {
       )
         return;
     }
-    if (!plan.tryCommand(toCommand(topology, action, wallMs))) return;
+    if (!plan.tryCommand(toCommand(action, wallMs))) return;
   }
 }
 

@@ -8,11 +8,10 @@ import { parseTopology, type Topology } from '../../meta/topology/topology.js';
 import type { Clock } from '../../runtime/clock.js';
 import { sleep } from '../../runtime/waits.js';
 import type { Log } from '../../observe/log.js';
-import { formatClusterIdentity } from '../../router/admission/cluster-guard.js';
 import type { NodeLink } from '../../router/forwarding/node-link.js';
 import { toKvError } from '../../wire/status.js';
 import { nextSeedStep, type SeedAnswer, type SeedStep } from './protocol.js';
-import { buildReport, emptySeedRecord, fetchReport } from './report.js';
+import { buildReport, fetchReport } from './report.js';
 import type { NodeReport, SeedRecord } from './report.js';
 
 /** The delay between rounds starts low, so that seeds that start together form a cluster quickly. */
@@ -21,7 +20,7 @@ const roundDelayMsMax = 1000;
 /** A reason that has not changed is logged again after this time. */
 const reminderIntervalMs = 60_000;
 
-type SeedLink = Pick<NodeLink, 'discover' | 'getTopology'>;
+export type SeedLink = Pick<NodeLink, 'discover' | 'join'>;
 
 export interface DiscoveryOptions {
   readonly config: Config;
@@ -155,8 +154,7 @@ export function askSeeds(
     seeds.map(async (address): Promise<SeedAnswer> => {
       if (address === own.node.clientAddress) return { kind: 'report', address, report: own };
       try {
-        const report = (await fetchReport(link, address)) ?? (await askOldSeed(link, address));
-        return { kind: 'report', address, report };
+        return { kind: 'report', address, report: await fetchReport(link, address) };
       } catch (error) {
         // The forwarder's own message speaks of a leader, so prefer its cause.
         const cause = error instanceof KvError ? (error.cause ?? error) : error;
@@ -164,20 +162,4 @@ export function askSeeds(
       }
     }),
   );
-}
-
-/** A release without Discover takes no part in a bootstrap, but its cluster can be joined. */
-async function askOldSeed(link: SeedLink, address: string): Promise<NodeReport> {
-  const { version, clusterId, document } = await link.getTopology({ node: undefined, address });
-  if (version === 0) throw new Error('it runs a release without --seeds, and has no cluster');
-  const node = {
-    directoryId: '',
-    peerAddress: '',
-    clientAddress: address,
-    labels: [],
-    weight: 0,
-    level: 0,
-  };
-  const identity = formatClusterIdentity(parseTopology(document));
-  return { ...emptySeedRecord, clusterId, identity, nodeId: 0, node, options: '' };
 }

@@ -1,6 +1,6 @@
 /**
  * Manages founders.json, the durable state of the bootstrap protocol. It is separate from
- * identity.json, because release 0.2.0 rejects unknown fields there.
+ * identity.json, whose schema rejects unknown fields.
  */
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';

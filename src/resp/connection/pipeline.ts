@@ -2,7 +2,7 @@
  * The commands of one connection, from their start until their replies are queued.
  *
  * On the plain port, commands take effect in their order, and consecutive ones execute as one job.
- * On the cluster port, below cluster level 5 and with `--redis-plain-order slot`, a command waits
+ * On the cluster port, and with `--redis-plain-order slot`, a command waits
  * only for earlier commands that share a hash slot with it. For example, in `SET a 1`, `SET b 2`,
  * `GET a`, both SETs run concurrently and the GET waits for the first.
  */
@@ -109,7 +109,7 @@ export class Pipeline implements BatchOwner {
   start(command: Command, argv: Argv, keys: readonly Buffer[], queued?: QueuedCommands): void {
     const { context, flow } = this;
     const { client } = context;
-    // After an upgrade, the first ordered command waits for all that were ordered only by slot (D178).
+    // The first command with a key waits for the earlier ones, which had no order to keep.
     const startsOrder = !this.isOrdered && keys.length > 0 && keepsConnectionOrder(context);
     this.isOrdered ||= startsOrder;
     const { keepsOrder } = this;

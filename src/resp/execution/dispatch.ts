@@ -6,7 +6,6 @@
  */
 import { noBytes } from '../../runtime/bytes.js';
 import { addToGroup } from '../../runtime/collections.js';
-import { isCrossSlotError } from '../../shard/base/shard-errors.js';
 import type { Slot } from '../../slots/slot.js';
 import { toKvError } from '../../wire/status.js';
 import { findStaleLevel } from '../clients/staleness.js';
@@ -36,7 +35,6 @@ export interface DispatchContext extends CommandContext {
 /** The reply of a single command, or one reply per command. */
 type Replies = Reply | readonly Reply[];
 
-const crossSlotRemedy = 'or run `quorate cluster upgrade`: cluster level 5 allows any keys';
 const missingReply = error('ERR internal error: no reply');
 
 /** Executes or redirects a command. Calls `done` exactly once and never synchronously. Failures become error replies. */
@@ -212,11 +210,9 @@ const isList = (replies: Replies): replies is readonly Reply[] => Array.isArray(
 const toError = (cause: unknown): Error => (cause instanceof Error ? cause : toKvError(cause));
 
 /** Turns the result of a single command into its reply. */
-function toCommandReply(result: Replies | Error, { commands, context }: Attempt): Reply {
+function toCommandReply(result: Replies | Error, { commands }: Attempt): Reply {
   if (!(result instanceof Error)) return pickReply(result, 0);
   if (result instanceof CommandError) return error(result.message);
   const failure = toKvError(result);
-  if (context.cluster === undefined && context.client.database === 0 && isCrossSlotError(failure))
-    return error(`ERR ${failure.message}; ${crossSlotRemedy}`);
   return kvErrorToReply(failure, commands[0]?.command.flags.includes('readonly') === true);
 }

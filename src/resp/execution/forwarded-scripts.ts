@@ -2,7 +2,7 @@
  * Gets the scripts of a forwarded job to its leader. A client may use the hash of any script that its
  * own node has cached, but the leader has another cache.
  *
- * From cluster level 6, the node sends only the hashes, and the sources if the leader asks for them.
+ * The node sends only the hashes, and the sources if the leader asks for them.
  * Invariant: the leader asks before it runs any command of the job (rule D271). For example, if a
  * transaction of INCR and EVALSHA has to be sent twice, the counter still grows by one.
  */

@@ -47,11 +47,10 @@ export function decodeTicket(request: CommandRequest): SessionTicket | undefined
   const { session, database = 0, plainPort } = request;
   if (!session) return undefined;
   const { id, sequence = 0, isInquiry = false } = session;
-  // Either condition implies cluster level 5, which receipts need.
-  const hasLevel = database > 0 || plainPort?.allowsAnyKeys === true;
-  if (id?.length !== sessionIdBytes || !Number.isSafeInteger(sequence) || !hasLevel)
+  const hasReceipts = database > 0 || plainPort?.allowsAnyKeys === true;
+  if (id?.length !== sessionIdBytes || !Number.isSafeInteger(sequence) || !hasReceipts)
     throw invalid(
-      `a session needs an id of ${sessionIdBytes} bytes, and the plain port at level 5`,
+      `a session needs an id of ${sessionIdBytes} bytes, and the plain port or a numbered database`,
     );
   return { id: Buffer.from(id), sequence, isInquiry };
 }

@@ -1,7 +1,7 @@
 /**
  * Describes a job: a single command, a batch of pipelined commands, or a transaction, which the leader of
- * its first key executes atomically. The keys must share a slot, except on the plain port from cluster
- * level 5 (see choose-path.ts). This file also encodes and decodes the description, for a job whose
+ * its first key executes atomically. The keys must share a slot, except on the plain port
+ * (see choose-path.ts). This file also encodes and decodes the description, for a job whose
  * leader is another node.
  */
 import type { StaleLevel } from '../../shard/reads/read-gate.js';
@@ -66,9 +66,8 @@ export interface SlotJob {
   /** Sent with the job if it is forwarded. */
   readonly session?: SessionTicket | undefined;
   /**
-   * The 1-based position of the key that determines the coordinator and stores the receipt. From
-   * cluster level 6, the client's node passes `choose`, and forwards the chosen position. If this is
-   * undefined, every node derives the key as at level 5.
+   * The 1-based position of the key that determines the coordinator and stores the receipt. The node of a
+   * Redis client passes `choose`, and forwards the chosen position. For a gRPC client it is undefined.
    */
   readonly firstKey?: number | 'choose' | undefined;
 }

@@ -75,7 +75,7 @@ export class SubscriptionReplicator {
     this.peers.clear();
   }
 
-  /** Called after each topology change, which may add or remove nodes, or raise the cluster level. */
+  /** Called after each topology change, which may add or remove nodes. */
   updatePeers(): void {
     if (!this.checks.isStarted) return;
     const nodes = new Set(this.calls.listPeers());

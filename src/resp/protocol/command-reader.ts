@@ -77,18 +77,8 @@ export function formatLimitError(limit: keyof ReaderLimits, limits: ReaderLimits
   return `ERR ${what} is over the limit of ${limits[limit]} (${option})`;
 }
 
-function copyLimits({
-  argumentBytesMax,
-  commandBytesMax,
-  argumentsMax,
-}: ReaderLimits): ReaderLimits {
-  return { argumentBytesMax, commandBytesMax, argumentsMax };
-}
-
 export class CommandReader {
-  private readonly source: ReaderLimits;
-  /** A copy for the current chunk, because a node computes its limits from the cluster level on every access. */
-  private limits: ReaderLimits;
+  private readonly limits: ReaderLimits;
   private buffer: Buffer = noBytes;
   /** The offset of the first unparsed byte in `buffer`. */
   private offset = 0;
@@ -112,15 +102,13 @@ export class CommandReader {
   private hasFailed = false;
 
   constructor(limits: ReaderLimits) {
-    this.source = limits;
-    this.limits = copyLimits(limits);
+    this.limits = limits;
   }
 
   /** Consumes a chunk of input, and returns the commands that the chunk completes. */
   push(chunk: Buffer): ParsedCommand[] {
     const found: ParsedCommand[] = [];
     if (this.hasFailed) return found;
-    this.limits = copyLimits(this.source);
     const hasRest = this.offset < this.buffer.length;
     this.buffer = hasRest ? Buffer.concat([this.buffer.subarray(this.offset), chunk]) : chunk;
     this.offset = 0;

@@ -56,10 +56,7 @@ export interface ForwardedRequest<T> {
 /** The context that every forwarded request carries. */
 export interface ForwardingContext {
   readonly clusterId: string;
-  /**
-   * The newest version of the slot map that the client or this node has. It is above 0, so a node
-   * before 0.5.0, which ignores `replyBytesMax`, sends large replies too.
-   */
+  /** The newest version of the slot map that the client or this node has. */
   readonly mapVersion: number;
   /** The size limit of the reply to a batch or transaction. */
   readonly replyBytesMax: number;

@@ -45,7 +45,7 @@ export interface WriteResults {
   readonly getPositions: (key: Uint8Array) => readonly SlotPosition[];
 }
 
-/** The outcome of a write that must run in a round. A client sees its error only below level 5. */
+/** The outcome of a write that must run in a round. */
 export const roundNeeded: FailedOutcome = {
   kind: 'failed',
   error: toRejectionError('tooManySlots'),

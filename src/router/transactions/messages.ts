@@ -1,5 +1,5 @@
 /**
- * The calls of transactions as they travel between nodes. They belong to cluster level 5 or 6, and use
+ * The calls of transactions as they travel between nodes. They use
  * only the peer port, so no client can lock a slot or forge a decision.
  *
  *   request = shard u32, the call's request

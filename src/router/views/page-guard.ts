@@ -102,7 +102,7 @@ export class PageGuard {
       });
     closeAll(check);
     const asked = new Set(positions.map(({ shard }) => shard));
-    // A node of release 0.4.0, or one without a watch history, never lists inserts, so a retry is useless.
+    // A node without a watch history never lists inserts, so a retry is useless.
     if (check.some(({ position, inserts }) => asked.has(position.shard) && inserts === undefined)) {
       closeAll(views);
       return this.openToHorizon();

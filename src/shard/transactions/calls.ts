@@ -70,7 +70,7 @@ export type ReserveReply =
         readonly isLeader: boolean;
       };
       readonly slots: readonly ReservedSlot[];
-      /** One for each key of the request. From level 6, a reply with large values ends early. */
+      /** One for each key of the request. A reply with large values ends early. */
       readonly keys: readonly ReservedKey[];
       /** True if the shard's disks are too full for data to grow. */
       readonly isDiskFull: boolean;
@@ -86,7 +86,7 @@ export type ReserveReply =
   /**
    * The slots of these keys are *occupied*: a heavy round, a slow job, an exclusion or a series of other
    * rounds may hold them for a long time. The jobs that need them wait, and the others run in a new
-   * round (T15). Requires cluster level 6.
+   * round (T15).
    */
   | { readonly kind: 'occupied'; readonly keyIndexes: readonly number[] };
 
@@ -126,7 +126,7 @@ export type SlotQuery =
 
 /**
  * Asks a participant to continue a rank search in a score index with `size` entries. The answer may
- * be an unfinished search, which the caller sends again. Requires cluster level 6.
+ * be an unfinished search, which the caller sends again.
  */
 export interface RankQuery {
   readonly kind: 'rank';
@@ -167,7 +167,7 @@ export interface ReadRequest {
 
 /**
  * A participant's answer to a round. `wounded` means that the round has lost its reservation, which
- * is no fault of its jobs. Below cluster level 6, that is reported as `changed`.
+ * is no fault of its jobs.
  */
 export type RoundVote = Vote | 'wounded';
 
@@ -200,7 +200,7 @@ export interface TransactionCalls {
   read(request: ReadRequest): Promise<ReadReply>;
   /** Resolves once the prepare is applied. It never waits for a slot. */
   prepare(request: Prepare): Promise<RoundVote>;
-  /** Resolves once a step of a staged round is applied. Requires cluster level 6, as `probe` does. */
+  /** Resolves once a step of a staged round is applied. */
   stage(request: Stage): Promise<StageReply>;
   /** Waits for up to 200 ms until a key's slot is free, and returns whether it is. */
   probe(request: ProbeRequest): Promise<boolean>;

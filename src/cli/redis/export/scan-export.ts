@@ -11,7 +11,7 @@ export async function exportScan(
   output: ExportOutput,
 ): Promise<ExportCounts> {
   const isLeased = await createLeasedKeyTest(client, noBytes);
-  const server = await createElementServer(client);
+  const server = createElementServer(client);
   return fillOutput(output, async (startWriter) => {
     const writer = startWriter();
     const exporter = new KeyExporter(client, writer, server);

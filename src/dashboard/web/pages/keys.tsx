@@ -31,7 +31,6 @@ const livenessLabels: Record<Liveness, readonly [Tone, string]> = {
   live: ['good', 'Live'],
   catchingUp: ['active', 'Catching up'],
   reconnecting: ['warn', 'Reconnecting'],
-  unsupported: ['neutral', 'Not live until the cluster is upgraded'],
   off: ['neutral', 'Not live'],
 };
 

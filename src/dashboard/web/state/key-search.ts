@@ -32,8 +32,7 @@ export interface Search extends KeyPage {
   readonly error?: ApiError;
 }
 
-export type Liveness =
-  'connecting' | 'live' | 'catchingUp' | 'reconnecting' | 'unsupported' | 'off';
+export type Liveness = 'connecting' | 'live' | 'catchingUp' | 'reconnecting' | 'off';
 
 export interface LiveSearch {
   readonly search: Search;
@@ -113,10 +112,6 @@ async function followOnce(
     ...(openKey !== undefined && { openKey }),
   };
   const reply = await post('api/key-changes', request, signal);
-  if (reply.kind === 'unsupported') {
-    follower.liveness = 'unsupported';
-    return Infinity;
-  }
   if (reply.kind === 'changes' && token === undefined) {
     follower.search = await repeatSearch(search, signal);
     follower.openKeyVersion++;

@@ -44,7 +44,7 @@ function requireListing(
   if (keyspace.database !== 0 || keyspace.reach === 'anySlot') return;
   if (job?.plainPort?.allowsAnyKeys !== true)
     throw new CommandError(
-      `ERR the command '${name}' spans all slots of database 0, so a script can call it only on the plain port, from cluster level 5`,
+      `ERR the command '${name}' spans all slots of database 0, so a script can call it only on the plain port`,
     );
   throw keyspace.reach === 'noSlot' ? new SlotNeededError(startKey) : crossSlotError();
 }

@@ -22,7 +22,7 @@ import { integer } from '../../protocol/reply.js';
 import { bulksReply } from '../support/array-replies.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { storeResult } from '../support/key-changes.js';
-import { loadKeys, permissionsUnknownError, rethrowForClient } from '../support/undeclared-keys.js';
+import { loadKeys, requirePermissions, rethrowForClient } from '../support/undeclared-keys.js';
 import { loadString } from '../support/strings.js';
 
 const define = createCommandBuilder('generic');
@@ -147,8 +147,7 @@ async function lookUp(
   if (pattern.length === 1 && pattern.includes('#')) return elements;
   const star = pattern.indexOf('*');
   if (star < 0 || elements.length === 0) return [];
-  if (job?.permissions === undefined) throw permissionsUnknownError('SORT on other keys');
-  const { permissions, limits } = job;
+  const { permissions, limits } = requirePermissions(job);
   const arrow = pattern.indexOf('->', star + 1);
   const field = arrow < 0 ? noBytes : pattern.subarray(arrow + 2);
   const suffix = pattern.subarray(star + 1, field.length > 0 ? arrow : undefined);

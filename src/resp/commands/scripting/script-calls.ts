@@ -16,12 +16,7 @@ import {
 } from '../../definition/command.js';
 import type { Argv } from '../../protocol/arguments.js';
 import { CommandError } from '../../protocol/errors.js';
-import {
-  abbreviate,
-  loadKeys,
-  permissionsUnknownError,
-  rethrowForClient,
-} from '../support/undeclared-keys.js';
+import { loadKeys, requirePermissions, rethrowForClient } from '../support/undeclared-keys.js';
 import { countKeyLookups } from '../../definition/key-lookups.js';
 import { sampleKeys } from '../../definition/key-samples.js';
 import { checkPermission, hasPermission } from '../../definition/permissions.js';
@@ -57,18 +52,17 @@ export function callCommand(argv: Argv, scope: CallScope): Awaitable<Reply> {
   if (scope.isReadOnly && (command.flags.includes('write') || command.publishes))
     throw new CommandError('ERR Write commands are not allowed from read-only scripts.');
   const keys = extractKeys(command, argv);
-  if (job?.permissions === undefined) checkDeclared(command, keys, scope);
-  else
-    try {
-      if (job.permissions !== allPermissions)
-        checkPermission(job.permissions, command, argv, keyspace.database);
-      const lengthMax = job.limits.keyBytesMax - getDatabasePrefix(keyspace.database).length;
-      for (const key of keys)
-        if ((key.length === 0 || key.length > lengthMax) && !mayNameInvalidKey(command, key, scope))
-          checkKey(keyspace.toStoredKey(key), job.limits);
-    } catch (cause) {
-      rethrowForClient(cause);
-    }
+  const { permissions, limits } = requirePermissions(job);
+  try {
+    if (permissions !== allPermissions)
+      checkPermission(permissions, command, argv, keyspace.database);
+    const lengthMax = limits.keyBytesMax - getDatabasePrefix(keyspace.database).length;
+    for (const key of keys)
+      if ((key.length === 0 || key.length > lengthMax) && !mayNameInvalidKey(command, key, scope))
+        checkKey(keyspace.toStoredKey(key), limits);
+  } catch (cause) {
+    rethrowForClient(cause);
+  }
   if (job !== undefined) sampleKeys(job.samples, command, keys, keyspace.database);
   const args = argv.slice(1);
   const run = (): Awaitable<Reply> => {
@@ -91,8 +85,7 @@ function mayNameInvalidKey({ flags }: Command, key: Buffer, { keys }: CallScope)
 /** Answers `redis.acl_check_cmd`. Throws CommandError for an unknown command. */
 export function mayCallCommand(argv: Argv, scope: CallScope): boolean {
   const command = resolveCall(argv, scope, 'ERR Invalid command passed to redis.acl_check_cmd()');
-  const permissions = scope.job?.permissions;
-  if (permissions === undefined) throw permissionsUnknownError('redis.acl_check_cmd');
+  const { permissions } = requirePermissions(scope.job);
   return hasPermission(permissions, command, argv, scope.keyspace.database);
 }
 
@@ -103,13 +96,4 @@ function resolveCall(argv: Argv, { findCommand }: CallScope, unknownMessage: str
   const command = findCommand(name.toString('latin1').toLowerCase());
   if (command === undefined) throw new CommandError(unknownMessage);
   return command;
-}
-
-/** Confines a script whose permissions are unknown to what the node that received it has checked. */
-function checkDeclared(command: Command, keys: readonly Buffer[], scope: CallScope): void {
-  if (command.kind === 'node' && command.permission !== 'user')
-    throw permissionsUnknownError(`the command '${command.name}' in a script`);
-  const undeclared = keys.find((key) => !scope.keys.some((declared) => declared.equals(key)));
-  if (undeclared !== undefined)
-    throw permissionsUnknownError(`the undeclared key '${abbreviate(undeclared)}'`);
 }

@@ -1,4 +1,6 @@
 /** Gives scripts and SORT access to keys that the request did not name. */
+import assert from 'node:assert';
+import type { UserPermissions } from '../../../auth/access.js';
 import { KvError } from '../../../runtime/errors.js';
 import { crossSlotError } from '../../../shard/base/shard-errors.js';
 import { OutsideSlotError } from '../../../shard/values/key-source.js';
@@ -42,11 +44,16 @@ export function rethrowForClient(cause: unknown): never {
   throw cause.code === 'KV_INVALID' ? new CommandError(`ERR ${cause.message}`) : cause;
 }
 
-/** Creates the error for a job that a node of release 0.2.0 forwarded, without its permissions. */
-export function permissionsUnknownError(what: string): CommandError {
-  return new CommandError(
-    `ERR ${what} is not available through a node of an older version: upgrade all nodes`,
-  );
+/** Returns the context of a job that reaches beyond its declared keys. Every such job has its user's permissions. */
+export function requirePermissions(
+  job: JobContext | undefined,
+): JobContext & { readonly permissions: UserPermissions } {
+  assert(hasPermissions(job), 'a command that loads keys must be defined with `loadsKeys`');
+  return job;
+}
+
+function hasPermissions(job: JobContext | undefined): job is ReturnType<typeof requirePermissions> {
+  return job?.permissions !== undefined;
 }
 
 export function abbreviate(name: Uint8Array): string {

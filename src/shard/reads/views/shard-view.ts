@@ -72,7 +72,7 @@ export interface ViewPage {
 export interface ShardView {
   readonly position: ViewPosition;
   /**
-   * The keys that `insertsAfter` asked for. This is undefined if the node runs release 0.4.0, or keeps
+   * The keys that `insertsAfter` asked for. This is undefined if the node keeps
    * no watch history.
    */
   readonly inserts?: Inserts | undefined;

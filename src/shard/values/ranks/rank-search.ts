@@ -82,7 +82,7 @@ export async function advanceSearch(
   index: ScorePages,
   known?: KnownLandmarks,
 ): Promise<RankSearch> {
-  // A coordinator of an earlier release does not check this, and would ask again forever.
+  // A search that has run out would be sent again forever.
   if (hasRunOut(start))
     throw new Error('the score index has fewer entries than its sorted set has members');
   let search = (known?.findNear(start.target) ?? []).reduce(narrowSearch, start);
