@@ -14,7 +14,6 @@ import type { MigrationRecord } from '../../src/shard/migration/migration-step.j
 import { KeyKind } from '../../storage/index.js';
 import {
   createFakeCut,
-  createFakeCutWithChanges,
   createStringRecord,
   encodeRecords,
   type FakeSlot,
@@ -84,7 +83,7 @@ describe('an incremental backup at cluster level 5', () => {
 
   function create(slots: readonly SlotModel[], recordsPerChunk = 1000): Promise<WrittenBackup> {
     const fakeSlots = slots.map((slot) => slot.toFakeSlot(recordsPerChunk));
-    const cut = createFakeCutWithChanges(fakeSlots, (list) => (sentBytes += list.byteLength));
+    const cut = createFakeCut(fakeSlots, 'made', (list) => (sentBytes += list.byteLength));
     const sizes = { packBytesMax: 200 * recordsPerChunk, blockBytes: 40 * recordsPerChunk };
     return writeBackup(repository, cut, { since: 'latest', sizes });
   }

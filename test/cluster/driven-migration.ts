@@ -6,7 +6,6 @@ import { groupId, nodeId, type NodeId } from '../../raft/index.js';
 import { MigrationDriver } from '../../src/cluster/migration/driver.js';
 import type { LeaseCheckpoint } from '../../src/shard/migration/lease-checkpoint.js';
 import type { MigrationSpec, SourceShard } from '../../src/cluster/migration/spec.js';
-import { ClusterFeatures, supportedClusterLevel } from '../../src/config/level.js';
 import { sumBy } from '../../src/runtime/collections.js';
 import { Semaphore } from '../../src/runtime/semaphore.js';
 import { KvError } from '../../src/runtime/errors.js';
@@ -49,7 +48,6 @@ export class DrivenMigration {
     pausedChangesMax: 100,
   };
   listCheckpoints: (bytesMax: number) => LeaseCheckpoint[] = () => [];
-  level = supportedClusterLevel;
   /** The kinds of the steps in each request that the target has executed. */
   readonly requests: (readonly MigrationStep['kind'][])[] = [];
   isTargetAway: () => boolean = () => false;
@@ -196,7 +194,6 @@ export class DrivenMigration {
       operations: 0,
       slotState: (slot) => machine.slotState(slot),
       slotsInMigration: machine.slotsInMigration,
-      features: new ClusterFeatures(() => this.level),
       leases: { listForExport: (_slots, bytesMax) => this.listCheckpoints(bytesMax) },
       exports: {
         readPackedChunk: (positions, room) => readPackedChunk(machine, positions, room),

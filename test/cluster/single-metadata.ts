@@ -1,7 +1,7 @@
 /** A real `MetadataService` with one member, on a manual clock and a simulated disk. */
 import { nodeId, replicaId } from '../../raft/index.js';
 import { MemoryEngine, RaftLog } from '../../storage/index.js';
-import { baseClusterLevel } from '../../src/config/level.js';
+import { servingClusterLevel } from '../../src/config/level.js';
 import { MetadataService } from '../../src/cluster/metadata-service.js';
 import { Host } from '../../src/group/host.js';
 import { MemoryNetwork } from '../transport/memory-transport.js';
@@ -46,7 +46,7 @@ export async function metadataOf(
     host,
     engine,
     getClientAddress: () => '',
-    getNodeLevel: () => baseClusterLevel,
+    getNodeLevel: () => servingClusterLevel,
     hasTls: false,
     onTopology: () => undefined,
   });

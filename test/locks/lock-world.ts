@@ -3,7 +3,7 @@ import { KeyEventKind, type KeyEvent } from '../../proto/messages.js';
 import type { RpcMethod } from '../../proto/rpc-method.js';
 import { LockService } from '../../src/api/services/lock-service.js';
 import type { UserPermissions } from '../../src/auth/access.js';
-import { ClusterFeatures } from '../../src/config/level.js';
+import { ClusterFeatures, supportedClusterLevel } from '../../src/config/level.js';
 import { MiB, noBytes, toMapKey } from '../../src/runtime/bytes.js';
 import { defaultLimits as limits } from '../../src/config/limits.js';
 import type { KvError } from '../../src/runtime/errors.js';
@@ -25,7 +25,6 @@ export class LockWorld {
   /** The kinds of all requests that the slot has executed. */
   readonly requests: string[] = [];
   readonly pins: PinRule[] = [];
-  level = 6;
   private readonly records = new Map<string, KeyValue & { readonly ttlMs?: number }>();
   private revision = 0;
 
@@ -227,7 +226,7 @@ export class LockNode {
     return new Router({
       clock: world.clock,
       clusterId: 'test',
-      features: new ClusterFeatures(() => world.level),
+      features: ClusterFeatures.at(supportedClusterLevel),
       mapVersion: () => 1,
       findRoute: () => ({ kind: 'local', shard: shard as ShardAccess }),
       findSlot: slotOf,

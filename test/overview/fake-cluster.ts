@@ -24,7 +24,7 @@ export function createTopology(nodeCount: number, shards: number): Topology {
       metadata,
       shards,
       replication: 3,
-      level: 5,
+      level: 8,
       nowMs: 1,
     },
   });

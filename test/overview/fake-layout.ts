@@ -26,7 +26,7 @@ export function createOverview(layout: Layout): Promise<ClusterOverview> {
   const base = buildOperatorReply({
     ...createTopology(Math.max(3, zones.length), shards.length),
     settings,
-    level: 6,
+    level: 8,
   });
   const toLabel = (name: string, value = '-'): string[] =>
     value === '-' ? [] : [`${name}=${value}`];

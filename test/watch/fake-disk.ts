@@ -11,7 +11,7 @@ export class FakeDisk {
   retention: HistoryRetention;
   freeBytes = 1000 * MiB;
   readonly reserveBytes = 100 * MiB;
-  /** False stands for a cluster level that has no stored history. */
+  /** False stands for a node that does not know yet that its cluster is at the serving level. */
   isSupported = true;
   readBytesMax = 2 * MiB;
   readonly warnings: string[] = [];

@@ -5,7 +5,6 @@
 import { KeyEventKind, type KeyWatchRequest } from '../../proto/messages.js';
 import { groupId, nodeId, replicaId } from '../../raft/index.js';
 import type { UserPermissions } from '../../src/auth/access.js';
-import { ClusterFeatures } from '../../src/config/level.js';
 import { MiB } from '../../src/runtime/bytes.js';
 import { defaultLimits } from '../../src/config/limits.js';
 import { KvError } from '../../src/runtime/errors.js';
@@ -205,7 +204,7 @@ export class FakeCluster {
   hasExpandedString = false;
   readonly clock = new ManualClock();
   readonly limits = { ...defaultLimits };
-  topology: Topology = { ...emptyTopology, version: 1, level: 5 };
+  topology: Topology = { ...emptyTopology, version: 1, level: 8 };
   /** The requests and the bytes that have crossed the network. */
   readonly traffic = { requests: 0, requestBytes: 0, replyBytes: 0 };
   /** Opens the view of a listing, which by default has no keys. */
@@ -324,7 +323,6 @@ export class FakeCluster {
   private createService(node: number): WatchService {
     const { clock, traffic } = this;
     return new WatchService({
-      features: new ClusterFeatures(() => this.topology.level),
       node,
       clock,
       limits: this.limits,

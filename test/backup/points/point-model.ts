@@ -35,11 +35,7 @@ import { noBytes } from '../../../src/runtime/bytes.js';
 import { systemClock } from '../../../src/runtime/clock.js';
 import type { MigrationRecord } from '../../../src/shard/migration/migration-step.js';
 import { slotCount, slotOf } from '../../../src/slots/slot.js';
-import {
-  createFakeCutWithChanges,
-  createStringRecord,
-  encodeRecords,
-} from '../support/fake-cut.js';
+import { createFakeCut, createStringRecord, encodeRecords } from '../support/fake-cut.js';
 import { MemoryStore } from '../support/memory-store.js';
 
 /** The string keys of a cluster, with their values. */
@@ -233,7 +229,7 @@ export class PointModel {
       const pin = key === undefined ? {} : { pin: { key: Buffer.from(key), isPrefix: false } };
       return { slot, ...pin, change: this.changeNumbers.get(slot) ?? 0, chunks: [records] };
     });
-    const cut = { ...createFakeCutWithChanges(slots), ...times };
+    const cut = { ...createFakeCut(slots), ...times };
     const { repository, configuration } = this;
     return (await writeBackup(repository, cut, { configuration, ...options })).manifest;
   }

@@ -17,7 +17,12 @@ export interface FakeSlot extends Omit<
   readonly chunks: readonly (readonly MigrationRecord[])[];
 }
 
-export function createFakeCut(slots: readonly FakeSlot[], clusterId = 'made'): Cut {
+/** `onSent` receives each change list that is read. */
+export function createFakeCut(
+  slots: readonly FakeSlot[],
+  clusterId = 'made',
+  onSent: (list: Uint8Array) => unknown = () => undefined,
+): Cut {
   return {
     clusterId,
     identity: `${clusterId}/1`,
@@ -37,17 +42,6 @@ export function createFakeCut(slots: readonly FakeSlot[], clusterId = 'made'): C
         for (const records of chunks) yield await Promise.resolve(encodeRecords(records));
       },
     })),
-    close: () => Promise.resolve(),
-  };
-}
-
-/** Creates the cut of a cluster at level 5. `onSent` receives each change list that is read. */
-export function createFakeCutWithChanges(
-  slots: readonly FakeSlot[],
-  onSent: (list: Uint8Array) => unknown = () => undefined,
-): Cut {
-  return {
-    ...createFakeCut(slots),
     requestChanges: async function* (slot, since) {
       const { chunks = [] } = slots.find((each) => each.slot === slot) ?? {};
       for (const records of chunks.length === 0 ? [[]] : chunks) {
@@ -56,6 +50,7 @@ export function createFakeCutWithChanges(
         yield await Promise.resolve(list);
       }
     },
+    close: () => Promise.resolve(),
   };
 }
 

@@ -8,7 +8,7 @@ import type { MigrationRecord } from '../../../src/shard/migration/migration-ste
 import { slotOf } from '../../../src/slots/slot.js';
 import { ManualClock } from '../../support/manual-clock.js';
 import { seededBytes } from '../../support/seeded-random.js';
-import { createFakeCutWithChanges, createStringRecord } from './fake-cut.js';
+import { createFakeCut, createStringRecord } from './fake-cut.js';
 import { MemoryStore } from './memory-store.js';
 import { WithoutPoints } from './without-points.js';
 
@@ -61,7 +61,7 @@ export class SimulatedSite extends WithoutPoints implements ScheduledCluster {
       chunks: [[...records.values()].sort((a, b) => Buffer.compare(a.key, b.key))],
     }));
     const takenMs = this.clock.wallMs();
-    return { ...createFakeCutWithChanges(slots), takenMs, cutEndMs: takenMs };
+    return { ...createFakeCut(slots), takenMs, cutEndMs: takenMs };
   }
 
   takeBackup: ScheduledCluster['takeBackup'] = (repository, options) =>

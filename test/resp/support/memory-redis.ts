@@ -2,7 +2,6 @@
  * Executes Redis commands on in-memory values. Between commands, each value is encoded and decoded
  * as it would be on disk: a collection either as one record or as one record per element.
  */
-import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
 import { extractKeys, type SlotCommand } from '../../../src/resp/definition/command.js';
 import { commands } from '../../../src/resp/commands/command-table.js';
 import { CommandError } from '../../../src/resp/protocol/errors.js';
@@ -41,7 +40,6 @@ const classes = {
 export class MemoryRedis {
   nowMs = 1_700_000_000_000;
   version: RespVersion = 2;
-  clusterLevel = supportedClusterLevel;
   private readonly held = new Map<string, KeyEntry>();
   private draws = 0;
   private readonly hasRecords: boolean;
@@ -78,7 +76,6 @@ export class MemoryRedis {
         // The golden-ratio sequence is evenly distributed and deterministic.
         random: () => (this.draws++ * 0.618_033_988_749) % 1,
       });
-      keyspace.features = ClusterFeatures.at(this.clusterLevel);
       const reply = await command.execute(words.slice(1), keyspace);
       await this.keep(keyspace);
       return reply;

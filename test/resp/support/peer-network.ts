@@ -1,6 +1,5 @@
 /** The plain ports of several nodes, which call each other over a network whose faults the test chooses. */
 import { MiB } from '../../../src/runtime/bytes.js';
-import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
 import { silentLog } from '../../../src/observe/log.js';
 import type { CommandContext } from '../../../src/resp/definition/command.js';
 import { createClientIdSource } from '../../../src/resp/clients/client-ids.js';
@@ -25,7 +24,6 @@ export class PeerNetwork {
   readonly members = new Set<number>();
   /** These members are read replicas. */
   readonly readers = new Set<number>();
-  level: number = supportedClusterLevel;
   remoteBytesMax = 16 * MiB;
   /** The number of calls between nodes so far. */
   callCount = 0;
@@ -119,7 +117,6 @@ export class PeerNetwork {
       link: new NodeLink(this.createForwarder(id), clock),
       clock,
       log: silentLog,
-      features: new ClusterFeatures(() => this.level),
       listNodes: () => [...this.members],
       isReader: (node) => this.readers.has(node),
       findAddress: String,

@@ -1,4 +1,5 @@
 /** Builds Redis jobs for tests that have no connection. */
+import { allPermissions } from '../../../src/auth/access.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { buildJobRequest } from '../../../src/resp/execution/build-job.js';
 import type { SlotJob } from '../../../src/resp/execution/slot-job.js';
@@ -13,7 +14,7 @@ export function buildTestJob(slotJob: SlotJob): RedisJobRequest {
   const request = buildJobRequest(slotJob, defaultLimits, {
     // Each job has its own reply memory, because no store releases its reservation.
     host: createTestContext(),
-    getPermissions: () => undefined,
+    getPermissions: () => allPermissions,
   });
   return { ...request, job: { ...request.job, canRestartInRound: false } };
 }

@@ -3,7 +3,6 @@ import { groupId, nodeId } from '../../../raft/index.js';
 import type { RangeRequest } from '../../../proto/messages.js';
 import { streamRange } from '../../../src/api/services/range-service.js';
 import type { UserPermissions } from '../../../src/auth/access.js';
-import { ClusterFeatures } from '../../../src/config/level.js';
 import { MiB } from '../../../src/runtime/bytes.js';
 import { ClusterView } from '../../../src/cluster/cluster-view.js';
 import { defaultLimits } from '../../../src/config/limits.js';
@@ -53,7 +52,6 @@ export class TwoNodes {
   readonly entry: RangeViews;
   readonly peer: RangeViews;
   readonly memory = new CallMemory(MiB, this.clock, () => undefined);
-  level = 5;
 
   constructor(historyBytes = MiB) {
     this.shards = new TwoShards(this.moving, undefined, undefined, new HistoryRing(historyBytes));
@@ -64,7 +62,7 @@ export class TwoNodes {
   }
 
   async range(request: RangeRequest, reader = new Reader()): Promise<readonly string[]> {
-    const node = { features: new ClusterFeatures(() => this.level), mapVersion: () => 1 };
+    const node = { mapVersion: () => 1 };
     await streamRange(
       { ...node, views: this.entry, limits: defaultLimits },
       request,

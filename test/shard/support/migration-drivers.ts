@@ -66,7 +66,7 @@ const isTaken = (plan: Plan, { source, target }: Ends): boolean =>
 const isEqualCopy = ({ source, target }: Ends): boolean =>
   source.change === target.change && hasSameTotals(source, target);
 
-/** The steps of cluster level 8. A driver mixes both forms, as leaders do around an upgrade. */
+/** The steps that leaders propose. A driver mixes them with the earlier forms, which a stored log can hold. */
 const indexedKinds: Partial<Record<StepKind, StepKind>> = {
   freeze: 'indexedFreeze',
   handover: 'indexedHandover',
