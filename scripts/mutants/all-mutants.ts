@@ -20,6 +20,7 @@ import { endpointMutants } from './endpoint-mutants.js';
 import { largeValueMutants } from './large-value-mutants.js';
 import { leaseMutants } from './lease-mutants.js';
 import { lockRpcMutants } from './lock-rpc-mutants.js';
+import { levelMutants } from './level-mutants.js';
 import { localReadMutants } from './local-read-mutants.js';
 import { lockGateMutants } from './lock-gate-mutants.js';
 import { autopilotMutants } from './autopilot-mutants.js';
@@ -82,6 +83,7 @@ export const allMutants: readonly Mutant[] = [
   ...txnExecutorMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...lockRpcMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...leaseMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...levelMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...roundLogMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...timeMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...dashboardMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

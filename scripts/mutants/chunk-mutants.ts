@@ -20,12 +20,4 @@ export const chunkMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: '',
     checks: [packedChunkTests],
   },
-  {
-    name: 'packed-chunk-below-its-level',
-    breaks: 'A migration sends packed chunks to a cluster that may have older nodes (D86)',
-    file: 'src/cluster/migration/copy.ts',
-    find: "if (!shard.features.has('packedChunks')) return [];",
-    replace: '',
-    checks: [tests('cluster/migration-driver', 'D86')],
-  },
 ];

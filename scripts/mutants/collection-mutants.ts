@@ -84,14 +84,6 @@ export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('resp/commands/paged-replies', 'D423')],
   },
   {
-    name: 'stream-below-its-level',
-    breaks: 'A stream is logged while older releases may still run (D130)',
-    file: 'src/shard/executor/write-set.ts',
-    find: "require('streams'",
-    replace: "require('redis'",
-    checks: [tests('resp/commands/stream-storage')],
-  },
-  {
     name: 'trimmed-entries-return',
     breaks: 'Trimmed entries reappear after XSETID has lowered the last id (D131)',
     file: 'src/shard/values/stream/stream-value.ts',

@@ -26,12 +26,4 @@ export const fieldExpiryMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: 'if (summary === undefined || summary.expiringCount === 0)',
     checks: [tests('resp/field-expiry/expiry', 'D442')],
   },
-  {
-    name: 'field-expiry-ignores-level',
-    breaks: 'A field gets an expiry while older nodes cannot read it',
-    file: 'src/shard/values/hash-value.ts',
-    find: 'this.expiringCount > 0 && this.time === undefined',
-    replace: 'false',
-    checks: [tests('resp/field-expiry/expiry', 'D443')],
-  },
 ];

@@ -263,13 +263,4 @@ export const largeShardMutants: readonly Mutant[] = [
     replace: 'this.bytesMax = readBytesPerJobMax',
     checks: [tests('shard/values/read-limit', 'D281')],
   },
-  {
-    name: 'bulk-command-before-upgrade',
-    section: 'storage',
-    breaks: 'An older leader gets a command that stalls it (D282)',
-    file: 'src/resp/definition/argument-count.ts',
-    find: "'largeCommits'",
-    replace: "'transactions'",
-    checks: [tests('resp/protocol/large-input', 'D282')],
-  },
 ];

@@ -14,19 +14,11 @@ export const largeValueMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [stringTests],
   },
   {
-    name: 'strings-expanded-too-early',
-    breaks: 'A string is expanded while older nodes run (D431)',
-    file: 'src/config/limits.ts',
-    find: 'canExpandStrings: isRaised',
-    replace: 'canExpandStrings: true',
-    checks: [tests('config/value-limits')],
-  },
-  {
     name: 'large-string-in-one-record',
     breaks: 'A long string is logged in one entry (D432)',
     file: 'src/resp/execution/choose-path.ts',
-    find: ' || isLargePut(operation, context)',
-    replace: '',
+    find: 'if (isLargePut(operation, context)) return',
+    replace: 'if (false) return',
     checks: [stringTests],
   },
   {

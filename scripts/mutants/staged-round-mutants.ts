@@ -14,8 +14,8 @@ export const stagedRoundMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'txn-check-without-footprint',
     breaks: 'A read-only transaction reads keys that a round has locked (T8)',
     file: 'src/shard/transactions/participant/participant-reader.ts',
-    find: 'locks.coversKey(slot, key) ||',
-    replace: 'key.length < 0 ||',
+    find: 'return locks.coversKey(slot, key);',
+    replace: 'return key.length < 0;',
     checks: [tests('shard/transactions/staged-rounds', 'T8')],
   },
   {

@@ -184,8 +184,8 @@ describe("a node's reply to a batch of key-value operations", () => {
     expect(getReplyBytesMax({ replyBytesMax: 2 ** 32 - 1 }, defaultLimits)).to.equal(40 * 2 ** 20);
   });
 
-  it('exceeds 4 MiB for a client before 0.5.0, which sends only the version of its slot map', async () => {
-    expect(await countReturnedValues({ mapVersion: 7 })).to.equal(7);
+  it('stays within 4 MiB for a client that sends only the version of its slot map', async () => {
+    expect(await countReturnedValues({ mapVersion: 7 })).to.equal(4);
   });
 
   it('returns as many small values as fit in the reply', async () => {

@@ -9,6 +9,7 @@ import {
   type IncomingHttpHeaders,
 } from 'node:http2';
 import type { AccessControl } from '../../src/auth/access.js';
+import { supportedClusterLevel } from '../../src/config/level.js';
 import { GrpcPort } from '../../src/api/grpc/grpc-port.js';
 import { createMethodTable, type AdminMethods } from '../../src/api/grpc/method-table.js';
 import type { AdmissionQueue } from '../../src/router/admission/admission-queue.js';
@@ -60,7 +61,10 @@ export async function openPort(options: {
       watchKeys: () => ({ resume: () => undefined, cancel: () => undefined }),
       ...options.streamMethods,
     },
-    adminMethods: { Status: () => Promise.resolve({ nodeId: 5 }), ...options.adminMethods },
+    adminMethods: {
+      Status: () => Promise.resolve({ nodeId: 5, level: supportedClusterLevel }),
+      ...options.adminMethods,
+    },
     ...access,
   });
   const counted: string[] = [];

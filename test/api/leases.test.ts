@@ -5,7 +5,7 @@ import { BatchService } from '../../src/api/services/batch-service.js';
 import { KvService } from '../../src/api/services/kv-service.js';
 import { LeaseService } from '../../src/api/services/lease-service.js';
 import { Caller, type UserPermissions } from '../../src/auth/access.js';
-import { ClusterFeatures } from '../../src/config/level.js';
+import { ClusterFeatures, supportedClusterLevel } from '../../src/config/level.js';
 import { defaultLimits as limits } from '../../src/config/limits.js';
 import { Deadlines } from '../../src/router/calls/deadlines.js';
 import { Router, type ShardAccess } from '../../src/router/router.js';
@@ -26,8 +26,6 @@ const put = { key: bytes('{a}key'), value: bytes('v'), lease };
 class ScriptedNode {
   readonly clock = new ManualClock();
   readonly writes: Write[] = [];
-  level = 5;
-  mapVersion = 1;
   result: WriteResult = { kind: 'renew', ttlMs: 1000 };
   access: UserPermissions | undefined;
   private readonly methods: UnaryMethods;
@@ -52,8 +50,8 @@ class ScriptedNode {
       findScanStart: () => expect.fail('no scan was sent'),
       findAddress: () => undefined,
       clusterId: 'test',
-      mapVersion: () => this.mapVersion,
-      features: new ClusterFeatures(() => this.level),
+      mapVersion: () => 1,
+      features: ClusterFeatures.at(supportedClusterLevel),
       findOwner: () => undefined,
       onOwner: () => undefined,
       onMapVersion: () => undefined,
@@ -97,37 +95,7 @@ class ScriptedNode {
   }
 }
 
-describe('a transaction across a pin', () => {
-  it('names the upgrade below cluster level 5, once its shard has found that it is no retry', async () => {
-    const node = new ScriptedNode();
-    node.level = 4;
-    node.result = { kind: 'refused', refusal: 'tooManySlots' };
-    const then = ['{a}pinned', '{a}key'].map((key) => ({ delete: { key: bytes(key) } }));
-    expect(String(await errorOf(node.call(rpc.txn, { then })))).to.match(
-      /UNIMPLEMENTED.*pinned.*cluster upgrade/,
-    );
-    expect(node.writes).to.have.length(1);
-  });
-});
-
 describe('lease requests', () => {
-  it('are rejected below cluster level 5, before any shard sees them', async () => {
-    const node = new ScriptedNode();
-    node.level = 4;
-    expect(await node.sendAll()).to.deep.equal(Array(5).fill('KV_UNIMPLEMENTED'));
-    const { message } = await errorOf(node.call(rpc.renew, { leases: [lease] }));
-    expect(message).to.contain('quorate cluster upgrade');
-    const shown = await errorOf(node.call(rpc.showLease, { lease }));
-    expect(shown).to.include({ code: 'KV_UNIMPLEMENTED' });
-    const spanning = { then: ['a', 'b'].map((key) => ({ delete: { key: bytes(key) } })) };
-    expect(String(await errorOf(node.call(rpc.txn, spanning)))).to.match(
-      /UNIMPLEMENTED.*several slots.*cluster upgrade/,
-    );
-    node.mapVersion = 0;
-    expect(await errorOf(node.call(rpc.put, put))).to.include({ code: 'KV_UNAVAILABLE' });
-    expect(node.writes).to.deep.equal([]);
-  });
-
   it("need the write permission for the lease's key", async () => {
     const node = new ScriptedNode();
     const rights = rightsOf({ writer: { read: [''], write: ['{a}key'] } });

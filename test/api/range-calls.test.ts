@@ -2,10 +2,10 @@
 import { expect } from 'chai';
 import type { RpcMethod } from '../../proto/definitions.js';
 import type { CountRangeReply, DeleteRangeReply } from '../../proto/messages.js';
+import { ClusterFeatures, supportedClusterLevel } from '../../src/config/level.js';
 import { KvService } from '../../src/api/services/kv-service.js';
 import { createRangeMethods } from '../../src/api/services/range-calls.js';
 import { Caller, type UserPermissions } from '../../src/auth/access.js';
-import { ClusterFeatures } from '../../src/config/level.js';
 import { defaultLimits } from '../../src/config/limits.js';
 import { KvError } from '../../src/runtime/errors.js';
 import { CallMemory } from '../../src/router/memory/call-memory.js';
@@ -37,7 +37,6 @@ function permit(read: string, write: string): UserPermissions | undefined {
 type Interceptor = (apply: () => Promise<void>, attempt: number) => Promise<KvError | void>;
 
 class RangeNode extends TwoNodes {
-  override level = 7;
   readonly limits = { ...defaultLimits };
   /** The number of keys in each attempt of a step in one slot. */
   readonly steps: number[] = [];
@@ -49,7 +48,11 @@ class RangeNode extends TwoNodes {
     super();
     const { clock, limits, local } = this;
     local.group.lead();
-    const node = { clock, mapVersion: () => 1, features: new ClusterFeatures(() => this.level) };
+    const node = {
+      clock,
+      mapVersion: () => 1,
+      features: ClusterFeatures.at(supportedClusterLevel),
+    };
     const createRouter = (): Router =>
       new Router({
         ...node,
@@ -113,16 +116,6 @@ let node: RangeNode;
 describe('the unary calls on ranges', () => {
   beforeEach(() => {
     node = new RangeNode();
-  });
-
-  it('name the upgrade below cluster level 7, and delete nothing', async () => {
-    await node.put(listNames(3));
-    node.level = 6;
-    for (const method of [rpc.rangePage, rpc.countRange, rpc.deleteRange])
-      expect(String(await errorOf(node.call<object, object>(method, { prefix })))).to.match(
-        /UNIMPLEMENTED.*cluster upgrade/,
-      );
-    expect(await node.range({ prefix })).to.eql(listNames(3));
   });
 
   it('need the read permission for the whole range', async () => {

@@ -116,7 +116,6 @@ class FakeCluster implements ClusterAccess {
     this.attempts++;
     return Promise.resolve({
       clusterId: 'c',
-      clusterLevel: 5,
       leaders: new Map([
         [1, 'a'],
         [2, 'b'],
@@ -137,6 +136,7 @@ class FakeCluster implements ClusterAccess {
   private answer(address: string, path: string, request: object): object {
     const { kept = [], failure, untouched = address === 'a' ? 16_384 : 0 } = this.answers;
     const { viewId = '' } = request as { viewId?: string };
+    if (path.endsWith('/Drain')) return { drained: true };
     if (path.endsWith('/Open')) {
       if (address === 'b' && failure !== undefined)
         throw new KvError('as the test wants', { code: failure, outcome: 'notApplied' });
@@ -207,7 +207,6 @@ describe('taking a snapshot of all shards at one point in time for a backup', ()
 
   for (const [code, attempts, message] of [
     ['KV_UNAVAILABLE', 3, /in 3 attempts.*as the test wants/],
-    ['KV_UNIMPLEMENTED', 1, /without backup support.*install this version on every node/],
     ['KV_FORBIDDEN', 1, /^KvError KV_FORBIDDEN/],
   ] as const)
     it(`fails when a node replies with ${code}`, async () => {

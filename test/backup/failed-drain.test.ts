@@ -6,7 +6,7 @@ import { ServedShard } from '../shard/support/served-shard.js';
 import { DirectRound } from '../shard/transactions/direct-round.js';
 
 /** Lets a cut fail at a second shard whose disk is full, and returns what a large transaction gets from the first. */
-async function reserveAfterFailedCut(clusterLevel: number): Promise<string> {
+async function reserveAfterFailedCut(): Promise<string> {
   const { shard, clock } = ServedShard.leading();
   const createService = (isDiskFull: boolean): BackupService =>
     new BackupService({
@@ -21,7 +21,7 @@ async function reserveAfterFailedCut(clusterLevel: number): Promise<string> {
     [2, 'full'],
   ]);
   const access: ClusterAccess = {
-    findLeaders: () => Promise.resolve({ clusterId: 'c', clusterLevel, leaders }),
+    findLeaders: () => Promise.resolve({ clusterId: 'c', leaders }),
     callNode: async (address, { path, reply }, request) => {
       const method = (address === 'full' ? full : healthy).methods[path.split('/').at(-1) ?? ''];
       return reply.decode(reply.encode((await method?.(request, false)) as never));
@@ -39,10 +39,6 @@ async function reserveAfterFailedCut(clusterLevel: number): Promise<string> {
 
 describe('a cut that cannot drain one of the shards', () => {
   it('D293: lets large transactions resume on the others at once', async () => {
-    expect(await reserveAfterFailedCut(7)).to.equal('granted');
-  });
-
-  it('leaves the stop to expire below level 7, where a node would renew it instead', async () => {
-    expect(await reserveAfterFailedCut(6)).to.equal('occupied');
+    expect(await reserveAfterFailedCut()).to.equal('granted');
   });
 });

@@ -200,9 +200,9 @@ describe('a backup repository', () => {
     expect(await failure(verifyBackup(repository, manifest))).to.match(
       /missing or incomplete: copy data/,
     );
-    writeFileSync(path, json.replace('"keys":1', '"keys":2'));
+    writeFileSync(path, json.replace('"takenMs":1', '"takenMs":2'));
     expect(await failure(repository.read())).to.match(/manifest of backup \S+ is damaged/);
-    writeFileSync(path, json.replace('"format":1', '"format":4'));
+    writeFileSync(path, json.replace('"format":2', '"format":4'));
     expect(await failure(repository.read())).to.match(/format 4, .* a newer one/);
   });
 

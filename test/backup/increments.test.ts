@@ -70,7 +70,7 @@ function createFilledSlot(slot: number, keys: number): SlotModel {
   return model;
 }
 
-describe('an incremental backup at cluster level 5', () => {
+describe('an incremental backup', () => {
   let store: MemoryStore;
   let repository: BackupRepository;
   /** The size of the change lists that the fake nodes have sent. */
@@ -274,16 +274,13 @@ describe('an incremental backup at cluster level 5', () => {
     expect((await expectLatest([model])).slots[0]?.change).to.equal(model.change);
   });
 
-  it('writes format 2 only for an incremental backup at level 5', async () => {
+  it('writes format 2 for a full and for an incremental backup', async () => {
     const model = createFilledSlot(1, 10);
     const readFormat = ({ manifest }: WrittenBackup): string | undefined =>
       /^\{"format":(\d+),/.exec(String(store.files.get(manifestPath(manifest.id))))?.[1];
-    expect(readFormat(await create([model]))).to.equal('1');
+    expect(readFormat(await create([model]))).to.equal('2');
     model.put('a', 'b');
     expect(readFormat(await create([model]))).to.equal('2');
-    const oldCut = createFakeCut([model.toFakeSlot(100)]);
-    expect(readFormat(await writeBackup(repository, oldCut, { since: 'latest' }))).to.equal('1');
-    expect((await expectLatest([model])).slots[0]?.increments).to.equal(undefined);
   });
 
   it('fails verification if the base is damaged, or if a chain lacks an increment', async () => {

@@ -1,6 +1,5 @@
 import { expect } from 'chai';
 import { rejects } from 'node:assert/strict';
-import { encodeManifest } from '../../src/backup/format/manifest.js';
 import { isSameCluster } from '../../src/backup/format/origin.js';
 import { pruneBackups } from '../../src/backup/retention/prune.js';
 import { BackupRepository, manifestPath } from '../../src/backup/format/repository.js';
@@ -86,10 +85,5 @@ describe('the backups of a lost cluster', () => {
     await create(createCut(9, 'prod/new'));
     expect((await pruneBackups(repository, 1)).backups).to.deep.equal([first]);
     expect(warnings.join()).to.contain(`remove ${manifestPath(last)}`);
-  });
-
-  it('keep the format that earlier versions read', async () => {
-    await create(createCut(5, 'prod/old'));
-    expect(JSON.parse(encodeManifest(await repository.read()))).to.include({ format: 1 });
   });
 });

@@ -26,10 +26,11 @@ import { seededBytes } from '../support/seeded-random.js';
 
 const sum = (numbers: readonly number[]): number => numbers.reduce((a, b) => a + b, 0);
 
-/** Each slot changes on one of six nights, so neighbouring slots end up in different packs. */
+/** Each slot is first written on one of seven nights, so neighbouring slots end up in different packs. */
 function slotsOfNight(night: number): readonly FakeSlot[] {
-  return Array.from({ length: 280 }, (_, slot) => {
-    const change = slot % 7 <= night ? slot % 7 : 0;
+  const slots = Array.from({ length: 280 }, (_, slot) => slot).filter((slot) => slot % 7 <= night);
+  return slots.map((slot) => {
+    const change = slot % 7;
     return {
       slot,
       change,
@@ -164,7 +165,9 @@ describe("an incremental backup that reads a node's snapshot", () => {
         await nextTurn();
         const parts = asked.slice(0, perReply).map((slot) => {
           sent.push(slot);
-          const records = encodeRecords(slots[slot]?.chunks.flat() ?? []);
+          const records = encodeRecords(
+            slots.find((each) => each.slot === slot)?.chunks.flat() ?? [],
+          );
           return { slot, records, next: new Uint8Array(), end: true };
         });
         return { parts };
@@ -182,9 +185,12 @@ describe("an incremental backup that reads a node's snapshot", () => {
   }
 
   for (const perReply of [1, 5, 1000])
-    it(`fetches each changed slot once and no other, with up to ${perReply} slots in a reply`, async () => {
+    it(`fetches each new slot once and no other, with up to ${perReply} slots in a reply`, async () => {
       const repository = new BackupRepository(new MemoryStore());
-      for (const [night, count] of [280, 40].entries()) {
+      for (const [night, count] of [
+        [5, 240],
+        [6, 40],
+      ] as const) {
         const sent: number[] = [];
         const cut = createCut(slotsOfNight(night), perReply, sent);
         const { copied } = await writeBackup(repository, cut, { since: 'latest' });

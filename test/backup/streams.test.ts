@@ -4,10 +4,8 @@ import { join } from 'node:path';
 import { expect } from 'chai';
 import { KeyKind } from '../../storage/index.js';
 import { BackupRepository } from '../../src/backup/format/repository.js';
-import { restoreBackup } from '../../src/backup/restoring/restore.js';
 import { DirectoryStore } from '../../src/backup/stores/store.js';
 import { writeBackup } from '../../src/backup/writing/write-backup.js';
-import type { QuorateClient } from '../../src/client/index.js';
 import { decodeValue, encodeValue } from '../../src/shard/apply/codecs/value-codec.js';
 import { encodeElement } from '../../src/shard/values/element-codec.js';
 import { encodeConsumer } from '../../src/shard/values/stream/stream-codec.js';
@@ -20,8 +18,8 @@ describe('a backup with the records of a stream', () => {
     rmSync(directory, { recursive: true });
   });
 
-  it('D122: has format 2, and is not restored into a cluster at level 4', async () => {
-    // The elements of a deleted stream suffice, because 0.2.0 cannot decode them either.
+  it('D122: says so in its manifest, which has format 2', async () => {
+    // The elements of a deleted stream suffice.
     const stored = encodeElement({ type: 'stream', change: 1, content: Buffer.alloc(0) });
     const element = { kind: KeyKind.element, key: Buffer.alloc(20), change: 1, stored };
     const string = createStringRecord('a', 'b');
@@ -30,18 +28,12 @@ describe('a backup with the records of a stream', () => {
       const cut = createFakeCut([{ slot: 1, chunks: [records] }]);
       const { manifest } = await writeBackup(repository, cut);
       const text = readFileSync(join(directory, 'backups', `${manifest.id}.json`), 'utf8');
-      formats.push((JSON.parse(text) as { format: number }).format);
+      formats.push([(JSON.parse(text) as { format: number }).format, manifest.hasStreams]);
     }
-    expect(formats).to.deep.equal([1, 2]);
-
-    // A restore uses no other part of the client before it checks the level.
-    const client = {
-      status: () => Promise.resolve({ clusterId: 'new' }),
-      initCluster: () => Promise.resolve({ version: 1, level: 4 }),
-    } as unknown as QuorateClient;
-    const options = { endpoints: ['node'], shards: 1, replicas: 1 };
-    const restore = restoreBackup(client, repository, await repository.read(), options);
-    expect(await restore.catch(String)).to.include('has records that need cluster level 5');
+    expect(formats).to.deep.equal([
+      [2, undefined],
+      [2, true],
+    ]);
   });
 
   it("keeps format 2 for a consumer's active time, which 0.3.0 ignores as trailing bytes", async () => {
@@ -83,12 +75,5 @@ describe('a backup with the records of a stream', () => {
     expect(readFileSync(join(directory, 'backups', `${manifest.id}.json`), 'utf8')).to.contain(
       '"format":3',
     );
-    const client = {
-      status: () => Promise.resolve({ clusterId: 'new' }),
-      initCluster: () => Promise.resolve({ version: 1, level: 5 }),
-    } as unknown as QuorateClient;
-    const options = { endpoints: ['node'], shards: 1, replicas: 1 };
-    const restore = restoreBackup(client, repository, await repository.read(manifest.id), options);
-    expect(await restore.catch(String)).to.include('need cluster level 6');
   });
 });

@@ -112,18 +112,6 @@ describe("the dashboard's live key browser", function () {
       await waitForWatchers(0);
     }));
 
-  it('still searches if the cluster level is too low for watches', () =>
-    withSearch('old:', async (tab) => {
-      await tab.page.route('**/api/key-changes', (route) =>
-        route.fulfill({ json: { kind: 'unsupported' } }),
-      );
-      await tab.click('Search');
-      await tab.see('Not live until the cluster is upgraded');
-      await put('old:1');
-      await tab.click('Search');
-      await tab.row('Keys', 'old:1').waitFor();
-    }));
-
   it('reconnects after a restart of its node, and shows what it has missed', () =>
     withSearch('missed:', async (tab) => {
       tab.allow(/ERR_CONNECTION_|ERR_EMPTY_RESPONSE|status of 503/);

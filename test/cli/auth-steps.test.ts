@@ -25,7 +25,7 @@ describe('creating the initial administrator and enabling access control', () =>
       let rights: Permissions = emptyPermissions;
       let failing: PermissionCommand['kind'] | undefined = step;
       const client: Parameters<typeof bootstrapPermissions>[0] = {
-        topology: () => Promise.resolve(buildTopologyReply({ ...emptyTopology, level: 4 })),
+        topology: () => Promise.resolve(buildTopologyReply({ ...emptyTopology, level: 8 })),
         status: () => Promise.reject(new Error('the cluster has no nodes')),
         rights: () => Promise.resolve(rights),
         changeCluster: (command) => {
@@ -55,7 +55,7 @@ describe('creating the initial administrator and enabling access control', () =>
 
   it('returns the token if the reply to enabling permissions is lost, and the retry needs a login', async () => {
     const client: Parameters<typeof bootstrapPermissions>[0] = {
-      topology: () => Promise.resolve(buildTopologyReply({ ...emptyTopology, level: 4 })),
+      topology: () => Promise.resolve(buildTopologyReply({ ...emptyTopology, level: 8 })),
       status: () => Promise.reject(new Error('the cluster has no nodes')),
       rights: () => Promise.resolve(emptyPermissions),
       changeCluster: (command) =>
@@ -67,7 +67,7 @@ describe('creating the initial administrator and enabling access control', () =>
   });
 
   it('completes on a retry if another cluster change came just before the token', async () => {
-    let { topology, rights } = { topology: clusterOf(1, { level: 4 }), rights: emptyPermissions };
+    let { topology, rights } = { topology: clusterOf(1, { level: 8 }), rights: emptyPermissions };
     const others: MetaCommand[] = [{ kind: 'setWeight', node: 1, weight: 5 }];
     let isKilled = true;
     const submit = (command: MetaCommand, ifVersion = 0): MetaResult => {
@@ -101,7 +101,7 @@ describe('creating the initial administrator and enabling access control', () =>
   });
 
   it('is skipped for a cluster that holds keys, because its clients have no tokens', async () => {
-    const topology = buildTopologyReply({ ...emptyTopology, level: 4 });
+    const topology = buildTopologyReply({ ...emptyTopology, level: 8 });
     const shard = { shardId: 1, replicas: [1], nodes: [1], replication: 1 };
     const figures = { keys: 1, bytes: 9, operationsPerSecond: 0, slots: [], exports: [] };
     const refused = (): Promise<never> => Promise.reject(new Error('it is in use'));

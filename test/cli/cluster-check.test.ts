@@ -29,7 +29,12 @@ async function check(pending: (poll: number) => Partial<ReplicaHashReply>): Prom
 }> {
   let [polls, hashesTaken] = [0, 0];
   const none = { appliedIndex: 7, hash: '', keys: 0, pending: true };
-  const group = { id: 1, name: 'shard 1', nodes: [1] } as unknown as GroupOverview;
+  const group = {
+    id: 0,
+    name: 'metadata',
+    nodes: [1],
+    replicas: new Map(),
+  } as unknown as GroupOverview;
   const node = { node: { nodeId: 1, clientAddress: '' }, reply: {} } as NodeStatus;
   const overview = { groups: [group], nodes: [node] };
   const run = new ReplicaCheck({
@@ -42,7 +47,7 @@ async function check(pending: (poll: number) => Partial<ReplicaHashReply>): Prom
     stallMsMax: 10,
     overview,
     fetchOverview: () => Promise.resolve(overview),
-    checkReplica: undefined,
+    checkReplica: () => Promise.reject(new Error('the metadata group has no hash tree')),
   });
   const [verdict] = await run.checkAllGroups();
   return { replica: verdict?.replicas[0], progress: run.progressText, hashesTaken };

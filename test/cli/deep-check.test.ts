@@ -88,13 +88,13 @@ describe('cluster check --deep', () => {
   });
 
   it('keeps the findings so far if a node refuses the check', async () => {
-    const refusal = new KvError('no such call', {
-      code: 'KV_UNIMPLEMENTED',
+    const refusal = new KvError('not allowed', {
+      code: 'KV_FORBIDDEN',
       outcome: 'notApplied',
     });
     const { error, findings } = await check([{ done: false, findings: [finding] }, refusal]);
     expect(findings).to.deep.equal([finding]);
-    expect(error).to.match(/not checked: shard 1: no such call/);
+    expect(error).to.match(/not checked: shard 1: not allowed/);
   });
 
   it('describes a finding on one line, with its database and its loss', () => {

@@ -22,17 +22,16 @@ describe('the leased keys that a dump omits', () => {
     lease,
   ];
 
-  async function listOmitted(level: number): Promise<string[]> {
+  async function listOmitted(): Promise<string[]> {
     const client = {
-      topology: () => Promise.resolve({ level }),
+      topology: () => Promise.resolve({ version: 1, level: 8 }),
       scan: () => [{ kvs: [lease] }],
       showLease: () => Promise.resolve({ keys: [Buffer.from('listed')] }),
     } as unknown as QuorateClient;
     return kvs.filter(await createLeasedKeyTest(client, Buffer.of())).map(({ key }) => String(key));
   }
 
-  for (const level of [5, 6])
-    it(`are those that a lease lists, that name one, or that belong to a lock, at cluster level ${level}`, async () => {
-      expect(await listOmitted(level)).to.deep.equal(['app:lock/{a}/1', 'listed', 'named']);
-    });
+  it('are those that a lease lists, that name one, or that belong to a lock', async () => {
+    expect(await listOmitted()).to.deep.equal(['app:lock/{a}/1', 'listed', 'named']);
+  });
 });

@@ -6,7 +6,6 @@ import { PassThrough, Readable } from 'node:stream';
 import { gzipSync } from 'node:zlib';
 import { readInputFile, readLines } from '../../src/cli/kv/read-input.js';
 import { formatDumpLine, loadDump } from '../../src/cli/kv/load-dump.js';
-import { supportedClusterLevel } from '../../src/config/level.js';
 import { bytes, withNodes } from '../client/support/fake-cluster.js';
 
 describe('the input of the kv commands', () => {
@@ -59,20 +58,9 @@ describe('kv load', () => {
       expect(await loadDump(client, input).catch(String)).to.contain('part 2 does not follow');
     }));
 
-  it('converts an expiry to a TTL below cluster level 4, which has no Redis commands', () =>
-    withNodes({}, async ({ client, node }) => {
-      node.logTimeMs = () => Date.now();
-      const item = { key: bytes('k'), value: bytes('v'), expiresAtMs: Date.now() + 3_600_000 };
-      await loadDump(client, Readable.from([bytes(formatDumpLine(item))]));
-      expect(node.batches.flatMap((batch) => batch.operations ?? [])[0]?.put?.ttlMs).to.be.above(0);
-    }));
-
   it("converts an expiry to a TTL if the cluster's log time is ahead of the wall clock", () =>
     withNodes({}, async ({ client, node }) => {
       const hourMs = 3_600_000;
-      Object.defineProperty(node, 'topology', {
-        value: { ...node.topology, level: supportedClusterLevel },
-      });
       node.logTimeMs = () => Date.now() + hourMs;
       const item = { key: bytes('k'), value: bytes('v'), expiresAtMs: Date.now() + 3 * hourMs };
       await loadDump(client, Readable.from([bytes(formatDumpLine(item))]));

@@ -2,7 +2,6 @@
 import { status } from '@grpc/grpc-js';
 import { expect } from 'chai';
 import { OutcomeCode } from '../../proto/messages.js';
-import { deletePrefix } from '../../src/cli/kv/delete-prefix.js';
 import { countRange, deleteRange, readRangePage } from '../../src/client/range-calls.js';
 import type { RequestContext } from '../../src/client/log-time.js';
 import type { RetryingRpcCaller } from '../../src/client/retried-calls.js';
@@ -50,31 +49,6 @@ describe('a count or deletion of a range in the client', () => {
       node.onUnary = ({ method }) => (method === 'DeleteRange' ? answers.shift() : undefined);
       const error = await errorOf(client.deleteRange({ prefix: 'a' }));
       expect(error).to.include({ code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown' });
-    }));
-
-  it('names the upgrade if the node lacks the RPC or the cluster level, and is not retried', () =>
-    withNodes({}, async ({ client, node }) => {
-      // The fake node has no RangePage and CountRange, so grpc-js answers them as in release 0.4.0.
-      node.onUnary = ({ method }) =>
-        method === 'DeleteRange' ? refusal('KV_UNIMPLEMENTED') : undefined;
-      for (const method of ['rangePage', 'countRange', 'deleteRange'] as const) {
-        const { message, fields } = await errorOf(client[method]({ prefix: 'a' }));
-        expect(message).to.match(/^KV\/\w+ needs cluster level 7: .*quorate cluster upgrade`$/);
-        expect(fields).to.include({
-          code: 'KV_UNIMPLEMENTED',
-          outcome: 'notApplied',
-          attemptCount: 1,
-        });
-      }
-    }));
-
-  it('deletes a prefix key by key for the CLI if the node lacks DeleteRange', () =>
-    withNodes({}, async ({ client, node, store }) => {
-      node.onUnary = ({ method }) =>
-        method === 'DeleteRange' ? refusal('KV_UNIMPLEMENTED') : undefined;
-      for (const key of ['a1', 'a2']) store.values.set(key, 'v');
-      await deletePrefix(client, bytes('a'), { onProgress: () => undefined, withLeases: false });
-      expect([...store.values.keys()]).to.eql([]);
     }));
 });
 

@@ -190,10 +190,10 @@ describe("the client's topology cache", () => {
 });
 
 describe('a client that has no slot map yet', () => {
-  it('asks for large replies, in a way that nodes before 0.5.0 understand too', () =>
+  it('asks for large replies', () =>
     withNodes({}, async ({ client, node }) => {
       await client.get({ key: Buffer.from('a') });
-      expect(node.batches[0]?.header).to.include({ replyBytesMax: 64 * 2 ** 20, mapVersion: 1 });
+      expect(node.batches[0]?.header).to.include({ replyBytesMax: 64 * 2 ** 20 });
     }));
 });
 

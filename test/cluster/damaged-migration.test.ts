@@ -1,6 +1,5 @@
 import { expect } from 'chai';
 import { nodeId } from '../../raft/index.js';
-import { notAppliedError } from '../../src/runtime/errors.js';
 import { SlotOwnership } from '../../src/shard/migration/slot-state.js';
 import { put } from '../shard/support/command-texts.js';
 import { Replica } from '../shard/support/replica.js';
@@ -34,7 +33,7 @@ describe('a migration whose source has a damaged replica', () => {
     await migration.until(() => migration.ended);
   }
 
-  /** Leaves the source frozen and the target sealed, as an earlier leader at level 7 would have. */
+  /** Leaves the source frozen and the target sealed, with the steps that an earlier release has logged. */
   async function seal(): Promise<void> {
     const { two } = migration;
     await two.begin();
@@ -62,19 +61,17 @@ describe('a migration whose source has a damaged replica', () => {
   };
 
   for (const [name, damage] of Object.entries(damages)) {
-    for (const level of [7, 8])
-      it(`D752: fails on all replicas alike at level ${level}, if the leader has ${name}`, async () => {
-        migration.level = level;
-        await damage(leader);
-        await run();
-        expect(await listOwnerships()).to.deep.equal(Array(3).fill(SlotOwnership.owned));
-        expect(migration.atTarget).to.equal(SlotOwnership.absent);
-        expect(listCommands()).to.deep.equal(['failMigration', 'endMigration']);
-        expect(migration.told[0])
-          .to.have.property('reason')
-          .that.includes(`slot ${migration.slot} differs from the original`);
-        expect(migration.checkedShards).to.deep.equal([1, 2]);
-      });
+    it(`D752: fails on all replicas alike, if the leader has ${name}`, async () => {
+      await damage(leader);
+      await run();
+      expect(await listOwnerships()).to.deep.equal(Array(3).fill(SlotOwnership.owned));
+      expect(migration.atTarget).to.equal(SlotOwnership.absent);
+      expect(listCommands()).to.deep.equal(['failMigration', 'endMigration']);
+      expect(migration.told[0])
+        .to.have.property('reason')
+        .that.includes(`slot ${migration.slot} differs from the original`);
+      expect(migration.checkedShards).to.deep.equal([1, 2]);
+    });
 
     it(`D750: succeeds on all replicas alike, if a follower has ${name}`, async () => {
       await damage(follower);
@@ -121,7 +118,7 @@ describe('a migration whose source has a damaged replica', () => {
     expect(migration.atTarget).to.equal(SlotOwnership.owned);
   });
 
-  it('D753: keeps the sealed copy if a handover of level 7 has taken effect only on the followers', async () => {
+  it('D753: keeps the sealed copy if the handover of an earlier release has taken effect only on the followers', async () => {
     await leader.damage('{a}0', 'wrong');
     await migration.write(1, 20);
     await seal();
@@ -145,27 +142,22 @@ describe('a migration whose source has a damaged replica', () => {
     expect(migration.atTarget).to.equal(SlotOwnership.ready);
   });
 
-  const silences = {
-    'does not answer': away('node 3'),
-    'runs an earlier release': notAppliedError('KV_UNIMPLEMENTED', 'unknown method'),
-  };
-  for (const [text, error] of Object.entries(silences))
-    it(`D753: serves the slot but keeps the sealed copy while a voter ${text}, until it is replaced`, async () => {
-      await seal();
-      migration.followerErrors.set(nodeId(3), error);
-      migration.change({ goal: 'drop', canFail: false });
-      migration.begin();
-      await migration.pass(5000);
-      expect(migration.atSource).to.equal(SlotOwnership.owned);
-      expect(migration.atTarget).to.equal(SlotOwnership.ready);
-      expect(migration.driver.stats.stallReason).to.include(`node 3 ${text}`);
-      await migration.addFollower(4);
-      migration.followers.delete(nodeId(3));
-      await migration.until(() => migration.ended);
-      expect(migration.atTarget).to.equal(SlotOwnership.absent);
-      expect(listCommands()).to.deep.equal(['endMigration']);
-      expect(migration.checkedShards).to.deep.equal([]);
-    });
+  it('D753: serves the slot but keeps the sealed copy while a voter does not answer, until it is replaced', async () => {
+    await seal();
+    migration.followerErrors.set(nodeId(3), away('node 3'));
+    migration.change({ goal: 'drop', canFail: false });
+    migration.begin();
+    await migration.pass(5000);
+    expect(migration.atSource).to.equal(SlotOwnership.owned);
+    expect(migration.atTarget).to.equal(SlotOwnership.ready);
+    expect(migration.driver.stats.stallReason).to.include('node 3 does not answer');
+    await migration.addFollower(4);
+    migration.followers.delete(nodeId(3));
+    await migration.until(() => migration.ended);
+    expect(migration.atTarget).to.equal(SlotOwnership.absent);
+    expect(listCommands()).to.deep.equal(['endMigration']);
+    expect(migration.checkedShards).to.deep.equal([]);
+  });
 
   it('deletes a copy that was never sealed without waiting for a lost voter', async () => {
     await migration.two.begin();

@@ -21,7 +21,7 @@ function replaceOf(node: number, fields: Partial<Replace> = {}): Replace {
   };
 }
 
-const three = clusterOf(3, { shards: 2, level: 5 });
+const three = clusterOf(3, { shards: 2, level: 8 });
 const wiped = after(three, down(3));
 
 describe('the metadata command replaceNode', () => {
@@ -209,11 +209,6 @@ describe('an empty node that joins at the address of a member', () => {
       /^KV_UNAVAILABLE .*shard 2 has no quorum .*`quorate recover`/,
     ],
     ['D100: waits while a group has no leader', { leader: 0 }, /^KV_UNAVAILABLE .*has no leader/],
-    [
-      'waits and names the remedy below cluster level 5',
-      { topology: { ...wiped, level: 4 } },
-      /^KV_UNAVAILABLE .*`quorate node remove 3 --force`.*`quorate cluster upgrade`/,
-    ],
     ['is rejected with an invalid weight', { joining: { weight: 0 } }, /^KV_INVALID weight/],
     [
       'is rejected if only its client address is known',

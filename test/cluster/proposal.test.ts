@@ -39,26 +39,34 @@ function refusal(...given: Parameters<typeof proposed>): KvError {
 }
 
 describe('D16: checks by the metadata leader before it proposes a command', () => {
-  const cluster = clusterOf(3);
-  const setLevel = { kind: 'setLevel', level: 4 } as const;
+  const cluster = clusterOf(3, { level: 8 });
+  const setLevel = { kind: 'setLevel', level: 9 } as const;
 
   it("raises the cluster's feature level only if every node supports it, and only if the topology has not changed since the check", () => {
     const { version } = cluster;
-    const all = { 1: 4, 2: 4, 3: 4 };
+    const all = { 1: 9, 2: 9, 3: 9 };
     expect(proposed(setLevel, cluster, all)).to.deep.equal({
       command: setLevel,
       ifVersion: version,
     });
     expect(proposed(setLevel, cluster, all, 9).ifVersion).to.equal(9);
     const removed = after(cluster, { kind: 'removeNode', node: 3, force: true, nowMs: 1 });
-    expect(proposed(setLevel, removed, { 1: 4, 2: 5 }).command).to.equal(setLevel);
+    expect(proposed(setLevel, removed, { 1: 9, 2: 10 }).command).to.equal(setLevel);
+  });
+
+  it('names the upgrade for a command of level 9', () => {
+    const close = { kind: 'closeCluster', standby: 'standby/1', nowMs: 1 } as const;
+    const { code, message } = refusal(close, cluster, { 1: 9, 2: 9, 3: 9 });
+    expect(code).to.equal('KV_UNIMPLEMENTED');
+    expect(message).to.contain('needs cluster level 9').and.contain('quorate cluster upgrade');
+    expect(proposed(close, after(cluster, setLevel), {}).command).to.equal(close);
   });
 
   it('accepts permission commands only with TLS, unless the cluster has a single node', () => {
     const enable = { kind: 'enableRights', enabled: true } as const;
     const ready = after(cluster, setLevel);
     expect(refusal(enable, ready, {}).message).to.contain('start each node with --tls');
-    const sight = { topology: ready, getNodeLevel: () => 4, hasTls: true };
+    const sight = { topology: ready, getNodeLevel: () => 9, hasTls: true };
     expect(prepareProposal({ command: enable, ifVersion: 0 }, sight).command).to.equal(enable);
     const off = { ...enable, enabled: false };
     expect(proposed(off, ready, {}).command).to.equal(off);
@@ -67,22 +75,14 @@ describe('D16: checks by the metadata leader before it proposes a command', () =
   });
 
   it('rejects a feature level that some nodes do not support, and lists those nodes', () => {
-    const old = refusal(setLevel, cluster, { 1: 4, 2: 3 });
+    const old = refusal(setLevel, cluster, { 1: 9, 2: 8 });
     expect(old.code).to.equal('KV_INVALID');
     expect(old.message)
-      .to.contain('node 2 runs a binary that supports level 3: install a newer one')
+      .to.contain('node 2 runs a binary that supports level 8: install a newer one')
       .and.to.contain('node 3 is not connected: start it, or remove it');
-    const silent = refusal(setLevel, cluster, { 1: 4, 2: 4 });
+    const silent = refusal(setLevel, cluster, { 1: 9, 2: 9 });
     expect(silent.code, 'it may connect in a moment').to.equal('KV_UNAVAILABLE');
     expect(silent.message).to.contain('node 3 is not connected').and.not.contain('node 2');
-  });
-
-  it('creates no cluster with a setting that one of its nodes does not know', () => {
-    const init = { ...initOf(firstNodes(2)), settings: { checkEveryMs: 0 } };
-    expect(refusal(init, emptyTopology, { 1: 7, 2: 6 }).message).to.contain(
-      'checkEveryMs needs cluster level 7',
-    );
-    expect(proposed(init, emptyTopology, { 1: 7, 2: 7 }).command).to.include({ level: 7 });
   });
 
   it('rejects an address that other nodes cannot connect to', () => {
@@ -90,7 +90,7 @@ describe('D16: checks by the metadata leader before it proposes a command', () =
     for (const clientAddress of bad) {
       const node = firstNode(1, { clientAddress });
       for (const command of [initOf([node]), joinOf(9, { clientAddress })]) {
-        const { code, message } = refusal(command, emptyTopology, { 1: 4 });
+        const { code, message } = refusal(command, emptyTopology, { 1: 9 });
         expect(code).to.equal('KV_INVALID');
         expect(message)
           .to.contain(`other nodes cannot connect to ${clientAddress}`)
@@ -101,18 +101,14 @@ describe('D16: checks by the metadata leader before it proposes a command', () =
     expect(proposed(reachable, cluster, {}).command).to.equal(reachable);
   });
 
-  it('accepts a node address change only from feature level 4 on, because older versions lack the command', () => {
+  it('accepts a node address change', () => {
     const { directoryId } = firstNode(2);
     const addresses = { peerAddress: 'b:1', clientAddress: 'b:2' };
     const move = { kind: 'moveNode', directoryId, ...addresses } as const;
-    const { code, message } = refusal(move, cluster, {});
-    expect(code).to.equal('KV_UNIMPLEMENTED');
-    expect(message).to.contain('needs cluster level 4').and.contain('quorate cluster upgrade');
-    const raised = after(cluster, setLevel);
-    expect(proposed(move, raised, {}).command).to.equal(move);
-    expect(after(raised, move).nodes[1]).to.deep.include({ id: 2, ...addresses });
+    expect(proposed(move, cluster, {}).command).to.equal(move);
+    expect(after(cluster, move).nodes[1]).to.deep.include({ id: 2, ...addresses });
     const foreign = { ...move, directoryId: firstNode(77).directoryId };
-    expect(reasonOf(apply(raised, foreign).result), 'another cluster').to.equal('unknownNode');
+    expect(reasonOf(apply(cluster, foreign).result), 'another cluster').to.equal('unknownNode');
   });
 
   it('rejects returning a pinned key to its hash slot while the key is migrating between shards', () => {
@@ -147,10 +143,9 @@ describe('D16: checks by the metadata leader before it proposes a command', () =
       const { command } = proposed(init, emptyTopology, levels);
       return command.kind === 'init' ? command.level : undefined;
     };
-    expect(levelWith({ 1: 4, 2: 4, 3: 4 })).to.equal(4);
-    expect(levelWith({ 1: 4, 2: 9, 3: 5 }), 'nor more than it knows itself').to.equal(4);
-    expect(levelWith({ 1: 4, 2: 3, 3: 4 }), 'an old program can read it').to.equal(undefined);
-    const { code, message } = refusal(init, emptyTopology, { 1: 4, 2: 4 });
+    expect(levelWith({ 1: 9, 2: 8, 3: 9 })).to.equal(8);
+    expect(levelWith({ 1: 10, 2: 10, 3: 10 }), 'nor more than it knows itself').to.equal(9);
+    const { code, message } = refusal(init, emptyTopology, { 1: 9, 2: 9 });
     expect([code, message]).to.deep.equal([
       'KV_UNAVAILABLE',
       'node 3 has not connected yet: start it, then try again',
@@ -159,8 +154,36 @@ describe('D16: checks by the metadata leader before it proposes a command', () =
   });
 });
 
+describe('a metadata leader below the serving level', () => {
+  const old = clusterOf(3, { level: 7 });
+  const raise = { kind: 'setLevel', level: 8 } as const;
+
+  it('D924: proposes nothing but a higher level', () => {
+    const commands: readonly MetaCommand[] = [
+      joinOf(4),
+      { kind: 'createShard', replication: 1 },
+      { kind: 'removeNode', node: 3, force: false, nowMs: 1 },
+    ];
+    for (const command of commands) {
+      const { code, outcome, message } = refusal(command, old, { 1: 9, 2: 9, 3: 9 });
+      expect([code, outcome]).to.deep.equal(['KV_UNAVAILABLE', 'notApplied']);
+      expect(message).to.contain('level 7, and this version serves from level 8');
+      expect(proposed(command, after(old, raise), {}).command.kind).to.equal(command.kind);
+    }
+  });
+
+  it('D925: waits for an absent voter before level 9, but not before level 8', () => {
+    const present = { 1: 9, 2: 8 };
+    expect(proposed(raise, old, present)).to.deep.equal({ command: raise, ifVersion: old.version });
+    for (const topology of [old, after(old, raise)])
+      expect(refusal({ ...raise, level: 9 }, topology, { 1: 9, 2: 9 }).message).to.contain(
+        'node 3 is not connected',
+      );
+  });
+});
+
 describe('D159: a pin', () => {
-  const topology = { ...clusterOf(3), level: 5 };
+  const topology = { ...clusterOf(3), level: 8 };
   const pin = (key: string): MetaCommand => ({
     kind: 'pinKeys',
     key: btoa(key),
@@ -202,12 +225,12 @@ describe('the removal of the only intact copy of a shard', () => {
   for (const command of commands)
     it(`is refused by ${command.kind} while its node runs`, () => {
       const prepare =
-        (difference: Difference, levels: Levels = { 1: 7 }) =>
+        (difference: Difference, levels: Levels = { 1: 8 }) =>
         () =>
           prepareProposal(
             { command, ifVersion: 0 },
             {
-              topology: clusterOf(3),
+              topology: clusterOf(3, { level: 8 }),
               getNodeLevel: (node) => levels[node],
               hasTls: false,
               checks: new Map([[1, { checkedMs: 1, repairedMs: 0, difference }]]),

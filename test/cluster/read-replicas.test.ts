@@ -10,14 +10,12 @@ import type { MetaCommand } from '../../src/meta/commands/schema.js';
 import { applyPatch, diffTopologies } from '../../src/meta/topology/patch.js';
 import { decodeTopology, diffTopologyRecords } from '../../src/meta/topology/storage-format.js';
 import { emptyTopology, type Topology } from '../../src/meta/topology/topology.js';
-import { checkReaderDisk, createReaderLink } from '../../src/node/reader-join.js';
-import { requestJoin } from '../../src/node/seeds/discovery.js';
+import { checkReaderDisk } from '../../src/node/reader-join.js';
 import { nextSeedStep } from '../../src/node/seeds/protocol.js';
 import { buildReport, emptySeedRecord, type NodeReport } from '../../src/node/seeds/report.js';
 import { computeFaultTolerance } from '../../src/overview/fault-tolerance.js';
 import { gatherOverview } from '../../src/overview/overview.js';
 import { listProblems } from '../../src/overview/problems.js';
-import { messageOf } from '../../src/runtime/errors.js';
 import { after, apply, clusterOf, joinOf, reasonOf } from '../meta/clusters.js';
 import { createStatus } from '../overview/fake-cluster.js';
 import { brief, decided, down, replace, situationOf } from './controller/decision-cases.js';
@@ -26,7 +24,7 @@ const joinReader = (id: number): MetaCommand => ({
   ...joinOf(id, { labels: { zone: 'far' } }),
   role: 'reader',
 });
-const plain = clusterOf(3, { shards: 1, level: 7 });
+const plain = clusterOf(3, { shards: 1, level: 8 });
 /** Shard 1 has its voters on nodes 1 to 3, and the learners 7 and 8 on the readers 4 and 5. */
 const topology = after(plain, joinReader(4), joinReader(5));
 const split = { kind: 'splitShard', shard: 1, into: 2, nowMs: 1 } as const;
@@ -78,7 +76,7 @@ describe('read replicas in the topology', () => {
   });
 
   it('D667: do not change the plan of the autopilot, although they are new and report no figures', () => {
-    const uneven = after(clusterOf(3, { level: 7 }), joinOf(4));
+    const uneven = after(clusterOf(3, { level: 8 }), joinOf(4));
     const measured = situationOf({ topology: uneven }).figures;
     const figures = measured && { ...measured, wallMs: 1e9 };
     const plan = planNextAction(
@@ -90,15 +88,15 @@ describe('read replicas in the topology', () => {
   });
 
   it('D666: do not delay an upgrade while they are away', () => {
-    const proposal = { command: { kind: 'setLevel', level: 8 }, ifVersion: 0 } as const;
+    const proposal = { command: { kind: 'setLevel', level: 9 }, ifVersion: 0 } as const;
     const upgrade = (readerLevel?: number): unknown =>
       prepareProposal(proposal, {
         topology,
         hasTls: false,
-        getNodeLevel: (id) => (id > 3 ? readerLevel : 8),
+        getNodeLevel: (id) => (id > 3 ? readerLevel : 9),
       });
     expect(() => upgrade()).not.to.throw();
-    expect(() => upgrade(7)).to.throw('node 4 runs a binary');
+    expect(() => upgrade(8)).to.throw('node 4 runs a binary');
   });
 
   it('D666: are reconciled beside the voters, and neither waits for the other', () => {
@@ -199,18 +197,6 @@ describe('a node that joins as a read replica', () => {
     expect(nextSeedStep({ config, own: report(config), answers: [answer] }))
       .to.have.property('reason')
       .that.contains('r:1 is a read replica');
-  });
-
-  it('sends no Join below cluster level 7, where an old node would add it as a voter', async () => {
-    const unexpected = (): Promise<never> => Promise.reject(new Error('an unexpected call'));
-    const old = buildTopologyReply({ ...plain, level: 6 });
-    const link = createReaderLink(
-      { discover: unexpected, join: unexpected, getTopology: () => Promise.resolve(old) },
-      1,
-    );
-    expect(await requestJoin(link, 'a:1', report(load({ join: 'a:1' }))).catch(messageOf)).to.match(
-      /needs cluster level 7.*quorate cluster upgrade/,
-    );
   });
 
   it('is refused if its disk cannot hold all shards', async () => {

@@ -1,6 +1,5 @@
 import { expect } from 'chai';
 import { checkShardRemoval } from '../../src/cluster/shard-removal.js';
-import { featureTable } from '../../src/config/level.js';
 import type { Topology } from '../../src/meta/topology/topology.js';
 import { encodeCommitCommand } from '../../src/shard/apply/transactions/commands.js';
 import { groupId } from '../../raft/index.js';
@@ -9,10 +8,7 @@ import { after, clusterOf } from '../meta/clusters.js';
 import { buildPart, createRound, store } from '../shard/support/planted-locks.js';
 import { ServedShard } from '../shard/support/served-shard.js';
 
-const topology: Topology = {
-  ...after(clusterOf(3), { kind: 'createShard', replication: 1 }),
-  level: featureTable.transactions.level,
-};
+const topology: Topology = after(clusterOf(3), { kind: 'createShard', replication: 1 });
 const removeEmpty = { kind: 'removeShard', shard: 5 } as const;
 const unasked = (): Promise<never> => Promise.reject(new Error('the shard was asked'));
 
@@ -35,10 +31,6 @@ describe('the check before a shard is removed', () => {
     expect(await checkShardRemoval(removeEmpty, topology, () => unused)).to.equal(topology.version);
     const inUse = { ...removeEmpty, shard: 1 };
     expect(await checkShardRemoval(inUse, topology, unasked)).to.equal(topology.version);
-  });
-
-  it('does not ask the shard below the level of transactions', async () => {
-    expect(await checkShardRemoval(removeEmpty, { ...topology, level: 4 }, unasked)).to.equal(0);
   });
 
   it('T6: counts a decision that the shard applies before the read index', async () => {

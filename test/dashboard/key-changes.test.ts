@@ -97,12 +97,11 @@ describe("the dashboard's live keys", () => {
       }
     }));
 
-  it('report lost history as a reset, and a low cluster level as unsupported', () =>
+  it('report lost history as a reset', () =>
     withFakeNode({ mode: 'full' }, async (node, page) => {
       for (const [code, kind] of [
         ['KV_COMPACTED', 'reset'],
         ['KV_TOKEN_MISMATCH', 'reset'],
-        ['KV_UNIMPLEMENTED', 'unsupported'],
       ] as const) {
         node.onWatch = () => {
           throw new KvError('refused', { code, outcome: 'notApplied' });

@@ -60,7 +60,7 @@ describe('the pages of the dashboard', () => {
     it(`D635: name damaged keys only in the mode full (--dashboard ${mode ?? 'unset'})`, () =>
       withFakeNode({ mode }, async (node, page) => {
         const cluster = new FakeCluster();
-        await cluster.run(initOf(firstNodes(3), { shards: 2, level: 7 }));
+        await cluster.run(initOf(firstNodes(3), { shards: 2, level: 8 }));
         const collections = { count: 1, keys: [base64('secret')] };
         await cluster.run({ kind: 'recordCheck', group: 1, collections, requestMs: 0, nowMs: 1 });
         node.verification = cluster.verifier.describe(() => true) ?? null;
@@ -95,11 +95,11 @@ describe('the pages of the dashboard', () => {
       });
     }));
 
-  it('merge the histograms of the nodes instead of their percentiles, and name nodes without history', () =>
+  it('merge the histograms of the nodes instead of their percentiles, and name nodes that do not answer', () =>
     withFakeNode({}, async (node, page) => {
       const endMs = node.clock.wallMs();
       node.samples.set(1, [createSample(endMs, 1, 9950)]).set(2, [createSample(endMs, 1000, 50)]);
-      node.failures.set(3, new KvError('', { code: 'KV_UNIMPLEMENTED', outcome: 'notApplied' }));
+      node.failures.set(3, unreachable);
       node.clock.jump(2000);
       const { timesMs, grpc, redis, missing } = await page.call('GET api/charts');
       expect([timesMs.length, timesMs.at(-1)]).to.deep.equal([180, endMs]);
@@ -107,9 +107,7 @@ describe('the pages of the dashboard', () => {
       expect(grpc.errorsPerSecond.at(-1)).to.equal(2);
       expect(grpc.p99Ms.at(-1)).to.be.within(0.7, 1);
       expect([redis.perSecond.at(-1), redis.p50Ms.at(-1)]).to.deep.equal([0, null]);
-      expect(missing).to.deep.equal([
-        { node: 3, reason: 'runs an older release, which keeps no history' },
-      ]);
+      expect(missing).to.deep.equal([{ node: 3, reason: 'does not answer (KV_UNAVAILABLE)' }]);
       const slow = await page.call('GET api/charts', undefined, '?node=2');
       expect(slow.grpc.p50Ms.at(-1)).to.be.within(720, 1024);
       expect(await page.outcome('GET api/charts?node=9')).to.match(/^notFound/);

@@ -263,7 +263,7 @@ describe('the lock service', () => {
       expect(listWarnings()).to.equal('');
     });
 
-    it('does not report a ticket whose lease exists, as one from cluster level 5', async () => {
+    it('does not report a ticket whose lease exists, as one that an earlier release has stored', async () => {
       await a.call(rpc.lock, first);
       putKey(toTicketKey(first));
       expect((await a.call(rpc.tryLock, second)).error?.message).to.match(/^another client/);
@@ -402,7 +402,7 @@ describe('the lock service', () => {
     expect(listStatuses(...waiting)).to.equal('KV_FORBIDDEN,KV_FORBIDDEN');
   });
 
-  it('rejects bad requests, and all below its cluster level, without a write', async () => {
+  it('rejects bad requests without a write', async () => {
     const malformed = [
       { name: '' },
       { name: 'a}' },
@@ -421,8 +421,6 @@ describe('the lock service', () => {
     expect((await a.call(rpc.keepLock, { ...first, fence: 0 })).status).to.equal('KV_INVALID');
     const withoutWatches = new LockNode(world, { canWatch: false });
     expect((await withoutWatches.call(rpc.lock, first)).status).to.equal('KV_UNIMPLEMENTED');
-    world.level = 5;
-    expect((await a.call(rpc.lock, first)).error?.message).to.match(/quorate cluster upgrade/);
     expect(world.requests).to.deep.equal([]);
   });
 

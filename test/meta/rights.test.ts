@@ -82,7 +82,7 @@ describe('permissions in the metadata group', () => {
       expect(refusal(command, rights), JSON.stringify(command)).to.equal(reason);
   });
 
-  it('requires cluster feature level 4, and stores permissions separately from the topology', () => {
+  it('has format version 4, and stores permissions separately from the topology', () => {
     expect(history.map(requiredCommandVersion)).to.deep.equal(history.map(() => 4));
     const [first] = history;
     if (first === undefined) throw new Error('no command');

@@ -29,7 +29,7 @@ function expectIgnored(topology: Topology, ...commands: readonly MetaCommand[]):
 }
 
 describe('the metadata commands of a standby', () => {
-  const empty = clusterOf(3, { standbyOf: 'prod/1', level: 7 });
+  const empty = clusterOf(3, { standbyOf: 'prod/1', level: 8 });
   const copying = after(empty, update(0, { next: backup }));
   const complete = after(copying, update(1, { completed: true }));
   const promoting = after(complete, promote(1));
@@ -90,7 +90,7 @@ describe('the metadata commands of a standby', () => {
       expect(reasonOf(apply(clusterOf(3), command).result)).to.equal('notStandby');
   });
 
-  it('need level 7', () => {
+  it('keep their format version in the log', () => {
     const init = initOf(firstNodes(3), { standbyOf: 'prod/1' });
     for (const command of [init, update(0, { next: backup }), promote(1)]) {
       expect(requiredCommandVersion(command)).to.equal(7);

@@ -1,5 +1,4 @@
 import { expect } from 'chai';
-import { rejects } from 'node:assert/strict';
 import type {
   PromoteStandbyRequest,
   StandbyDetailsReply,
@@ -40,9 +39,9 @@ class Standby {
   });
 
   /** Creates a standby that is copying target 1. */
-  static async create(level = 8): Promise<Standby> {
+  static async create(): Promise<Standby> {
     const standby = new Standby();
-    await standby.apply(initOf(firstNodes(3), { standbyOf: 'prod/1', level }));
+    await standby.apply(initOf(firstNodes(3), { standbyOf: 'prod/1', level: 8 }));
     await standby.update({ targetId: 0, next });
     return standby;
   }
@@ -149,15 +148,5 @@ describe("a standby's limit and details", () => {
     await standby.complete(3, { details: '3'.repeat(standbyDetailsBytesMax + 1) });
     expect(await standby.read()).to.eql({ targetId: 2, details: '2' });
     expect(standby.topology.standby?.applied?.id).to.equal(3);
-  });
-
-  it('level 7 refuses a limit, and proposes none of the other new fields', async () => {
-    const standby = await Standby.create(7);
-    await rejects(standby.update({ targetId: 1, newLimit: 'point 1' }), /needs cluster level 8/);
-    await standby.complete(1, { details: '1', configuration: '{}', limit: 'l', next: null });
-    await standby.promote({ targetId: 1, finished: false, isPlanned: true });
-    await standby.promote({ targetId: 1, finished: true, isDataOnly: true });
-    expect(standby.topology.standby?.state).to.equal('promoted');
-    expect(await standby.read()).to.eql({ targetId: 0, details: '' });
   });
 });

@@ -35,6 +35,7 @@ function start(
   removal?: string,
   describeStartup: () => string | undefined = () => undefined,
   retention = { isBackfilling: false },
+  view = { topology: emptyTopology },
 ): { readonly readiness: Readiness; readonly clock: ManualClock } {
   const clock = new ManualClock();
   const peers = states.map((code, at) => ({
@@ -49,10 +50,7 @@ function start(
     describeLag: () => undefined,
     listPeerWarnings: () => [],
   };
-  const readiness = new Readiness(
-    { clock, infrastructure, retention, view: { topology: emptyTopology } },
-    status,
-  );
+  const readiness = new Readiness({ clock, infrastructure, retention, view }, status);
   readiness.start();
   return { readiness, clock };
 }
@@ -92,6 +90,15 @@ describe('the readiness of a node', () => {
       retention.isBackfilling = isBackfilling;
       expect(readiness.notReadyReason()).to.equal(undefined);
     }
+  });
+
+  it('D924: waits for the serving level', () => {
+    const view = { topology: { ...emptyTopology, version: 1, level: 7 } };
+    const { readiness, clock } = start([], [], undefined, undefined, undefined, view);
+    clock.jump(3_600_000);
+    expect(readiness.notReadyReason()).to.contain('level 7, and this version serves from level 8');
+    view.topology = { ...view.topology, level: 8 };
+    expect(readiness.notReadyReason()).to.equal(undefined);
   });
 
   it('does not serve if it starts in isolation', () => {

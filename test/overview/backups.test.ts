@@ -1,7 +1,6 @@
 import { expect } from 'chai';
 import { buildOperatorReply } from '../../src/api/services/admin-service.js';
 import { buildBackupStatus } from '../../src/api/services/backup-metadata.js';
-import { prepareProposal } from '../../src/cluster/proposal.js';
 import { applyCommand } from '../../src/meta/commands/apply-command.js';
 import { encodeMetaCommand, type CommandOf } from '../../src/meta/commands/schema.js';
 import { decodeTopology, diffTopologyRecords } from '../../src/meta/topology/storage-format.js';
@@ -100,9 +99,7 @@ describe('the problems of scheduled backups', () => {
     expect(decodeTopology(records)).to.eql(topology);
   });
 
-  it('rejects a report below level 6, and one that cannot be displayed', () => {
-    const leader = { topology: record(), getNodeLevel: () => 6, hasTls: false };
-    expect(() => prepareProposal({ command: first, ifVersion: 0 }, leader)).to.throw('level 6');
+  it('rejects a report that cannot be displayed', () => {
     expect(() => encodeMetaCommand({ ...first, failure: 'a\nb' })).to.throw('failure');
     expect(() => encodeMetaCommand({ ...first, takenMs: 9e15 })).to.throw('takenMs');
   });

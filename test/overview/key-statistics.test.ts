@@ -19,7 +19,7 @@ import { ManualClock } from '../support/manual-clock.js';
 import { createTopologyReply } from './fake-cluster.js';
 import { createOverview } from './fake-layout.js';
 
-const topology: TopologyReply = { ...createTopologyReply(3, 3), level: 7 };
+const topology: TopologyReply = createTopologyReply(3, 3);
 const refuse = (): Promise<never> => Promise.reject(unavailableError('refused'));
 const pin: PinInfo = {
   slot: 16_384,
@@ -63,9 +63,8 @@ describe('the hot keys of a cluster', () => {
     expect(warnings).to.deep.equal(['the requests to node 2 are not counted: refused']);
   });
 
-  it('are an error if no node answers, and below cluster level 7', async () => {
+  it('are an error if no node answers', async () => {
     expect(await gatherHotKeys(topology, refuse).catch(messageOf)).to.equal('refused');
-    expect(await advise('a', { level: 6 }).catch(messageOf)).to.contain('quorate cluster upgrade');
   });
 
   it('come with a command that pins a dominant key to the least busy shard', async () => {
@@ -88,18 +87,17 @@ describe('the hot keys of a cluster', () => {
   });
 
   it('appear as advice in the status only if one dominates the shard of a busy node', async () => {
-    for (const [eventLoopPercent, share, level, kinds] of [
-      [90, 0.5, 7, ['hot_key']],
-      [50, 0.5, 7, []],
-      [90, 0.1, 7, []],
-      [90, 0.5, 6, []],
+    for (const [eventLoopPercent, share, kinds] of [
+      [90, 0.5, ['hot_key']],
+      [50, 0.5, []],
+      [90, 0.1, []],
     ] as const) {
       const replies = {
         1: { cpuLoad: { eventLoopPercent, spareCores: 0 } },
         2: { hotKey: { shardId: 1, share, operationsPerSecond: 9000 } },
       };
       const overview = await createOverview({ zones: 'abc', replies });
-      const advice = listLoadAdvice({ ...overview, topology: { ...overview.topology, level } });
+      const advice = listLoadAdvice(overview);
       expect(advice.map(({ kind }) => kind)).to.deep.equal(kinds);
     }
   });
@@ -171,10 +169,5 @@ describe('the search for the big keys of a cluster', () => {
     expect(partial.keys).to.have.length(2);
     expect(partial.warning).to.match(/left out 5,?46\d slots: shard 3: refused$/);
     expect((await search({ findStopReason: () => 'late' })).warning).to.match(/384 slots: late$/);
-  });
-
-  it('names the upgrade below cluster level 7', async () => {
-    const fetchTopology = (): Promise<TopologyReply> => Promise.resolve({ ...topology, level: 6 });
-    expect(await search({ fetchTopology }).catch(messageOf)).to.contain('quorate cluster upgrade');
   });
 });

@@ -18,7 +18,7 @@ type Report = CommandOf<'recordBackup'>;
 
 const hourMs = 3_600_000;
 const startMs = 24 * hourMs;
-const cluster: Topology = { ...createTopology(3, 1), level: 7 };
+const cluster: Topology = { ...createTopology(3, 1), level: 8 };
 const withoutPoints: Report = {
   kind: 'recordBackup',
   name: 'a',
@@ -120,9 +120,8 @@ describe('the status of restore points', () => {
     );
   });
 
-  it('rejects points at level 6, and stores nothing new without them', () => {
-    const leader = { topology: { ...cluster, level: 6 }, getNodeLevel: () => 7, hasTls: false };
-    expect(() => prepareProposal({ command: report(0), ifVersion: 0 }, leader)).to.throw('level 7');
+  it('stores no field of points without them', () => {
+    const leader = { topology: cluster, getNodeLevel: () => 8, hasTls: false };
     const { command } = prepareProposal({ command: withoutPoints, ifVersion: 0 }, leader);
     const topology = apply(leader.topology, command, { ...withoutPoints, name: 'b' });
     expect([...diffTopologyRecords(emptyTopology, topology)].join()).not.to.match(/point|stable/);

@@ -12,7 +12,6 @@ async function expectWarning(layout: Layout, pattern?: RegExp): Promise<void> {
 }
 
 const autopilotOn = { settings: { autopilot: 2 } };
-const notUpgraded = { topology: { level: 5 } };
 
 describe('the warnings about zones', () => {
   it('are none without labels, or if every group survives the loss of a zone', async () => {
@@ -36,7 +35,6 @@ describe('the warnings about zones', () => {
     const layout = { zones: 'aabc' };
     await expectWarning(layout, /^zone_majority: the metadata group and shard 1 .*autopilot on/);
     await expectWarning({ ...layout, ...autopilotOn }, /Wait for the autopilot/);
-    await expectWarning({ ...layout, ...notUpgraded }, /cluster upgrade/);
   });
 
   it('do not blame the layout while a zone is down', () =>
@@ -58,7 +56,6 @@ describe('the warning about too few replicas', () => {
   it('is absent on one host, with a lower setting, and before the setting exists', async () => {
     await expectWarning({ ...single, zones: 'aa', hosts: 'xx' });
     await expectWarning({ ...single, zones: '---', settings: { replicas: 1 } });
-    await expectWarning({ ...single, zones: '---', ...notUpgraded });
   });
 });
 

@@ -21,6 +21,46 @@ const granted = { type: 'voteReply', granted: true } as const;
 
 const inTerm = (term: number): HardState => ({ term, vote: noReplica, commit: 0 });
 
+describe('D924: a member that may not campaign', () => {
+  let member: LoneMember;
+  beforeEach(() => {
+    member = new LoneMember();
+    member.node.setMayCampaign(false);
+  });
+
+  it('starts no election until it may', () => {
+    member.tick(100);
+    member.do((node) => node.campaign());
+    expect(member.take()).to.deep.equal([]);
+    expect(member.node.status()).to.include({ role: 'follower', term: 0 });
+    member.node.setMayCampaign(true);
+    member.tick(20);
+    expect(member.node.status().role).not.to.equal('follower');
+  });
+
+  it('does not elect itself as the only voter', () => {
+    member = new LoneMember({}, stateWith([], { membership: voters(1) }));
+    member.node.setMayCampaign(false);
+    member.tick(100);
+    expect(member.node.isLeader).to.equal(false);
+  });
+
+  it('ignores a transfer of the leadership', () => {
+    member.step(message(2, 1, heartbeat()));
+    member.step(message(2, 1, { type: 'timeoutNow', reserved: 0 }));
+    expect(member.take('vote')).to.deep.equal([]);
+    expect(member.node.status()).to.include({ role: 'follower', term: 1, leader: 2 });
+    member.node.setMayCampaign(true);
+    member.step(message(2, 1, { type: 'timeoutNow', reserved: 0 }));
+    expect(member.take('vote')).to.have.length(2);
+  });
+
+  it('still votes', () => {
+    member.step(message(2, 1, vote([0, 0])));
+    expect(member.take('voteReply')[0]).to.include(granted);
+  });
+});
+
 describe('Raft paper: elections', () => {
   describe('terms (§5.1)', () => {
     for (const role of ['follower', 'candidate', 'leader'] as const) {

@@ -91,11 +91,6 @@ describe('a call that a shard cannot log', () => {
       await expectRefusal(() => proposals[name](served), { code: 'KV_OVERLOADED' });
   });
 
-  it('is refused below its cluster level', async () => {
-    served.level = 3;
-    await expectRefusal(() => proposals['a job'](served), { code: 'KV_UNIMPLEMENTED' });
-  });
-
   it('D140: is not repeated once its session has gone on to a later job', async () => {
     const inSession = (sequence: number): Job<void> => ({
       ...job,

@@ -189,14 +189,13 @@ describe('writes of a shard', () => {
   it('get a log entry of their own if one request has thousands, so that a rejection affects no other request', () => {
     const served = ServedShard.leading();
     served.group.atOnce = false;
-    // At cluster level 4, this many writes would also start the slot journal.
-    served.level = 3;
     served.write(write(put('a', 'small')));
     served.write(...Array.from({ length: 3000 }, (_, n) => write(put(`b${n}`, 'v'))));
-    expect(served.group.proposed.map(({ byteLength }) => byteLength < 100)).to.deep.equal([
-      true,
-      false,
-    ]);
+    // This many writes also start the slot journal.
+    const entries = served.group.proposed.filter(
+      (entry) => decodeCommand(entry).kind !== 'journal',
+    );
+    expect(entries.map(({ byteLength }) => byteLength < 100)).to.deep.equal([true, false]);
   });
 
   it('are proposed without a batching delay if they are large', async () => {

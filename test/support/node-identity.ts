@@ -1,6 +1,7 @@
 /** Lets a bare HTTP/2 server pass the check that precedes a call for one node. */
 import type { IncomingHttpHeaders, ServerHttp2Stream } from 'node:http2';
 import type { StatusReply } from '../../proto/messages.js';
+import { supportedClusterLevel } from '../../src/config/level.js';
 import { frameMessage } from '../../src/wire/grpc-frame.js';
 import { rpc } from '../../src/wire/rpc.js';
 
@@ -12,6 +13,7 @@ export function identifyAs(nodeId: number, serve: StreamHandler): StreamHandler 
     if (headers[':path'] !== rpc.status.path) return serve(stream, headers);
     stream.resume().respond({ 'content-type': 'application/grpc' }, { waitForTrailers: true });
     stream.on('wantTrailers', () => stream.sendTrailers({ 'grpc-status': '0' }));
-    stream.end(frameMessage(rpc.status.reply.encode({ nodeId } as StatusReply)));
+    const status = { nodeId, level: supportedClusterLevel } as StatusReply;
+    stream.end(frameMessage(rpc.status.reply.encode(status)));
   };
 }

@@ -242,6 +242,7 @@ export class RawPeer {
       toNodeId: 1,
       directoryId: directoryOf(2),
       purpose: 'raft',
+      level: supportedClusterLevel,
       clockMs: Date.now(),
       ...fields,
     };
@@ -285,12 +286,14 @@ export class FakePeer {
       nodeId: 2,
       directoryId: directoryOf(2),
       clockMs: 0,
+      level: supportedClusterLevel,
       ...this.reply,
     };
     if (kind === FrameKind.hello && this.greets)
       peer.send(FrameKind.hello, helloReplyCodec.encode(reply));
+    // The zeros stand for the peer's clock, a disk that has room, and an empty Redis address.
     if (kind === FrameKind.ping && this.answers)
-      peer.send(FrameKind.pong, Buffer.concat([rest, Buffer.alloc(8)]));
+      peer.send(FrameKind.pong, Buffer.concat([rest, Buffer.alloc(8 + 1 + 2)]));
   }
 }
 

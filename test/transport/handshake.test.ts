@@ -148,37 +148,33 @@ describe('D16, D40, R24: the handshake between nodes', () => {
     return peer;
   }
 
-  for (const [release, firstId, secondId] of [
-    ['this release', 'a', 'b'],
-    ['release 0.4.0', '', ''],
-  ] as const)
-    it(`R24, D584: rejects a second process of ${release}, and calls it a copy only if both keep running`, async () => {
-      const clock = new ManualClock();
-      // A dead connection is closed after four liveness checks.
-      const node = await stage.node(1, { peers: { 2: 1 }, clock, limits: { silenceMsMax: 50 } });
-      const first = await connectAs(node, firstId);
-      const trySecond = async (): Promise<HelloReply> => (await connectAs(node, secondId)).reply();
-      const keepFirstAlive = async (): Promise<void> => {
-        const frames = first.frames.length;
-        clock.jump(testLimits.pingEveryMs);
-        first.send(FrameKind.ping, Buffer.alloc(8));
-        await until('a pong', () => first.frames.length > frames);
-      };
-      for (let check = 0; check < 5; check++) {
-        expect(await trySecond()).to.include({ accepted: false, code: 'STILL_CONNECTED' });
-        await keepFirstAlive();
-      }
-      const reply = await trySecond();
-      expect(reply).to.include({ accepted: false, code: 'RUNS_TWICE' });
-      expect(reply.message)
-        .to.match(/a copy of its data directory/)
-        .and.not.match(/remove|delete/);
-      for (let check = 0; check < 5; check++) await keepFirstAlive();
-      expect(await trySecond(), 'a later conflict').to.include({ code: 'STILL_CONNECTED' });
-      first.socket.destroy();
-      // The second process is accepted once the node notices that the first has disconnected.
-      while (!(await trySecond()).accepted);
-    });
+  it('R24, D584: rejects a second process, and calls it a copy only if both keep running', async () => {
+    const clock = new ManualClock();
+    // A dead connection is closed after four liveness checks.
+    const node = await stage.node(1, { peers: { 2: 1 }, clock, limits: { silenceMsMax: 50 } });
+    const first = await connectAs(node, 'a');
+    const trySecond = async (): Promise<HelloReply> => (await connectAs(node, 'b')).reply();
+    const keepFirstAlive = async (): Promise<void> => {
+      const frames = first.frames.length;
+      clock.jump(testLimits.pingEveryMs);
+      first.send(FrameKind.ping, Buffer.alloc(8));
+      await until('a pong', () => first.frames.length > frames);
+    };
+    for (let check = 0; check < 5; check++) {
+      expect(await trySecond()).to.include({ accepted: false, code: 'STILL_CONNECTED' });
+      await keepFirstAlive();
+    }
+    const reply = await trySecond();
+    expect(reply).to.include({ accepted: false, code: 'RUNS_TWICE' });
+    expect(reply.message)
+      .to.match(/a copy of its data directory/)
+      .and.not.match(/remove|delete/);
+    for (let check = 0; check < 5; check++) await keepFirstAlive();
+    expect(await trySecond(), 'a later conflict').to.include({ code: 'STILL_CONNECTED' });
+    first.socket.destroy();
+    // The second process is accepted once the node notices that the first has disconnected.
+    while (!(await trySecond()).accepted);
+  });
 
   it('D584: lets a process that reconnects replace its live connection', async () => {
     const node = await stage.node(1, { peers: { 2: 1 }, clock: new ManualClock() });
@@ -187,20 +183,16 @@ describe('D16, D40, R24: the handshake between nodes', () => {
     await until('the old connection is closed', () => first.closed);
   });
 
-  it('D584: keeps its process id, and does not repeat the advice of release 0.4.0 to remove a directory', async () => {
+  it('D584: keeps its process id after a rejection', async () => {
     const old = await stage.fakePeer();
-    const message =
-      'node 1 is already connected from 127.0.0.1: a copy of its data directory was started. ' +
-      'Together they would vote twice: stop one of them, and remove its directory';
-    old.reply = { accepted: false, code: 'RUNS_TWICE', message };
-    const node = await stage.node(1, { peers: { 2: old.port } });
+    old.reply = { accepted: false, code: 'RUNS_TWICE', message: 'a copy' };
+    await stage.node(1, { peers: { 2: old.port } });
     const listIds = (): unknown[] =>
       old.peers.flatMap(({ frames }) =>
         frames.map(({ body }) => helloCodec.decode(body).processId),
       );
     await until('a second attempt', () => listIds().length >= 2);
     expect(listIds()[0]).to.equal(listIds()[1]).and.not.equal('');
-    expect(JSON.stringify(node.lines)).to.include('only slow').and.not.include('remove');
   });
 
   it('R24: keeps a node with a wiped data directory from reconnecting to its peers', async () => {
@@ -293,7 +285,7 @@ describe('D16, D40, R24: the handshake between nodes', () => {
     expect(survivor.registry.findDirectoryId(1)).to.equal(undefined);
   });
 
-  it('D95: accepts a peer that sends no cluster identity, as release 0.2.0 does', async () => {
+  it('D95: accepts a peer that knows no cluster identity yet', async () => {
     const cluster = { identity: 'c1/old', onConflict: () => expect.fail('a conflict') };
     const node = await stage.node(1, { cluster, peers: { 2: 1 } });
     const peer = await stage.rawPeer(node.port);

@@ -1,6 +1,5 @@
 import { expect } from 'chai';
-import { baseClusterLevel, supportedClusterLevel } from '../../src/config/level.js';
-import { FrameKind } from '../../src/transport/frame.js';
+import { decodeClusterLevel, supportedClusterLevel } from '../../src/config/level.js';
 import { Stage, until, type TestNode } from './fixture.js';
 
 /** Returns the node's log lines about a TOO_OLD rejection. */
@@ -14,50 +13,61 @@ describe('D16: the cluster level (the feature version that all nodes must suppor
   });
   afterEach(() => stage.close());
 
-  it('a peer that reports no level is assumed to support only the lowest one', async () => {
-    const fake = await stage.fakePeer();
-    const node = await stage.node(1, { peers: { 2: fake.port } });
-    await until('it is connected', () => node.isConnected(2));
-    expect(node.transport.peers()[0]?.level).to.equal(baseClusterLevel);
-    const peer = await stage.rawPeer(node.port);
-    peer.hello();
-    expect(await peer.reply()).to.include({ accepted: true, level: supportedClusterLevel });
-  });
-
   it('a peer that supports only a lower level is rejected with TOO_OLD, and its identity is not stored', async () => {
     const node = await stage.node(1, { peers: { 2: 1 } });
-    node.transport.updatePeers(node.addresses, 4);
-    for (const level of [undefined, 3]) {
+    node.transport.updatePeers(node.addresses, 9);
+    for (const level of [7, 8]) {
       const peer = await stage.rawPeer(node.port);
-      peer.hello(level === undefined ? {} : { level });
+      peer.hello({ level });
       const reply = await peer.reply();
       expect(reply).to.include({ accepted: false, code: 'TOO_OLD' });
-      expect(reply.message).to.contain('supports cluster level 3, and this cluster has level 4');
+      expect(reply.message).to.contain(
+        `supports cluster level ${level}, and this cluster has level 9`,
+      );
       expect(node.registry.findDirectoryId(2)).to.equal(undefined);
     }
     const peer = await stage.rawPeer(node.port);
-    peer.hello({ level: 4 });
+    peer.hello({ level: 9 });
     expect(await peer.reply()).to.include({ accepted: true });
   });
 
-  it('R82: a stall notice goes only to the peers that know its frame', async () => {
+  for (const level of [0, 7])
+    it(`D926: a peer of level ${level} gets SKIPPED_RELEASE while its cluster needs no more`, async () => {
+      const node = await stage.node(1, { peers: { 2: 1 } });
+      node.transport.updatePeers(node.addresses, decodeClusterLevel(level));
+      const old = await stage.rawPeer(node.port);
+      old.hello({ level });
+      const reply = await old.reply();
+      expect(reply).to.include({ accepted: false, code: 'SKIPPED_RELEASE' });
+      expect(reply.message).to.contain('stop all nodes, and start the new version on each');
+      expect(node.registry.findDirectoryId(2)).to.equal(undefined);
+      const upgraded = await stage.rawPeer(node.port);
+      upgraded.hello({ level: 8 });
+      expect(await upgraded.reply()).to.include({ accepted: true, level: supportedClusterLevel });
+    });
+
+  it('D926: a node does not connect to a peer below the serving level that accepts it', async () => {
+    const old = await stage.fakePeer();
+    old.reply = { level: 7 };
+    const node = await stage.node(1, { peers: { 2: old.port } });
+    await until('it has refused', () =>
+      node.lines.some(({ text }) => text.includes('SKIPPED_RELEASE')),
+    );
+    expect(node.isConnected(2)).to.equal(false);
+    old.reply = { level: 8 };
+    await until('it is connected', () => node.isConnected(2));
+  });
+
+  it('R82: a stall notice reaches the peers', async () => {
     const [one, two] = await stage.pair();
     one.transport.sendStallNotice();
     await until('it has arrived', () => two.receiver.stallNotices.includes(one.id));
-    const old = await stage.fakePeer();
-    const node = await stage.node(1, { peers: { 2: old.port } });
-    await until('it is connected', () => node.isConnected(2));
-    const frames = old.peers[0]?.frames ?? [];
-    const countBefore = frames.length;
-    node.transport.sendStallNotice();
-    await until('later pings have arrived', () => frames.length >= countBefore + 3);
-    expect(frames.map(({ kind }) => kind)).not.to.include(FrameKind.stallNotice);
   });
 
   it('a rejection is forgotten once the peer that gave it stops answering', async () => {
     const one = await stage.node(1, { peers: { 2: 1 } });
-    one.transport.updatePeers(one.addresses, 4);
-    const two = await stage.node(2, { peers: { 1: one.port }, level: 3 });
+    one.transport.updatePeers(one.addresses, 9);
+    const two = await stage.node(2, { peers: { 1: one.port }, level: 8 });
     const readRejection = (): string | undefined => two.transport.peers()[0]?.rejection?.code;
     await until('it is rejected', () => readRejection() === 'TOO_OLD');
     await one.transport.close();
@@ -68,12 +78,12 @@ describe('D16: the cluster level (the feature version that all nodes must suppor
     const [one, two] = await stage.pair();
     const old = await stage.fakePeer();
     one.addresses.set(two.id, { host: '127.0.0.1', port: two.port });
-    const three = await stage.node(3, { peers: { 1: one.port }, level: 3 });
+    const three = await stage.node(3, { peers: { 1: one.port }, level: 8 });
     one.addresses.set(three.id, { host: '127.0.0.1', port: old.port });
-    old.reply = { nodeId: 3, directoryId: Buffer.alloc(16, 3) };
-    one.transport.updatePeers(one.addresses, 3);
+    old.reply = { nodeId: 3, directoryId: Buffer.alloc(16, 3), level: 8 };
+    one.transport.updatePeers(one.addresses, 8);
     await until('all are connected', () => one.isConnected(3) && three.isConnected(1));
-    one.transport.updatePeers(one.addresses, 4);
+    one.transport.updatePeers(one.addresses, 9);
     await until('both connections have ended', () => !one.isConnected(3) && !three.isConnected(1));
     await until('both have tried again', () => tooOld(one).length > 1 && tooOld(three).length > 0);
     expect(tooOld(three), 'it says so once').to.have.length(1);

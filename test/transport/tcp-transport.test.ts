@@ -169,16 +169,13 @@ describe('the node-to-node transport over TCP', () => {
     });
   });
 
-  it('tell peers when the disk is nearly full, and a peer that reports nothing is assumed to have free space', async () => {
+  it('tell peers when the disk is nearly full', async () => {
     const [one, two] = await stage.pair();
     two.transport.isDiskFull = true;
     await until('node 1 knows', () => one.transport.isDiskFullAt(two.id));
     expect(two.transport.isDiskFullAt(one.id)).to.equal(false);
     two.transport.isDiskFull = false;
     await until('node 1 knows better', () => !one.transport.isDiskFullAt(two.id));
-    const [other] = await withFakePeer();
-    await until('it was answered', () => (other.transport.peers()[0]?.roundTripUs ?? 0) > 0);
-    expect(other.transport.isDiskFullAt(two.id)).to.equal(false);
   });
 
   it("report the node's Redis address to its peers while it has one", async () => {

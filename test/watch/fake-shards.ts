@@ -31,8 +31,8 @@ export type Change = string | Mark | PieceMark;
 
 export class FakeReplica implements Replica {
   history: EventHistory;
-  /** A lagging replica applies entries only when it is asked for a read index. An outdated one lacks KV.ReadHistory. */
-  state: 'current' | 'lagging' | 'cutOff' | 'outdated' = 'current';
+  /** A lagging replica applies entries only when it is asked for a read index. */
+  state: 'current' | 'lagging' | 'cutOff' = 'current';
   entriesPerBatch = 1;
   readonly group: { -readonly [K in keyof Replica['group']]: Replica['group'][K] };
   private readonly log: readonly (readonly Change[])[];
@@ -306,11 +306,9 @@ export class FakeCluster {
       listPeers: () => [2 - side],
       call: (node, request) => {
         const { state, history } = this.shards.get(request.shard)?.replicas[node - 1] ?? {};
-        if (history?.stored && state !== 'cutOff' && state !== 'outdated')
-          return history.stored.readCopy(request);
-        const code = state === 'outdated' ? 'KV_UNIMPLEMENTED' : 'KV_UNAVAILABLE';
+        if (history?.stored && state !== 'cutOff') return history.stored.readCopy(request);
         return Promise.reject(
-          new KvError(`the replica is ${state}`, { code, outcome: 'notApplied' }),
+          new KvError(`the replica is ${state}`, { code: 'KV_UNAVAILABLE', outcome: 'notApplied' }),
         );
       },
       waitForBulkLimits: () => {

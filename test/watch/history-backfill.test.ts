@@ -168,23 +168,19 @@ describe('the backfill of the watch history', () => {
     expect(await resume(request)).to.equal('k=1');
   });
 
-  for (const [state, isAwaited] of [
-    ['cutOff', true],
-    ['outdated', false],
-  ] as const)
-    it(`D573: ${isAwaited ? 'waits 30 s for an absent node' : 'does not wait for a node of 0.4.0'}, and copies from it later`, async () => {
-      await miss(0, 'k=1');
-      shard.replicas[1].state = state;
-      await cluster.run(29_000);
-      expect(isBackfilling()).to.equal(isAwaited);
-      await cluster.run(10_000);
-      expect(isBackfilling()).to.equal(false);
-      expect(cluster.disks[0].warnings).to.have.length(Number(isAwaited));
-      shard.setState('current');
-      await cluster.run(5000);
-      await keepOnly(0);
-      expect(await resume()).to.equal('k=1');
-    });
+  it('D573: waits 30 s for an absent node, and copies from it later', async () => {
+    await miss(0, 'k=1');
+    shard.replicas[1].state = 'cutOff';
+    await cluster.run(29_000);
+    expect(isBackfilling()).to.equal(true);
+    await cluster.run(10_000);
+    expect(isBackfilling()).to.equal(false);
+    expect(cluster.disks[0].warnings).to.have.length(1);
+    shard.setState('current');
+    await cluster.run(5000);
+    await keepOnly(0);
+    expect(await resume()).to.equal('k=1');
+  });
 
   it('D573: does not count the time of copying another shard toward the 30 s of waiting', async () => {
     const stalled = shard;

@@ -41,7 +41,6 @@ for (const node of [1, 3])
 
     beforeEach(() => {
       cluster = new FakeCluster();
-      cluster.topology = { ...cluster.topology, level: 6 };
       [one, two] = [cluster.addShard(), cluster.addShard()];
       [values, views, afterOpen] = [new Map(), new Set(), undefined];
       cluster.list = (opened, lastKey = Buffer.alloc(0)) => {
@@ -153,13 +152,6 @@ for (const node of [1, 3])
       write(one, 'b=1', 'c=1');
       const resumeToken = replies[0]?.listingToken ?? Buffer.alloc(0);
       expect(await finish(cluster.open(2, { resumeToken }))).to.equal('b=1 c=1 d=0 synced');
-    });
-
-    it('issues no listing token below level 6, but outlasts a lost view', async () => {
-      cluster.topology = { ...cluster.topology, level: 5 };
-      const sink = await stall();
-      expect(await finish(sink)).to.equal('b=0 c=0 d=0 synced');
-      expect(sink.replies.filter(({ listingToken }) => listingToken)).to.deep.equal([]);
     });
 
     it('outlasts the history if only other keys are written', async () => {

@@ -281,7 +281,7 @@ describe('the watch history on disk', () => {
       .with.property('code', 'KV_TOKEN_MISMATCH');
   });
 
-  it('begins only at its cluster level, and continues on a restarted node that does not know the level yet', async () => {
+  it('begins only at the serving level, and continues on a restarted node that does not know the level yet', async () => {
     for (const isSupported of [false, true, false]) {
       disk.isSupported = isSupported;
       await cluster.reboot();

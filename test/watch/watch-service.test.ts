@@ -225,7 +225,7 @@ for (const [node, place] of [
           expect(sink.events).to.deep.equal(['synced']);
         });
 
-      it('lists the pin as in transit in every token, because version 0.4.0 waits for its handover', async () => {
+      it('lists the pin as in transit in every token until its activation', async () => {
         const sink = await open({ key: bytes('free/') });
         const { length } = sink.token;
         handOver();
@@ -450,12 +450,5 @@ describe('the watches of a node', () => {
     const admitted = cluster.open(1, { current: true });
     await cluster.run();
     expect([refused.error?.code, admitted.error]).to.deep.equal(['KV_OVERLOADED', undefined]);
-  });
-
-  it('need cluster level 5', () => {
-    cluster.topology = { ...cluster.topology, level: 4 };
-    expect(() => cluster.open(1))
-      .to.throw(KvError, 'cluster upgrade')
-      .with.property('code', 'KV_UNIMPLEMENTED');
   });
 });

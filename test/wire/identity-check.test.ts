@@ -20,6 +20,7 @@ interface Server {
   readonly port: TestPort;
   readonly puts: string[];
   statusCalls: number;
+  level: number;
   statusError?: KvError | undefined;
 }
 
@@ -54,11 +55,11 @@ describe('D795: a call for one node, while a name is stale', () => {
         Status: async () => {
           server.statusCalls++;
           if (server.statusError !== undefined) throw server.statusError;
-          return { clusterId, nodeId: id };
+          return { clusterId, nodeId: id, level: server.level };
         },
       },
     });
-    const server: Server = { port, puts, statusCalls: 0 };
+    const server: Server = { port, puts, statusCalls: 0, level: 8 };
     servers.push(server);
     return server;
   }
@@ -113,6 +114,19 @@ describe('D795: a call for one node, while a name is stale', () => {
       expect([wrong.puts, right.puts]).to.deep.equal([[], ['a']]);
       expect(forwarder.findWrongAnswer(2)).to.equal(undefined);
     });
+
+  it('D926: is not sent to a binary below the serving level, until that is upgraded', async () => {
+    const old = await startServer(2);
+    names.set('q2', old);
+    for (const level of [0, 7]) {
+      old.level = level;
+      const error = await put(2, 'early');
+      expect(error).to.include({ code: 'KV_UNAVAILABLE', outcome: 'notApplied' });
+      expect(describeWrongNode(error)).to.match(/supports only cluster level \d: upgrade it/);
+    }
+    old.level = 8;
+    expect([await put(2), old.puts]).to.deep.equal([undefined, ['a']]);
+  });
 
   it('does not reach the successor of a node on a connection that was checked for that successor', async () => {
     const successor = await startServer(4);

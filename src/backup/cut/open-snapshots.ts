@@ -29,7 +29,6 @@ export interface ClusterAccess {
   findLeaders(): Promise<{
     readonly clusterId: string;
     readonly identity?: string | undefined;
-    readonly clusterLevel: number;
     readonly checks?: ReplicaChecks;
     readonly leaders: ReadonlyMap<number, string>;
   }>;

@@ -5,7 +5,6 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { NodeTarget } from '../../client/admin-client.js';
 import type { QuorateClient } from '../../client/index.js';
-import { decodeClusterLevel } from '../../config/level.js';
 import { fetchVoterOverview } from '../cluster/cluster-overview.js';
 import { TransientCutFailure, type ClusterAccess } from '../../backup/cut/cut.js';
 import type { ReplicaChecks } from '../../backup/cut/open-snapshots.js';
@@ -71,7 +70,6 @@ function findShardLeaders({
   return {
     clusterId: topology.clusterId,
     identity: topology.identity,
-    clusterLevel: decodeClusterLevel(topology.level),
     checks: summarizeChecks({ nodes }),
     leaders,
   };

@@ -173,8 +173,7 @@ for (const kind of endpointKinds) {
   });
 }
 
-it('either --http2 node or --unary-door grpc selects grpc-js for the gRPC port', () => {
-  expect(chooseServer({ http2: 'lean', unaryDoor: 'http2' })).to.equal('lean');
-  expect(chooseServer({ http2: 'node', unaryDoor: 'http2' })).to.equal('grpc-js');
-  expect(chooseServer({ http2: 'lean', unaryDoor: 'grpc' })).to.equal('grpc-js');
+it('--http2 node selects grpc-js for the gRPC port', () => {
+  expect(chooseServer({ http2: 'lean' })).to.equal('lean');
+  expect(chooseServer({ http2: 'node' })).to.equal('grpc-js');
 });

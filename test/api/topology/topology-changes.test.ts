@@ -125,17 +125,6 @@ describe('sending cluster topology changes to a node as deltas', () => {
     expect([source.sent, node.view.topology.rightsVersion]).to.deep.equal([[1], 2]);
   });
 
-  it('accepts full topologies from an older node that sends no deltas', async () => {
-    const [old, node] = [new Source(v1), new Follower(v1)];
-    old.isOld = true;
-    await old.take(v2);
-    await node.ask(old);
-    await node.watch(old);
-    await old.take(v3);
-    expect(old.sent).to.deep.equal(['whole', 'whole']);
-    expect(node.view.topology).to.deep.equal(v3);
-  });
-
   it('sends only full topologies to a watcher that does not ask for deltas, as older software does not', async () => {
     const source = new Source(v1);
     source.watch({ withDocument: true }, () => undefined);

@@ -21,8 +21,6 @@ export class Source {
   /** One entry per update sent: "whole" for a full topology, or the number of deltas. */
   readonly sent: ('whole' | number)[] = [];
   lastBytes = 0;
-  /** If true, the node ignores request fields that release 0.1.0 does not know. */
-  isOld = false;
   /** Watchers read no further event until this resolves. */
   reading: Promise<void> = Promise.resolve();
   /** A hook that modifies events in transit. */
@@ -61,8 +59,7 @@ export class Source {
       return this.reading;
     };
     const sink = { ended: false, access: () => undefined, send: flush, flush };
-    const understood = this.isOld ? { ...request, withChanges: false, fromDigest: 0 } : request;
-    void Promise.resolve().then(() => this.service.watch(understood, sink));
+    void Promise.resolve().then(() => this.service.watch(request, sink));
     return () => {
       sink.ended = true;
     };
@@ -73,9 +70,7 @@ export class Source {
       topology: () => this.topology,
       patchesSince: this.service.patchesSince.bind(this.service),
     };
-    const bytes = replyCodec.encode(
-      buildTopologyUpdate(source, this.isOld ? { knownVersion } : { knownVersion, knownDigest }),
-    );
+    const bytes = replyCodec.encode(buildTopologyUpdate(source, { knownVersion, knownDigest }));
     const reply = replyCodec.decode(bytes);
     this.note(reply.document === '' ? (reply.patches?.length ?? 0) : 'whole', bytes);
     return reply;

@@ -118,7 +118,7 @@ export class JournaledCluster implements ClusterAccess {
   findLeaders(): ReturnType<ClusterAccess['findLeaders']> {
     const { identity, checks } = this;
     const leaders = new Map([1, 2].map((shard) => [shard, `node-${shard}`]));
-    return Promise.resolve({ clusterId: 'model', identity, clusterLevel: 7, checks, leaders });
+    return Promise.resolve({ clusterId: 'model', identity, checks, leaders });
   }
 
   callNode: ClusterAccess['callNode'] = async (_, { path, reply }, request) => {

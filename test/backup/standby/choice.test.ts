@@ -16,6 +16,9 @@ const hourMs = 3_600_000;
 const toTime = (ms: number): GivenTime => ({ ms, text: 'TIME' });
 const noLocation = { source: undefined };
 
+/** The standby answers like one whose state was applied by a release that stored no details. */
+const withoutDetails = { standbyDetails: () => Promise.resolve({ targetId: 0, details: '' }) };
+
 describe('the state of a promotion', () => {
   let standby: StandbySite;
   let site: PointSite;
@@ -24,6 +27,16 @@ describe('the state of a promotion', () => {
   beforeEach(async () => {
     standby = await StandbySite.start();
     ({ site, cluster } = standby);
+  });
+
+  it('D927: is neither followed nor promoted below the serving level', async () => {
+    cluster.topology = { ...cluster.topology, level: 7 };
+    const refusal = 'a standby needs cluster level 8, and this cluster has level 7';
+    const { record } = cluster;
+    await createAgent().runRound();
+    expect(standby.lines.join()).to.include(refusal);
+    expect(await readFailure(standby.promote({ point: 1 }))).to.include(refusal);
+    expect([cluster.record, cluster.servingSlots]).to.deep.equal([record, 0]);
   });
 
   function createAgent(
@@ -174,12 +187,6 @@ describe('the state of a promotion', () => {
       expect(standby.lines).to.include('warning: this replaces an unfinished promotion at point 2');
     });
 
-    it('needs cluster level 8 to go back', async () => {
-      await followFlush();
-      cluster.topology = { ...cluster.topology, level: 7 };
-      expect(await standby.refuse({ point: 2, rewind: true })).to.include('needs cluster level 8');
-    });
-
     it('is no applied point that is marked as wrong', async () => {
       await site.put('{a}1', '2').point();
       await standby.follow();
@@ -265,11 +272,12 @@ describe('the state of a promotion', () => {
       expect(standby.configured).to.deep.equal([site.configuration]);
     });
 
-    it('needs --data-only at cluster level 7', async () => {
-      cluster.topology = { ...cluster.topology, level: 7 };
+    it('needs --data-only if an earlier release has stored no details', async () => {
       site.store.files.clear();
-      expect(await standby.refuse({ point: 1 })).to.include('add --data-only');
-      await standby.promote({ point: 1, dataOnly: true });
+      expect(await readFailure(standby.promote({ point: 1 }, withoutDetails))).to.include(
+        'add --data-only',
+      );
+      await standby.promote({ point: 1, dataOnly: true }, withoutDetails);
       await standby.expectPoint(1);
     });
 
@@ -313,9 +321,8 @@ describe('the state of a promotion', () => {
       await site.point({ shards, slots: moved });
       // The next point lists no slot, so their shards must come from the earlier ones.
       await site.point({ shards, slots: moved });
-      if (name === 'with') cluster.topology = { ...cluster.topology, level: 7 };
-      else await standby.follow();
-      await standby.promote({}, {}, options);
+      if (name === 'without') await standby.follow();
+      await standby.promote({}, name === 'with' ? withoutDetails : {}, options);
       expect(cluster.shards.map(({ replica }) => replica.machine.logTimeMs)).to.deep.equal(times);
     });
 

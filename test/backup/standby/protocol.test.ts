@@ -5,7 +5,6 @@ import { pointPath } from '../../../src/backup/format/point-file.js';
 import { damageMarkerPath, manifestPath } from '../../../src/backup/format/repository.js';
 import { noLimit } from '../../../src/backup/standby/source.js';
 import type { StandbyClient } from '../../../src/backup/standby/standby-records.js';
-import { decodeSlotState, encodeSlotState } from '../../../src/shard/migration/slot-state.js';
 import { StandbyCluster } from '../../sim/standby/standby-cluster.js';
 import type { PointSite } from '../retention/point-site.js';
 import { readFailure, StandbySite } from './standby-site.js';
@@ -175,22 +174,6 @@ describe('the applier and the promotion of a standby', () => {
     };
     await standby.promote({}, { stepMigration, promoteStandby });
     await standby.expectPoint(2);
-  });
-
-  it('promotes nothing at level 7 if a leader with a wrong key count takes over after the count', async () => {
-    cluster.topology = { ...cluster.topology, level: 7 };
-    const miscount = (stored: Uint8Array): Uint8Array =>
-      encodeSlotState({ ...decodeSlotState(stored), keys: decodeSlotState(stored).keys + 1 });
-    const stepMigration: StandbyClient['stepMigration'] = async (request) => {
-      const { states } = await cluster.client.stepMigration(request);
-      return { states: cluster.record.state === 'promoting' ? states.map(miscount) : states };
-    };
-    expect(await readFailure(standby.promote({ point: 1 }, { stepMigration }))).to.include(
-      'run quorate shard repair',
-    );
-    expect(cluster.servingSlots).to.equal(0);
-    await standby.promote({ point: 1 });
-    await standby.expectPoint(1);
   });
 
   it('D732: starts from an earlier backup if it finds a pack of the newest one damaged', async () => {

@@ -37,6 +37,7 @@ import {
   type WatchEvent,
   type WatchRequest,
 } from '../../../proto/messages.js';
+import { supportedClusterLevel } from '../../../src/config/level.js';
 import { slot, slotCount, slotOf, type Slot } from '../../../src/slots/slot.js';
 
 type Stream = ServerDuplexStream<BatchRequest, BatchReply>;
@@ -200,6 +201,7 @@ export class FakeNode {
   onRange: (stream: ServerWritableStream<RangeRequest, RangeReply>) => void = () => undefined;
   endpoint = '';
   clusterId = 'fake';
+  level = supportedClusterLevel;
   /** The id that the node reports in its status. By default, it has the id that a topology has given it. */
   nodeId: number | undefined;
   private server: Server;
@@ -225,11 +227,11 @@ export class FakeNode {
   }
 
   get topology(): TopologyReply {
-    const { version, slots, nodes, shards, pins } = this;
+    const { version, level, slots, nodes, shards, pins } = this;
     for (const { clientAddress, nodeId, state } of nodes)
       if (state !== 'removed') advertisedIds.set(clientAddress, nodeId);
     const rest = { document: '', metadataNodes: [], operations: [], settings: [], migrations: [] };
-    return { clusterId: this.clusterId, version, nodes, shards, slots, pins, ...rest };
+    return { clusterId: this.clusterId, version, level, nodes, shards, slots, pins, ...rest };
   }
 
   /** Sends an event to one watcher or to all, with the topology unless the event has its own. */

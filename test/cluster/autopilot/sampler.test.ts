@@ -11,7 +11,7 @@ import { minuteMs } from './models.js';
 /** Three nodes with one shard, which report the same counters. */
 class Stage {
   readonly clock = new ManualClock();
-  topology = clusterOf(3, { shards: 1, level: 6 });
+  topology = clusterOf(3, { shards: 1, level: 8 });
   counters = { uptimeMs: 0, eventLoopBusyMs: 0 };
   silentNode = 0;
   replicas: readonly Partial<GroupStatusMessage>[] = [];
@@ -77,7 +77,7 @@ describe("the sampler of the autopilot's figures", () => {
     for (const [replicas, diskBytes] of [
       [[leader, { bytes: 990, diskBytes: 200 }, { bytes: 100, diskBytes: 20 }], 200],
       [[leader, { bytes: 1000, diskBytes: 5, restoring: true }, { bytes: 1000 }], 300],
-      // Nodes of release 0.4.0 report no size on disk.
+      // A node may not have measured its size on disk yet.
       [[{ role: 'leader', bytes: 1000 }], 1000],
     ] as const) {
       stage.replicas = replicas;

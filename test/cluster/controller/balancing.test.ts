@@ -132,12 +132,7 @@ describe("the cluster controller's decisions about unevenly distributed replicas
   /**
    * Nodes 1 to 3 host four shards, node 4 none. All have been up for at least 3 s.
    */
-  const uneven = after(
-    clusterOf(3, { shards: 4 }),
-    { kind: 'setLevel', level: 4 },
-    setting('spreadAfterMs', 3_000),
-    joinOf(4),
-  );
+  const uneven = after(clusterOf(3, { shards: 4 }), setting('spreadAfterMs', 3_000), joinOf(4));
   const rows: readonly (World & { readonly title: string; readonly expected: string[] })[] = [
     {
       title: 'moves one replica at a time by default',
@@ -152,11 +147,6 @@ describe("the cluster controller's decisions about unevenly distributed replicas
     {
       title: 'moves no replica when spreadMax is 0',
       topology: after(uneven, setting('spreadMax', 0)),
-      expected: [],
-    },
-    {
-      title: 'moves no replica below cluster level 4',
-      topology: after(clusterOf(3, { shards: 4 }), joinOf(4)),
       expected: [],
     },
     {
@@ -192,14 +182,15 @@ describe("the cluster controller's decisions about unevenly distributed replicas
   ];
   for (const { title, expected, ...world } of rows)
     it(title, () => {
-      const moves = decided(world).filter(({ kind }) => kind === 'replaceReplica');
+      const moves = decided(world)
+        .map((command) => (command.kind === 'automaticChange' ? command.change : command))
+        .filter(({ kind }) => kind === 'replaceReplica');
       expect(moves.map(brief)).to.deep.equal(expected);
     });
 
   it('balances leaders once the replicas are balanced', () => {
     const topology = after(
       clusterOf(3, { shards: 3 }),
-      { kind: 'setLevel', level: 4 },
       setting('spreadAfterMs', 1_000),
       { kind: 'setLeader', shard: 2, node: 1 },
       { kind: 'setLeader', shard: 3, node: 1 },

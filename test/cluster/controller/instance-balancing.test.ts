@@ -8,7 +8,7 @@ import { decided, drain, replace, setting, situationOf } from './decision-cases.
 
 /** Creates a cluster of three hosts whose additional instances have newly joined. */
 function hostsOf(instances: number, shards: number, label = 'host-instance'): Topology {
-  let topology = clusterOf(3, { shards, level: 4 });
+  let topology = clusterOf(3, { shards });
   for (let node = 1; node <= 3 * instances; node++) {
     const labels = { host: `h${node % 3}`, [label]: String(Math.ceil(node / 3)) };
     topology = after(

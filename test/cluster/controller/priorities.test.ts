@@ -7,8 +7,7 @@ import type { Topology } from '../../../src/meta/topology/topology.js';
 import { after, apply, clusterOf, joinOf } from '../../meta/clusters.js';
 import { decided, down, setting } from './decision-cases.js';
 
-const cluster = { ...clusterOf(3, { shards: 6 }), level: 7 };
-const notUpgraded = { ...cluster, level: 6 };
+const cluster = { ...clusterOf(3, { shards: 6 }), level: 8 };
 
 const setPriority = (node: number, priority: number): MetaCommand => ({
   kind: 'setPriority',
@@ -27,7 +26,7 @@ function countLeaders(topology: Topology): readonly number[] {
 }
 
 function propose(topology: Topology, command: MetaCommand): void {
-  prepareProposal({ command, ifVersion: 0 }, { topology, getNodeLevel: () => 7, hasTls: false });
+  prepareProposal({ command, ifVersion: 0 }, { topology, getNodeLevel: () => 8, hasTls: false });
 }
 
 const joinInstance = (node: number, host: string): MetaCommand =>
@@ -90,10 +89,6 @@ describe('the command that sets a priority', () => {
     expect(describeResult({ ...base, nodes }, setPriority(2, 0))).to.contain('all nodes would');
   });
 
-  it('needs cluster level 7', () => {
-    expect(() => propose(notUpgraded, setPriority(1, 9))).to.throw('quorate cluster upgrade');
-  });
-
   it('applies to all instances of a host, including one that joins later', () => {
     const joins = [joinInstance(4, 'a'), joinInstance(5, 'a'), joinInstance(6, 'b')];
     const topology = after(cluster, ...joins, setPriority(5, 9), joinInstance(7, 'a'));
@@ -117,6 +112,5 @@ describe('the option --priority', () => {
       JSON.stringify(planAnnouncement(topology, 3, 0));
     expect(announce(withPriorities(1, 1, 50))).to.match(/has 50: .*quorate node priority 3 0/);
     expect(announce(withPriorities(0, 0))).to.match(/no effect, because all nodes would/);
-    expect(announce(notUpgraded)).to.match(/no effect.*quorate cluster upgrade/);
   });
 });

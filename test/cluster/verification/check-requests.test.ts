@@ -11,10 +11,10 @@ describe('the check that a node requests', () => {
   let requests: CheckRequests;
   let isMetadataAway: boolean;
 
-  async function start(level: number, autopilot: number): Promise<void> {
+  async function start(autopilot: number): Promise<void> {
     cluster = new FakeCluster();
     isMetadataAway = false;
-    await cluster.run(initOf(firstNodes(3), { shards: 2, level, settings: { autopilot } }));
+    await cluster.run(initOf(firstNodes(3), { shards: 2, level: 8, settings: { autopilot } }));
     await cluster.run(setting('checkEveryMs', 0));
     requests = new CheckRequests({
       clock: cluster.clock,
@@ -26,12 +26,10 @@ describe('the check that a node requests', () => {
   }
   afterEach(() => requests.close());
 
-  it('runs once, even without a schedule, and waits for the metadata group and its level', async () => {
-    await start(7, 2);
-    for (const shard of [2, 2, 99]) requests.add(groupId(shard));
-    await cluster.pass();
+  it('runs once, even without a schedule, and waits for the metadata group', async () => {
+    await start(2);
     isMetadataAway = true;
-    await cluster.run({ kind: 'setLevel', level: 8 });
+    for (const shard of [2, 2, 99]) requests.add(groupId(shard));
     await cluster.pass();
     expect(cluster.checkedGroups).to.deep.equal([]);
     isMetadataAway = false;
@@ -41,7 +39,7 @@ describe('the check that a node requests', () => {
   });
 
   it('D754: rebuilds nothing while the autopilot is off, unlike the request of an operator', async () => {
-    await start(8, 0);
+    await start(0);
     cluster.differing.add('1@3');
     requests.add(groupId(1));
     await cluster.pass();
@@ -49,7 +47,7 @@ describe('the check that a node requests', () => {
   });
 
   it('D763: follows a renewal, whose turn only one node has at a time', async () => {
-    await start(8, 0);
+    await start(0);
     const end = (node: number, isRenewed: boolean): Promise<unknown> =>
       cluster.run({ kind: 'endRenewal', node, isRenewed, nowMs: cluster.clock.wallMs() });
     for (const node of [2, 3]) await cluster.run({ kind: 'beginRenewal', node });
@@ -64,7 +62,7 @@ describe('the check that a node requests', () => {
   });
 
   it('does not replace the pending request of an operator', async () => {
-    await start(8, 0);
+    await start(0);
     await cluster.run({ kind: 'requestRepair', shard: 1, fromNode: 2, nowMs: 5 });
     await cluster.run({ kind: 'requestCheck', shard: 1, nowMs: 6 });
     expect(cluster.checks.records.get(1)?.request).to.deep.equal({ atMs: 5, fromNode: 2 });

@@ -1,12 +1,10 @@
 import { expect } from 'chai';
 import { UserPermissions } from '../../../src/auth/access.js';
-import { ClusterFeatures } from '../../../src/config/level.js';
 import type { NodeComponents } from '../../../src/node/components.js';
 import {
   checkLocalReplica,
   describeVerificationFor,
 } from '../../../src/node/verification-setup.js';
-import { messageOf } from '../../../src/runtime/errors.js';
 import { firstNodes, initOf } from '../../meta/clusters.js';
 import { FakeCluster } from './fake-cluster.js';
 
@@ -17,12 +15,11 @@ const user = UserPermissions.fromGrant(
 );
 const request = { shardId: 1, atIndex: 1, depth: 4, slots: [], parents: [] };
 
-function createNode({ level = 7, isEnabled = true } = {}): NodeComponents {
+function createNode({ isEnabled = true } = {}): NodeComponents {
   const nodes = keys.map((key, id) => ({ id, hash: 0, key, recordKey: key }));
   const replicaChecks = { read: () => ({ nodes, readBytes: 0 }) };
   return {
     accessControl: { isEnabled },
-    view: { features: ClusterFeatures.at(level) },
     shards: new Map([[1, { shard: { replicaChecks } }]]),
   } as unknown as NodeComponents;
 }
@@ -30,7 +27,7 @@ function createNode({ level = 7, isEnabled = true } = {}): NodeComponents {
 describe('the keys that verification names', () => {
   it('D635: are only those that the caller of the status may read', async () => {
     const cluster = new FakeCluster();
-    await cluster.run(initOf(firstNodes(3), { shards: 2, level: 7 }));
+    await cluster.run(initOf(firstNodes(3), { shards: 2, level: 8 }));
     const collections = { count: 2, keys: keys.map((key) => key.toString('base64')) };
     await cluster.run({ kind: 'recordCheck', group: 1, collections, requestMs: 0, nowMs: 1 });
     const listKeys = (access: UserPermissions | undefined, isEnabled: boolean): unknown =>
@@ -47,10 +44,5 @@ describe('the keys that verification names', () => {
       { id: 0, hash: 0, key: keys[0] },
       { id: 1, hash: 0 },
     ]);
-  });
-
-  it('are refused below cluster level 7, with the remedy', async () => {
-    const reply = checkLocalReplica(createNode({ level: 6 }), request, user);
-    expect(await reply.catch(messageOf)).to.contain('quorate cluster upgrade');
   });
 });

@@ -1,6 +1,8 @@
 import { expect } from 'chai';
 import { Redis } from 'ioredis';
-import { featureTable } from '../../../src/config/level.js';
+import { packCollection } from '../../../src/resp/commands/generic/dump-codec.js';
+import { loadString } from '../../../src/resp/commands/support/strings.js';
+import { getValueType, isString } from '../../../src/shard/values/value.js';
 import { laterMs, listSampleCommands, sampleServers } from '../../rdb/samples.js';
 import { describeServer, useServers } from '../../processes/redis/import/support.js';
 import { MemoryRedis } from '../support/memory-redis.js';
@@ -42,24 +44,21 @@ async function restore(redis: MemoryRedis, key: string, payload: Buffer): Promis
   expect(String(await redis.send([...words, payload]))).to.equal('+OK\r\n');
 }
 
-/** Dumps a key in Quorate's own format, which shows every stored detail of its value. */
-async function dumpBeforeLevel6(redis: MemoryRedis, key: string): Promise<Buffer> {
-  const { clusterLevel } = redis;
-  redis.clusterLevel = featureTable.redis74.level - 1;
-  const payload = await dump(redis, key);
-  redis.clusterLevel = clusterLevel;
-  return payload;
+/** Encodes every stored detail of a value, without the codec of Redis' format. */
+async function encodeStored(redis: MemoryRedis, key: string): Promise<readonly unknown[]> {
+  const { value } = redis.find(key) ?? expect.fail(`${key} is missing`);
+  return [getValueType(value), await (isString(value) ? loadString(value) : packCollection(value))];
 }
 
 describe('the formats of DUMP', () => {
   const startServer = useServers();
 
-  it('include that of earlier releases, which is still written below cluster level 6', async () => {
+  it('include that of earlier releases, which RESTORE still reads', async () => {
     const redis = new MemoryRedis();
     await runAll(redis, recordedCommands);
     for (const [key, base64] of Object.entries(recordedPayloads)) {
-      expect((await dumpBeforeLevel6(redis, key)).toString('base64')).to.equal(base64);
       await restore(redis, `${key}2`, Buffer.from(base64, 'base64'));
+      expect(await encodeStored(redis, `${key}2`)).to.deep.equal(await encodeStored(redis, key));
       expect(await dump(redis, `${key}2`)).to.deep.equal(await dump(redis, key));
     }
   });
@@ -93,9 +92,7 @@ describe('the formats of DUMP', () => {
       const payload = await dump(redis, 'k');
       expect(payload.readUInt16LE(payload.length - 10)).to.equal(version);
       await restore(redis, 'copy', payload);
-      expect(await dumpBeforeLevel6(redis, 'copy')).to.deep.equal(
-        await dumpBeforeLevel6(redis, 'k'),
-      );
+      expect(await encodeStored(redis, 'copy')).to.deep.equal(await encodeStored(redis, 'k'));
     });
 
   it('never let a group have read more entries than were added, which newer servers refuse', async () => {

@@ -10,7 +10,7 @@ describe('the Redis INFO command', () => {
   const facts = { Server: { quorate_node: 7 }, CPU: { used_cpu_user: 0.5 } };
   const context = {
     ...createTestContext({
-      features: ClusterFeatures.at(1),
+      features: ClusterFeatures.at(8),
       info: () => ({ ...facts, Commandstats: buildCommandStatsSection(counts.stats()) }),
     }),
     // INFO uses no other part of the client.
@@ -31,7 +31,7 @@ describe('the Redis INFO command', () => {
   it('returns the default sections when none is named', async () => {
     expect(await ask()).to.equal(await ask('default'));
     expect(await ask()).to.include(
-      'redis_version:7.0.15\r\nredis_mode:standalone\r\nquorate_node:7\r\n',
+      'redis_version:7.4.0\r\nredis_mode:standalone\r\nquorate_node:7\r\n',
     );
   });
 

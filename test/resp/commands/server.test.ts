@@ -1,5 +1,4 @@
 import { expect } from 'chai';
-import { ClusterFeatures } from '../../../src/config/level.js';
 import { LatestValue } from '../../../src/runtime/latest-value.js';
 import { ManualClock } from '../../support/manual-clock.js';
 import { rightsOf, TestControl } from '../../auth/sample-permissions.js';
@@ -10,22 +9,19 @@ describe('a Redis port', () => {
   let redis: ShardRedis;
   afterEach(() => redis.close());
 
-  /** Returns the replies to the commands at cluster level 5, and then at level 6. */
-  async function askAroundUpgrade(...commands: readonly string[]): Promise<readonly string[]> {
-    let level = 5;
-    redis = await ShardRedis.open({ features: new ClusterFeatures(() => level) });
-    const client = redis.client();
-    const before = await client.askAll(commands);
-    level = 6;
-    return [before, await client.askAll(commands)].map(String);
+  async function askAll(...commands: readonly string[]): Promise<string> {
+    redis = await ShardRedis.open();
+    return String(await redis.client().askAll(commands));
   }
 
-  it('reports version 7.4 only from cluster level 6 (D452)', async () => {
+  it('reports version 7.4', async () => {
     const script = 'EVAL return{redis.REDIS_VERSION,redis.REDIS_VERSION_NUM} 0';
-    const replies = await askAroundUpgrade('INFO server', 'HELLO', script);
-    expect(replies.map((text) => text.match(/7\.\d\.\d+|\d+$/g))).to.deep.equal([
-      ['7.0.15', '7.0.15', '7.0.15', String(0x07_00_0f)],
-      ['7.4.0', '7.4.0', '7.4.0', String(0x07_04_00)],
+    const replies = await askAll('INFO server', 'HELLO', script);
+    expect(replies.match(/7\.\d\.\d+|\d+$/g)).to.deep.equal([
+      '7.4.0',
+      '7.4.0',
+      '7.4.0',
+      String(0x07_04_00),
     ]);
   });
 
@@ -62,20 +58,19 @@ describe('a Redis port', () => {
     expect(await redis.client().askAll(Object.keys(expected))).to.eql(Object.values(expected));
   });
 
-  it('accepts SET IFEQ only from cluster level 6 (D451)', async () => {
-    const [before, after] = await askAroundUpgrade('SET k a', 'SET k b IFEQ a', 'GET k');
-    expect(before).to.match(/^OK,-ERR SET IFEQ needs cluster level 6.*,a$/);
-    expect(after).to.equal('OK,OK,b');
+  it('accepts SET IFEQ', async () => {
+    const replies = await askAll('SET k a', 'SET k b IFEQ a', 'GET k');
+    expect(replies).to.equal('OK,OK,b');
   });
 
-  it("stores a consumer's active time only from cluster level 6 (D453)", async () => {
-    const replies = await askAroundUpgrade(
+  it('stores that a consumer was never active', async () => {
+    const replies = await askAll(
       'DEL s',
       'XGROUP CREATE s g 0 MKSTREAM',
       'XGROUP CREATECONSUMER s g ann',
       'XINFO CONSUMERS s g',
     );
-    expect(replies.map((text) => text.split('inactive,')[1])).to.deep.equal(['0', '-1']);
+    expect(replies.split('inactive,')[1]).to.equal('-1');
   });
 
   it('gives scripts os.clock, but nothing else of that library, and ignores their BLOCK', async () => {

@@ -47,13 +47,6 @@ describe('a stream', function () {
       await run(range(first, Math.min(length, first + 4999)).map((ms) => `XADD s ${ms} f v`));
   }
 
-  it('D130: is refused below cluster level 5, with the name of the upgrade', async () => {
-    served.level = 4;
-    for (const command of ['XADD s * f v', 'XGROUP CREATE s g $ MKSTREAM'])
-      expect(await ask(command)).to.match(/needs cluster level 5.*quorate cluster upgrade/);
-    expect(await run(['EXISTS s', 'XLEN s'])).to.deep.equal([0, 0]);
-  });
-
   it('exists without entries, and has a type, an encoding, a size and an expiry', async () => {
     const replies = await run(['XADD s MAXLEN 0 7 f v', 'PEXPIRE s 100', 'RENAME s {s}2']);
     expect(replies).to.deep.equal(['7-0', 1, 'OK']);
@@ -249,9 +242,8 @@ describe('a stream', function () {
   });
 });
 
-describe("DUMP and RESTORE of a stream in Quorate's own format", () => {
+describe("RESTORE of a stream in Quorate's own format", () => {
   const redis = new MemoryRedis(true);
-  redis.clusterLevel = 5;
   const restore = async (payload: Buffer): Promise<string> =>
     String(
       await redis.send([
@@ -260,7 +252,11 @@ describe("DUMP and RESTORE of a stream in Quorate's own format", () => {
         Buffer.from('REPLACE'),
       ]),
     );
-  let payload: Buffer;
+  // An earlier release has dumped this payload after the commands below.
+  const payload = Buffer.from(
+    'c3RyZWFtIFAAAAAAAAIAAAAAAAAAAQAAAAAAAAAAAAAAAAAAAAQAAAAAAAAAAAAAAAAAAAAEAAAAAAAAAAAAAAAAAAAABAAAAAAAAQAAAAAAAAAAAAAAAhcBAAAAAAAAAAAAAAAAAAEAAAAAAAAAAAQBZgF2FwEAAAAAAAAAAAAAAAAAAwAAAAAAAAAABAFmAXYCAmc6AAAAAAABAAAAAAAAAAIAAAAAAAAAAAAAAAAAAAACAAAAAAABAAAAAAACAAAAAAAAAAEAAAAAAAAAAAkDAAAAAAABAWMiAAAAAAACAYvP5WgAAAAAAAACAAAAAAAAAAEAAAAAAAAAABgDAAAAAAABAgAAAAAAAAABAAAAAAAAAAAVAAAAAAACAYvP5WgAAAAAAAAAAAFjGAMAAAAAAAECAAAAAAAAAAIAAAAAAAAAABUAAAAAAAIBi8/laAAAAAAAAAAAAWMeAwAAAAAAAQMAAAAAAAIAAAAAAAAAAQAAAAAAAAAAAB4DAAAAAAABAwAAAAAAAgAAAAAAAAACAAAAAAAAAAAAc0luTw==',
+    'base64',
+  );
 
   before(async () => {
     for (const ms of range(1, 4)) await redis.ask(`XADD s ${ms} f v`);
@@ -270,17 +266,16 @@ describe("DUMP and RESTORE of a stream in Quorate's own format", () => {
       'XDEL s 2 4',
     ])
       await redis.ask(command);
-    payload = Buffer.from(String(await redis.ask('DUMP s')), 'latin1');
   });
 
-  it('keep its entries, counters, groups and pending entries', async () => {
+  it('keeps its entries, counters, groups and pending entries', async () => {
     expect(await restore(payload)).to.equal('+OK\r\n');
     expect(await redis.ask('XINFO STREAM copy FULL')).to.deep.equal(
       await redis.ask('XINFO STREAM s FULL'),
     );
   });
 
-  it('reject a forged payload, or else give a stream that works', async () => {
+  it('rejects a forged payload, or else gives a stream that works', async () => {
     let rejected = 0;
     for (let at = 'stream '.length; at < payload.length - 4; at++) {
       const forged = Buffer.from(payload);

@@ -41,10 +41,7 @@ describe('numbered Redis databases', () => {
     expect(await send('GET a, SELECT 2, GET a', other)).to.deep.equal([null, 'OK', null]);
   });
 
-  it('accept any keys in one command, and name the remedy in database 0', async () => {
-    redis.served.level = 4;
-    expect(await last('SET a 1, RENAME a b')).to.match(/^-ERR the keys lie in .*cluster upgrade/);
-    redis.served.level = 5;
+  it('accept any keys in one command', async () => {
     expect(await last('SELECT 1, MSET a 1 {x}b 2, RENAME a c, MGET a {x}b c')).to.deep.equal([
       null,
       '2',
@@ -173,16 +170,5 @@ describe('numbered Redis databases', () => {
     ] as const)
       expect(await last(commands), commands).to.deep.equal(reply);
     expect(await redis.served.values(['{redis.db3}d', '{redis.db3}y'])).to.deep.equal(['1', '3']);
-  });
-
-  it('D107: name the upgrade below cluster level 5', async () => {
-    const upgrade = /^-ERR database \d needs cluster level 5.*quorate cluster upgrade/;
-    redis.served.level = 4;
-    expect(await client.ask('SELECT 1')).to.match(upgrade);
-    await redis.close();
-    await open(3);
-    redis.served.level = 4;
-    for (const reply of await send('SET a 1, HSET h a 1, KEYS *')) expect(reply).to.match(upgrade);
-    expect(await client.ask('PING')).to.equal('PONG');
   });
 });

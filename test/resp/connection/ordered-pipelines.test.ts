@@ -1,5 +1,4 @@
 import { expect } from 'chai';
-import { ClusterFeatures } from '../../../src/config/level.js';
 import { KvError } from '../../../src/runtime/errors.js';
 import { RespListener } from '../../../src/resp/connection/resp-listener.js';
 import { waitUntil } from '../../api/client-port.js';
@@ -13,7 +12,6 @@ describe('a pipeline on the plain port', () => {
   let store: HeldStore;
   let listener: RespListener;
   let client: RedisClient;
-  let level: number;
 
   async function open(
     plainOrder: 'connection' | 'slot',
@@ -22,7 +20,7 @@ describe('a pipeline on the plain port', () => {
     listener = await RespListener.open({
       address: { host: '127.0.0.1', port: 0 },
       limits: { ...limits, keysInFlightMax },
-      context: createTestContext({ store, plainOrder, features: new ClusterFeatures(() => level) }),
+      context: createTestContext({ store, plainOrder }),
     });
     client = new RedisClient(listener.port);
   }
@@ -32,7 +30,6 @@ describe('a pipeline on the plain port', () => {
   }
   beforeEach(() => {
     store = new HeldStore();
-    level = 5;
     return open('connection');
   });
   afterEach(close);
@@ -72,31 +69,12 @@ describe('a pipeline on the plain port', () => {
     expect(store.requests).to.deep.equal(['write a', 'write b', 'job c', 'read d']);
   });
 
-  it('D178: after an upgrade, waits for all commands that started before it', async () => {
-    level = 4;
-    const release = hold('write b');
-    const before = client.askAll(['SET a 1', 'SET b 1', 'SET c 1']);
-    await waitUntil('the last write', () => store.values.has('c'));
-    level = 5;
-    const after = client.askAll(['SET d 1', 'SET e 1']);
-    await passTurns();
-    expect(store.begun).to.equal(3);
-    release();
-    await Promise.all([before, after]);
-    expect(store.requests.slice(3)).to.deep.equal(['job d e']);
+  it('is split by slot with --redis-plain-order slot, as is MSET', async () => {
+    await close();
+    await open('slot');
+    await client.askAll(['SET a 1', 'SET b 1', 'MSET c 1 d 1']);
+    expect(store.requests).to.deep.equal(['write a', 'write b', 'write c', 'write d']);
   });
-
-  for (const [when, order, atLevel] of [
-    ['below cluster level 5', 'connection', 4],
-    ['with --redis-plain-order slot', 'slot', 5],
-  ] as const)
-    it(`is split by slot ${when}, as is MSET`, async () => {
-      await close();
-      level = atLevel;
-      await open(order);
-      await client.askAll(['SET a 1', 'SET b 1', 'MSET c 1 d 1']);
-      expect(store.requests).to.deep.equal(['write a', 'write b', 'write c', 'write d']);
-    });
 
   it('D179: fails only the command that has an error or exceeds a limit', async () => {
     const commands = ['SET a x', 'LPOP a', 'SETRANGE b 40000000 x', 'APPEND a y', 'GET a'];

@@ -1,6 +1,5 @@
 import { expect } from 'chai';
 import { MiB } from '../../../src/runtime/bytes.js';
-import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import type { ClusterTopology } from '../../../src/resp/cluster/cluster-topology.js';
 import { findCommand } from '../../../src/resp/commands/command-table.js';
@@ -15,7 +14,6 @@ import { slotOf, type Slot } from '../../../src/slots/slot.js';
 const leader: PathContext = {
   plainOrder: 'connection',
   notifier: { isEnabled: false },
-  features: ClusterFeatures.at(supportedClusterLevel),
   client: {
     database: 0,
     tracking: { settings: undefined },
@@ -35,8 +33,6 @@ const situations = {
   'on the cluster port': clusterPort,
   'with a pin': { ...clusterPort, store: { ...leader.store, slotOf: findPinnedSlot } },
   'with order by slot': { ...leader, plainOrder: 'slot' },
-  'at a leader of level 4': { ...leader, features: ClusterFeatures.at(4) },
-  'at a follower of level 4': { ...follower, features: ClusterFeatures.at(4) },
   'in database 1': { ...leader, client: { ...leader.client, database: 1 } },
   'for a client that caches': {
     ...leader,
@@ -90,12 +86,6 @@ const table: Record<keyof typeof situations, Partial<Record<Path['kind'], readon
     split: ['MGET a b', 'MSET a 1 b 2', 'DEL a b'],
     job: ['MGET {t}a {t}b', 'MSET a 1 b', 'RENAME a b'],
   },
-  'at a leader of level 4': {
-    split: ['MSET a 1 b 2'],
-    logWrite: ['SET a 1 EX 9'],
-    job: ['MSET {t}a 1 {t}b 2'],
-  },
-  'at a follower of level 4': { logWrite: ['SET a 1'], job: ['SET a 1 EX 9'] },
   'in database 1': { pointRead: ['GET a'], onePhase: ['MSET a 1 b 2'], job: ['MGET a b'] },
   'for a client that caches': { logWrite: ['SET a 1'], job: ['MSET a 1 b 2'] },
   'with notifications': { onePhase: ['MSET a 1 b 2'], job: ['MSET a 1 a 2'] },

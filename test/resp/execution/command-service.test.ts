@@ -1,7 +1,6 @@
 import { expect } from 'chai';
 import type { CommandRequest } from '../../../proto/messages.js';
 import { UserPermissions } from '../../../src/auth/access.js';
-import { ClusterFeatures } from '../../../src/config/level.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import {
   createCommandMethod,
@@ -25,7 +24,6 @@ function createMethod(server: ShardRedis, onDenied: CommandMethodOptions['onDeni
     jobs: server.jobs,
     limits: defaultLimits,
     onDenied,
-    features: new ClusterFeatures(() => server.served.level),
   });
 }
 
@@ -82,18 +80,13 @@ describe('D111: the permissions of a script that arrives through the Command RPC
     expect(denials).to.deep.equal(["ann: write '{a}other'"]);
   });
 
-  it('cover only the declared keys if a node of release 0.2.0 forwards none', async () => {
-    expect(await call('sadd {a}own 1', { forwarded: true })).to.equal(':1');
-    for (const line of ['exists {a}own2', 'publish {a}own x', 'sort {a}own get {a}*', 'dbsize'])
-      expect(await call(line, { forwarded: true }), line).to.include('upgrade all nodes');
+  it('must come with a forwarded script, which otherwise has no effect', async () => {
+    expect(await call('sadd {a}own 1', { forwarded: true })).to.equal('KV_INVALID');
+    expect(await call('exists {a}own', { forwarded: true }, { grant })).to.equal(':0');
   });
 
   it('D107: do not matter for a database that the cluster does not have', async () => {
     expect(await call('ping', { forwarded: false }, { database: 16 })).to.equal('KV_INVALID');
-    server.served.level = 4;
-    const reply = await call('ping', { forwarded: false }, { database: 1 });
-    server.served.level = 5;
-    expect(reply).to.equal('KV_UNIMPLEMENTED');
   });
 
   it('cover everything for a client while access control is off', async () => {

@@ -4,7 +4,6 @@ import { bufferedResultsMax } from '../../../src/shard/apply/sessions/session-bu
 import { PutSessions, type KeyWrite } from '../../../src/resp/store/put-sessions.js';
 import { toRejectionError } from '../../../src/router/messages/rejections.js';
 import { diskFullError, sessionDeadlineMsMax } from '../../../src/shard/base/shard-errors.js';
-import { rpc } from '../../../src/wire/rpc.js';
 import { put } from '../../shard/support/command-texts.js';
 import type { RedisClient } from '../../support/redis-client.js';
 import {
@@ -68,17 +67,12 @@ describe('a node that forwards Redis commands', () => {
       expect(await direct.ask('PTTL d')).to.equal(9000);
     });
 
-    for (const [level, jobs] of [
-      [5, 1],
-      [6, 0],
-    ] as const)
-      it(`D71: keeps a TTL in wall-clock time at level ${level}, with ${jobs} jobs`, async () => {
-        entry.served.level = leader.served.level = level;
-        await putLogTimeAhead();
-        const countJobs = entry.countJobs();
-        await client.ask('SET a v EX 100');
-        expect([await direct.ask('PTTL a'), countJobs()]).to.deep.equal([100_000, jobs]);
-      });
+    it('D71: keeps a TTL in wall-clock time, without a job', async () => {
+      await putLogTimeAhead();
+      const countJobs = entry.countJobs();
+      await client.ask('SET a v EX 100');
+      expect([await direct.ask('PTTL a'), countJobs()]).to.deep.equal([100_000, 0]);
+    });
 
     it('D270: applies a SET whose request was lost, and ignores that request if it arrives later', async () => {
       let sendLate: Parameters<Link>[0] = () => undefined;
@@ -156,14 +150,9 @@ describe('a node that forwards Redis commands', () => {
       send(done, Buffer.from(text.replaceAll(hash, '0'.repeat(hash.length)), 'latin1'));
     };
 
-    it('sends only the hash, but the source below level 6', async () => {
+    it('sends only the hash', async () => {
       expect(await client.ask(`EVALSHA ${hash} 1 n`)).to.equal(1);
-      entry.served.level = 5;
-      expect(await client.ask(`EVALSHA ${hash} 1 n`)).to.equal(2);
-      expect(listSentSources()).to.deep.equal([false, true]);
-      expect(rpc.command.request.decode(requests[1] ?? Buffer.of()).cachedScripts).to.deep.equal(
-        [],
-      );
+      expect(listSentSources()).to.deep.equal([false]);
     });
 
     it('sends the hash for an EVAL too, until the leader asks for the source', async () => {

@@ -53,12 +53,6 @@ describe('MSET and pipelined writes through a node that does not lead', () => {
     expect(await replica.count('b', KeyKind.session)).to.equal(1);
   });
 
-  it('run as a job while the leader is below level 7', async () => {
-    leader.served.level = 6;
-    await expectOneEffect();
-    expect(leader.countForwardedCommits()).to.equal(0);
-  });
-
   const duplicate: Link = (send, done) => {
     send(() => undefined);
     send(done);

@@ -44,10 +44,6 @@ describe('a heavy Redis job', () => {
     return client.reply();
   }
 
-  function setLevel(level: number): void {
-    for (const { served } of [redis.entry, redis.leader]) served.level = level;
-  }
-
   for (const database of [0, 1])
     it(`D285: runs once in a round and wakes a blocked client, in database ${database}`, async () => {
       for (const each of [client, direct]) await each.ask(`SELECT ${database}`);
@@ -180,29 +176,14 @@ describe('a heavy Redis job', () => {
     expect(await direct.ask('EXISTS {a}1')).to.equal(0);
   });
 
-  it('keeps the limits of one log entry below cluster level 6, and names the upgrade', async () => {
-    setLevel(5);
-    expect(await evaluate(pushHundreds(21))).to.equal(null);
-    expect(await evaluate(pushHundreds(101))).to.match(/limit is 10000.*quorate cluster upgrade/);
-    const replies = await client.askAll(['MULTI', ...repeat(10_001, () => 'PING')]);
-    expect(replies.at(-1)).to.match(/more than 10000 commands.*quorate cluster upgrade/);
-    expect([await direct.ask('LLEN {a}list'), countRoundJobs()]).to.deep.equal([2100, 0]);
-  });
-
-  for (const [level, position] of [
-    [5, 0],
-    [6, 2],
-  ] as const)
-    it(`D286: finds the receipt of a job with five keys from level ${level} at level 6`, async () => {
-      setLevel(level);
-      redis.links.push((send, done) => {
-        send(() => {
-          setLevel(6);
-          breakConnection(done);
-        });
+  it('D286: finds the receipt of a job with five keys', async () => {
+    redis.links.push((send, done) => {
+      send(() => {
+        breakConnection(done);
       });
-      expect(await client.ask('MSETNX a 1 b 1 c 1 d 1 e 1')).to.equal(1);
-      const tickets = redis.requests.map((bytes) => rpc.command.request.decode(bytes).session);
-      expect(tickets.map((ticket) => ticket?.firstKeyPosition)).to.deep.equal([position, position]);
     });
+    expect(await client.ask('MSETNX a 1 b 1 c 1 d 1 e 1')).to.equal(1);
+    const tickets = redis.requests.map((bytes) => rpc.command.request.decode(bytes).session);
+    expect(tickets.map((ticket) => ticket?.firstKeyPosition)).to.deep.equal([2, 2]);
+  });
 });

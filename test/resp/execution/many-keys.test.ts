@@ -140,16 +140,11 @@ describe('jobs that list or visit many keys of three shards', function () {
     expect(await evaluate(script)).to.equal(300);
   });
 
-  // Below level 6, a shard rejects a prefetch whose values exceed one reply, instead of sending a part.
-  for (const [level, hasLocalReplicas] of [
-    [5, false],
-    [6, false],
-    [6, true],
-  ] as const)
+  for (const hasLocalReplicas of [false, true])
     itWithAllCases(
-      `D186: are not failed by wrong predictions, and gain no room from right ones, at level ${level}${hasLocalReplicas ? ' with local reads' : ''}`,
+      `D186: are not failed by wrong predictions, and gain no room from right ones${hasLocalReplicas ? ' with local reads' : ''}`,
       async () => {
-        Object.assign(world, { level, hasLocalReplicas });
+        world.hasLocalReplicas = hasLocalReplicas;
         for (const n of numbers(90)) {
           const call = world.write(2, write(put(`{${b}}${n}`, 'x'.repeat(MiB / 2))));
           await world.until('the put', () => call.answers.length > 0);

@@ -36,17 +36,6 @@ describe('MSET and pipelined writes on the plain port', () => {
     expect(await client.ask('MGET a b c d e f')).to.deep.equal(['2', '5', '6', '8', '9', '10']);
   });
 
-  it('run as a job below level 5, because a 0.2.0 node cannot apply a one-phase commit', async () => {
-    await open();
-    const { served } = redis;
-    served.level = 4;
-    const { length } = served.group.proposed;
-    expect(await client.ask('MSET {a}b 5 {a}c 6')).to.equal('OK');
-    expect(await client.askAll(['INCR {a}b', 'INCR {a}c'])).to.deep.equal([6, 7]);
-    const kinds = served.group.proposed.slice(length).map((entry) => decodeCommand(entry).kind);
-    expect(kinds).to.deep.equal(['runs', 'runs']);
-  });
-
   it('write to the selected database, and set or remove an expiry', async () => {
     await open();
     for (const command of ['SELECT 1', 'SET c 1 EX 9']) await client.ask(command);

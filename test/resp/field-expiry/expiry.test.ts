@@ -213,17 +213,6 @@ describe('the expiry of hash fields', () => {
     expect(retainedBytes).to.deep.equal([value.length]);
   });
 
-  it('D443: is refused below cluster level 6', async () => {
-    served.level = 5;
-    await expectReplies({ 'HSETEX h FIELDS 2 f v g w': 1, 'HGETDEL h FIELDS 1 g': ['w'] });
-    for (const command of [
-      'HEXPIRE h 9 FIELDS 1 f',
-      "EVAL redis.pcall('HGETEX','h','EX',9,'FIELDS',1,'f') 1 h",
-    ])
-      expect(await client.ask(command)).to.match(/level 6.*quorate cluster upgrade/);
-    await expectReplies({ 'HTTL h FIELDS 1 f': [-1] });
-  });
-
   it('agrees with a model under random commands, while time passes and the sweep runs', async () => {
     const random = new Random(1);
     // The long names differ only after the part of an index id that the expiry summary holds.

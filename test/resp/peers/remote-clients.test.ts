@@ -168,15 +168,6 @@ describe('CLIENT on the plain port of several nodes', () => {
     expect(await listNames(a)).to.equal('a b c');
   });
 
-  it('asks no other node below the cluster level', async () => {
-    const [a, b] = [await connect(1, 'a'), await connect(2, 'b')];
-    network.level = 6;
-    const calls = network.callCount;
-    expect(await listNames(a)).to.equal('a');
-    expect(await a.client.ask(`CLIENT KILL ID ${b.id}`)).to.equal(0);
-    expect(network.callCount).to.equal(calls);
-  });
-
   describe('with a redirect to another node', () => {
     let target: NamedClient;
     const track = async (version: number): Promise<RedisClient> => {

@@ -21,12 +21,11 @@ function createState(slotIndex: number, from: string, prefix = ''): ScanState {
 }
 
 describe('the numbers of SCAN cursors', () => {
-  it('D806: have at most 14 digits, and name no later slot to a node of release 0.5.0', () => {
+  it('D806: have at most 14 digits', () => {
     const cursors = createLoneCursors();
     for (const index of [0, 1, 255, 256, slotCount - 1]) {
       const cursor = cursors.issue(createState(index, 'k'), 0);
       expect(cursor).to.be.within(2, 1e14 - 1);
-      expect(Math.floor(cursor / 2 ** 38)).to.be.at.most(index);
       expect(cursors.chooseStart(cursor, undefined, everything).position.slot).to.equal(index);
       expect(cursors.issue(createState(index, 'k'), 15)).to.be.below(1e14);
     }
@@ -135,16 +134,5 @@ describe('SCAN on the plain port of several nodes', () => {
     expect((await scan(one, cursor))[1]).to.deep.equal(keys);
     await network.kill(reader);
     expect((await scan(one, cursor))[1]).to.deep.equal(keys);
-  });
-
-  it('D806: restarts a cursor of release 0.5.0 in its slot or before it', () => {
-    const { cursors } = network.node(first).peers;
-    const findSlot = (index: number, hash: number): number =>
-      cursors.chooseStart(index * 2 ** 38 + hash, undefined, everything).position.slot;
-    expect([3, 255, 256, 16_383].map((index) => findSlot(index, 5))).to.deep.equal([
-      0, 0, 256, 16_383,
-    ]);
-    network.level = 7;
-    expect(findSlot(3, first), 'a hash that looks like the id of a node').to.equal(0);
   });
 });

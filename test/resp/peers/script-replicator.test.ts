@@ -181,15 +181,10 @@ describe('the scripts of the plain port', () => {
     expect(network.callCount - before).to.equal(2);
   });
 
-  it('cause no calls while there are none, or below cluster level 7', async () => {
+  it('cause no calls while there are none', async () => {
     const before = network.callCount;
     await waitForAntiEntropy();
-    network.level = 6;
-    await ask(1, `SCRIPT LOAD ${source}`);
-    expect([network.callCount, listHolders()]).to.eql([before, [1]]);
-    network.level = 7;
-    await waitForAntiEntropy();
-    expect(listHolders()).to.eql([1, 2, 3]);
+    expect(network.callCount).to.equal(before);
   });
 
   it('are not evicted by one huge script that a raised value limit allows', async () => {

@@ -100,9 +100,4 @@ describe('the Sentinel ports of a cluster', () => {
     await network.advance(2 * pollIntervalMs);
     expect(listMasters(1, 2, 3, 5)).to.eql([2, 2, 2, 2]);
   });
-
-  it('name the remedy below cluster level 7', () => {
-    network.level = 6;
-    expect(() => listMasters(1)).to.throw(/needs cluster level 7.*quorate cluster upgrade/);
-  });
 });

@@ -180,19 +180,6 @@ describe('the subscriber counts of the plain port', () => {
     expect(await ask(1, 'SUBSCRIBE news')).to.deep.equal(['subscribe', 'news', 1]);
   });
 
-  it('stay local below the cluster level, and include earlier subscribers after the upgrade', async () => {
-    await network.close();
-    network = new PeerNetwork();
-    network.level = 6;
-    await network.start([1, 2]);
-    await ask(1, 'SUBSCRIBE news');
-    await network.advance(checkIntervalMs);
-    expect([await ask(2, 'PUBLISH news x'), network.callCount]).to.deep.equal([0, 0]);
-    network.level = 7;
-    await network.announceTopology();
-    expect(await ask(2, 'PUBLISH news x')).to.equal(1);
-  });
-
   it('omit what exceeds their memory, and include it once there is room', async () => {
     network.remoteBytesMax = 64 * KiB;
     await network.start([4]);

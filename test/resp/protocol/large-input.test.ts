@@ -1,5 +1,4 @@
 import { expect } from 'chai';
-import { ClusterFeatures } from '../../../src/config/level.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { commands } from '../../../src/resp/commands/command-table.js';
 import { findArgumentCountError } from '../../../src/resp/definition/argument-count.js';
@@ -25,17 +24,15 @@ describe('the Redis protocol with large input', () => {
     });
   });
 
-  it('allows more arguments only to bulk commands of an upgraded cluster (D282)', () => {
-    const check = (name: string, length: number, level: number): string | undefined =>
+  it('allows more arguments only to bulk commands (D282)', () => {
+    const check = (name: string, length: number): string | undefined =>
       findArgumentCountError(commands.get(name) ?? expect.fail(name), length, {
         store: { limits: defaultLimits },
-        features: new ClusterFeatures(() => level),
       });
-    expect(check('sadd', 10_000, 5)).to.equal(undefined);
-    expect(check('sadd', 10_001, 5)).to.match(/limit of 10000 .* quorate cluster upgrade/);
-    expect(check('sadd', 250_000, 6)).to.equal(undefined);
+    expect(check('set', 10_000)).to.equal(undefined);
+    expect(check('sadd', 250_000)).to.equal(undefined);
     for (const name of ['set', 'subscribe'])
-      expect(check(name, 10_001, 6)).to.match(/limit of 10000 \(--batch-length-max\)$/);
+      expect(check(name, 10_001)).to.match(/limit of 10000 \(--batch-length-max\)$/);
   });
 
   it('encodes a large reply in several turns', async () => {

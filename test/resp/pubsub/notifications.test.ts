@@ -50,6 +50,10 @@ const generic = `DEL key key, UNLINK key, RENAME key key, RENAMENX key key, COPY
 function toCommands(drawn: readonly string[]): readonly string[] {
   const text = drawn.join(' ');
   if (drawn[0] === 'MULTI') return ['MULTI', ...text.slice(6).split(' THEN '), 'EXEC'];
+  // Unlike later versions, Redis 7.0 creates no consumer for a command that gets no entries.
+  const [name, first, second, third] = drawn;
+  if (name === 'XREADGROUP') return [text, `XGROUP CREATECONSUMER ${drawn[5]} ${second} ${third}`];
+  if (name?.endsWith('CLAIM')) return [text, `XGROUP CREATECONSUMER ${first} ${second} ${third}`];
   return text.endsWith(' BLOCKING') ? [text.slice(0, -9), 'BRPOP {t}a 0'] : [text];
 }
 
@@ -116,8 +120,6 @@ describe('keyspace notifications', () => {
     for (const [index, [family, templates]] of Object.entries(families).entries())
       it(`are the same for random commands on ${family}`, async function () {
         this.timeout(600_000);
-        // Redis 7.0 creates no consumer for a read without entries, and neither does cluster level 5.
-        if (family === 'streams') redis.served.level = 5;
         const commands = [templates, templates, templates, generic].join(',').split(/,\s*/);
         await compare([`SELECT ${index % 2}`]);
         const count = cases(600);

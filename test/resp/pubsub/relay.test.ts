@@ -1,5 +1,4 @@
 import { expect } from 'chai';
-import { ClusterFeatures } from '../../../src/config/level.js';
 import { KiB, MiB } from '../../../src/runtime/bytes.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { systemClock } from '../../../src/runtime/clock.js';
@@ -32,19 +31,17 @@ describe('pub/sub messages to another node', () => {
   let relay: PubSubRelay;
   let serve: UnaryMethod;
   let held: (ForwardRequest & { readonly done: UnaryDone })[];
-  let level: number;
   let isReader: boolean;
   let isIdle: boolean;
   let subscriber: RedisClient;
 
   beforeEach(async () => {
-    [held, level, isReader, isIdle] = [[], 6, false, false];
+    [held, isReader, isIdle] = [[], false, false];
     const broker = new PubSubBroker(() => expect.fail('a message is relayed again'));
     there = await ShardRedis.open({ broker });
     const { router, jobs } = there;
-    const features = new ClusterFeatures(() => level);
     const host = { ...createTestContext({ broker }), onDenied: () => undefined };
-    serve = createCommandMethod({ ...host, features, router, jobs, limits: defaultLimits });
+    serve = createCommandMethod({ ...host, router, jobs, limits: defaultLimits });
     relay = new PubSubRelay({
       calls: { forward: (request, done) => void held.push({ ...request, done }) },
       clock: there.served.clock,
@@ -52,7 +49,6 @@ describe('pub/sub messages to another node', () => {
       locateNode: (node) => ({ node, address: 'there' }),
       isReader: () => isReader,
       isIdle: () => isIdle,
-      features,
       queuedBytesMax,
     });
     here = await ShardRedis.open({
@@ -216,13 +212,8 @@ describe('pub/sub messages to another node', () => {
     expect(await hear()).to.deep.equal([1, 2, 3]);
   });
 
-  for (const [clusterLevel, fate] of [
-    [6, 'loseRequest'],
-    [6, 'loseReply'],
-    [5, 'loseReply'],
-  ] as const)
-    it(`D252: arrive once after the fault ${fate} at cluster level ${clusterLevel}`, async () => {
-      level = clusterLevel;
+  for (const fate of ['loseRequest', 'loseReply'] as const)
+    it(`D252: arrive once after the fault ${fate}`, async () => {
       send('1', '2');
       await carry(fate);
       send('3');
@@ -253,7 +244,6 @@ describe('pub/sub messages to another node', () => {
       locateNode: (node) => ({ node, address: `node-${node}` }),
       isReader: () => false,
       isIdle: () => false,
-      features: ClusterFeatures.at(6),
       queuedBytesMax,
     }).send({ channel: Buffer.from('c'), payload, isSharded: false });
     let countsByTick = '';

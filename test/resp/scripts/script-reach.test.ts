@@ -1,8 +1,5 @@
 import { expect } from 'chai';
 import { Redis } from 'ioredis';
-import { bytes } from '../../shard/support/command-texts.js';
-import { pinAt } from '../../shard/support/pinning.js';
-import { slotCount, toSlotOrPin } from '../../../src/slots/slot.js';
 import { itWithAllCases } from '../../support/cases.js';
 import { isInstalled, RealRedis } from '../support/real-redis.js';
 import { RawConnection } from '../support/raw-connection.js';
@@ -46,19 +43,6 @@ describe('what scripts and transactions can reach', () => {
     expect(await redis.eval(script, 1, '{q}')).to.equal(1);
     expect(await redis.eval(script, 0)).to.equal(2);
     expect(await redis.eval_ro('return redis.call("llen", "{q}list")', 0)).to.equal(2);
-  });
-
-  it('names the remedy below level 5 if a script leaves its slot or asks for a pinned key', async () => {
-    server.served.level = 4;
-    const redis = connect();
-    const pin = { slot: toSlotOrPin(slotCount), key: bytes('{q}hot'), isPrefix: false };
-    await redis.set('{q}hot', 'v');
-    await pinAt(server.served.replica, pin, 1);
-    for (const key of ['other', '{q}hot'])
-      for (const command of ['eval', 'eval_ro'])
-        expect(
-          await messageOf(redis.call(command, 'return redis.call("get", ARGV[1])', 1, '{q}', key)),
-        ).to.match(/the key '.*' is not in the slot .* hash tag .* numbered database/);
   });
 
   it('rejects an empty or oversized undeclared key', async () => {
@@ -139,10 +123,7 @@ describe('what scripts and transactions can reach', () => {
   });
 
   it('names a command that is not available', async () => {
-    server.served.level = 4;
     const redis = connect();
-    expect(await messageOf(redis.eval('redis.call("keys", "*")', 0))).to.match(/'keys'.*level 5/);
-    expect(await messageOf(redis.multi().keys('*').exec())).to.include('EXECABORT');
     expect(await messageOf(redis.eval('redis.call("flushall")', 0))).to.include("'flushall'");
   });
 

@@ -86,7 +86,7 @@ export class MemoryRedis {
     }
   }
 
-  private find(key: string): KeyEntry | undefined {
+  find(key: string): KeyEntry | undefined {
     const held = this.held.get(key);
     if (held === undefined) return undefined;
     const isExpired = held.expiresAtMs !== 0 && held.expiresAtMs <= this.nowMs;

@@ -107,7 +107,7 @@ describe('a request for a shard on another node', () => {
     expect(errors).to.deep.equal([]);
   });
 
-  it('asks for as large a reply as its client accepts, in a way that nodes before 0.5.0 understand too', () => {
+  it('asks for as large a reply as its client accepts', () => {
     const call = Object.assign(callOf(false), { replyBudget: { bytes: 0, bytesMax: 5_000_000 } });
     const { sent } = readAtAnotherNode(new ManualClock(), call);
     const headers = sent.map(({ request }) => rpc.get.request.decode(request).header);

@@ -214,18 +214,6 @@ describe('requests that a node forwards on its peer connection to the leader', (
     expect(fallenBack).to.deep.equal([unsentBytesMax + 1, 1]);
   });
 
-  it('take the HTTP/2 connection to a leader of version 0.2.0', async () => {
-    const { send, fallenBack } = await connectNodes({}, { level: 4, callHandlers: undefined });
-    send('old');
-    expect(fallenBack).to.deep.equal([3]);
-  });
-
-  it('are not awaited from a follower of version 0.2.0, which would not understand the notice to stop', async () => {
-    const { endpoint, follower } = await connectNodes({ level: 4, callHandlers: undefined });
-    await endpoint.drain(60_000);
-    expect(follower.figure('malformed')).to.equal(0);
-  });
-
   it('D79: are all answered before the leader stops, and later ones are rejected as not applied', async () => {
     const { send, served, arrived, endpoint, leader } = await connectNodes();
     let isDrained = false;
@@ -377,7 +365,7 @@ describe('requests that a node forwards on its peer connection to the leader', (
   it('close the connection if a record is malformed', async () => {
     const { leader, served } = await connectNodes({}, { peers: { 1: 1, 3: 1 } });
     const peer = await stage.rawPeer(leader.port);
-    peer.hello({ nodeId: 3, toNodeId: 2, directoryId: Buffer.alloc(16, 3), level: 5 });
+    peer.hello({ nodeId: 3, toNodeId: 2, directoryId: Buffer.alloc(16, 3) });
     expect((await peer.reply()).accepted).to.equal(true);
     peer.send(FrameKind.calls, Buffer.alloc(5));
     await until('the connection is closed', () => peer.closed);

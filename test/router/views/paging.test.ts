@@ -99,7 +99,7 @@ describe('a range whose views open at different moments', () => {
     expect(await race(nodes.remote, range(), change)).to.eql(['j1', 'j2{r}']);
   });
 
-  it('D553: skips no job on nodes without a history, which answer like release 0.4.0', async () => {
+  it('D553: skips no job on nodes without a history', async () => {
     await start(0);
     expect(await nodes.finish(nodes.range(jobs))).to.eql([]);
     expect(await race(nodes.local, range(), () => create('j1{r}', 'j2'))).to.eql(['j1{r}', 'j2']);
@@ -166,7 +166,7 @@ describe('a range over a long run of keys that it leaves out', () => {
     expect([plain.keys, plain.passedKeys]).to.eql([keys, []]);
   });
 
-  it('D815: does not pass the keys of a shard whose node reports no progress, like release 0.5.0', async () => {
+  it('D815: does not pass the keys of a shard whose node reports no progress', async () => {
     const { views } = nodes.remote.shard;
     const open = views.open.bind(views);
     views.open = async (query) => {

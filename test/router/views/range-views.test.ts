@@ -351,11 +351,8 @@ describe('the client of a range', () => {
     ]);
   });
 
-  it('is refused below cluster level 5, and with a bound that is longer than a key', async () => {
+  it('is refused with a bound that is longer than a key', async () => {
     expect((await errorOf(nodes.range({ end: Buffer.alloc(70_000) }))).code).to.equal('KV_INVALID');
-    nodes.level = 4;
-    const { code, message } = await errorOf(nodes.range({}));
-    expect(`${code} ${message}`).to.match(/^KV_UNIMPLEMENTED .*cluster upgrade/);
   });
 });
 

@@ -1,6 +1,5 @@
 import { expect } from 'chai';
 import { createRangeMethods } from '../../../src/api/services/range-calls.js';
-import { ClusterFeatures } from '../../../src/config/level.js';
 import { defaultLimits as limits } from '../../../src/config/limits.js';
 import { stringReadsMax } from '../../../src/router/views/string-reads.js';
 import type { Router } from '../../../src/router/router.js';
@@ -54,7 +53,7 @@ describe('ranges of expanded strings', () => {
   it('do not count the string of a RangePage against that call', async () => {
     const router = { requireFeature: () => undefined } as unknown as Router;
     const { clock, entry: views, memory } = nodes;
-    const node = { features: new ClusterFeatures(() => 7), mapVersion: () => 1 };
+    const node = { mapVersion: () => 1 };
     const handle = createRangeMethods({ ...node, router, clock, views, limits }).get(
       rpc.rangePage.path,
     );

@@ -222,13 +222,6 @@ describe('a flush of a shard', () => {
     expect(ticks).to.be.above(5);
   });
 
-  it('is not proposed below cluster level 5', async () => {
-    const served = ServedShard.leading();
-    served.level = 4;
-    expect(await served.shard.flush(allSlots)).to.deep.equal([]);
-    expect(served.group.proposed).to.deep.equal([]);
-  });
-
   it('D16: stops a program that does not know its scope', () => {
     const unknown = Buffer.from(flush);
     unknown[10] = 16;

@@ -93,15 +93,10 @@ describe('the slot journal (which stores the state changes of many slots in one 
     expect((await Replica.load(replica.engine)).change('k9')).to.equal(2);
   });
 
-  it("D16: is enabled by a single proposal, and only once the cluster's feature level is at least 4", async () => {
+  it('is enabled by a single proposal', async () => {
     const served = ServedShard.leading();
-    const proposed = async (level: number): Promise<number> => {
-      served.level = level;
-      for (let n = 0; n < 3; n++) await served.written(...puts(100));
-      return served.group.proposed.filter((bytes) => decodeCommand(bytes).kind === 'journal')
-        .length;
-    };
-    expect(await proposed(3)).to.equal(0);
-    expect(await proposed(4)).to.equal(1);
+    for (let n = 0; n < 3; n++) await served.written(...puts(100));
+    const kinds = served.group.proposed.map((bytes) => decodeCommand(bytes).kind);
+    expect(kinds.filter((kind) => kind === 'journal')).to.have.length(1);
   });
 });

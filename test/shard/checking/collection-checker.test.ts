@@ -84,8 +84,7 @@ describe('the check of collections', function () {
   afterEach(() => shard.close());
 
   for (const { name, fill, damage, contradiction, lostCount = 0, repaired } of damageCases)
-    it(`finds ${name}, and ${repaired ? 'repairs it at cluster level 6' : 'leaves it as it is'}`, async () => {
-      shard.served.level = 6;
+    it(`finds ${name}, and ${repaired ? 'repairs it' : 'leaves it as it is'}`, async () => {
       await shard.run(...fill, 'EXPIRE k 5000');
       expect(await shard.check()).to.deep.equal([]);
       await damage(shard);

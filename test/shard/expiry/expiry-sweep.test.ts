@@ -1,5 +1,4 @@
 import { expect } from 'chai';
-import { featureTable } from '../../../src/config/level.js';
 import { decodeCommand } from '../../../src/shard/apply/codecs/command-codec.js';
 import { sessionSweepPeriodMs } from '../../../src/shard/apply/state/next-expiry-times.js';
 import { slotOf, toSlotOrPin } from '../../../src/slots/slot.js';
@@ -171,7 +170,6 @@ describe("the expiry sweep (the leader's background removal of expired keys)", (
     async () => {
       const served = new ServedShard();
       served.group.lead();
-      served.level = featureTable.sessionBuffer.level - 1;
       const keys = Array.from({ length: 2000 }, (_, n) => `k${n}`);
       const notAfterMs = served.clock.wallMs() + 500;
       await served.written(
@@ -197,7 +195,6 @@ describe("the expiry sweep (the leader's background removal of expired keys)", (
   for (const sessions of [1, 16, 17, 40])
     it(`removes a key on time that follows ${sessions} sessions in the index`, async () => {
       const served = await withKeys(['{s}first']);
-      served.level = featureTable.sessionBuffer.level - 1;
       const notAfterMs = served.clock.wallMs() + 500;
       await served.written(
         ...Array.from({ length: sessions }, (_, n) =>

@@ -1,5 +1,4 @@
 import { expect } from 'chai';
-import { ClusterFeatures } from '../../../src/config/level.js';
 import { MiB } from '../../../src/runtime/bytes.js';
 import { encodeFlushCommand } from '../../../src/shard/apply/codecs/command-codec.js';
 import {
@@ -266,18 +265,18 @@ describe('the key index', () => {
 describe('the indexer of a node', () => {
   let clock: ManualClock;
   let indexer: Indexer;
-  let node: { level: number; isDiskFull: boolean; failures: string[] };
+  let node: { mayBuild: boolean; isDiskFull: boolean; failures: string[] };
 
   beforeEach(async () => {
     createShard();
     await shard.put(['a', '{t}']);
     clock = new ManualClock();
-    node = { level: 6, isDiskFull: false, failures: [] };
+    node = { mayBuild: true, isDiskFull: false, failures: [] };
     indexer = new Indexer({
       clock,
       log: () => undefined,
       onFatal: ({ message }) => node.failures.push(message),
-      features: new ClusterFeatures(() => node.level),
+      mayBuild: () => node.mayBuild,
       isDiskFull: () => node.isDiskFull,
       waitForBulkLimits: () => Promise.resolve(),
     });
@@ -291,11 +290,11 @@ describe('the indexer of a node', () => {
     }
   }
 
-  it('writes nothing below cluster level 6 or on a full disk, and builds the index afterwards', async () => {
+  it('D924: writes nothing below the serving level or on a full disk, and builds the index afterwards', async () => {
     const { unsyncedLength } = engine;
-    node.level = 5;
+    node.mayBuild = false;
     await pass();
-    Object.assign(node, { level: 6, isDiskFull: true });
+    Object.assign(node, { mayBuild: true, isDiskFull: true });
     await pass();
     expect(engine.unsyncedLength).to.equal(unsyncedLength);
     node.isDiskFull = false;

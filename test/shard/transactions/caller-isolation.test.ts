@@ -1,6 +1,5 @@
 /** Tests that the jobs of one round do not share their fate. */
 import { expect } from 'chai';
-import { transactionCounts } from '../../../src/observe/transaction-counts.js';
 import type { RoundExecutor } from '../../../src/shard/transactions/job.js';
 import { textExecutor, TextJob } from './text-jobs.js';
 import { keyOn, World } from './world.js';
@@ -101,11 +100,4 @@ describe('the callers of one round', () => {
       await woundThrice(shard);
       expect(lengths).to.deep.equal([1, 2, 3, 4]);
     });
-
-  it('a participant sends no vote at level 5 that an older coordinator does not know', async () => {
-    world.level = 5;
-    const { wounds, conflicts: before } = transactionCounts;
-    await woundThrice(2);
-    expect(transactionCounts).to.include({ wounds, conflicts: before + 3 });
-  });
 });

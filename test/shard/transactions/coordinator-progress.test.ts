@@ -251,15 +251,10 @@ describe('the progress of transactions', () => {
     expect(await world.finalValues([a, b])).to.deep.equal(['xy', 'xy']);
   });
 
-  itWithAllCases('limits the keys of a job, its reads, and below level 6 its writes', async () => {
+  itWithAllCases('limits the keys of a job, and its reads', async () => {
     const tooMany = TextJob.getAll(new Array<string>(65_537).fill(a));
     expectError(world.submit(tooMany), 'KV_TOO_LARGE', '65536 keys');
-    world.level = 5;
-    const keys = Array.from({ length: 10_000 }, (_, n) => `{${b}}${n}`);
-    expectError(world.submit(TextJob.getAll([a, ...keys])), 'KV_TOO_LARGE', '10000 keys');
     const value = 'v'.repeat(900 * KiB);
-    const writing = world.submit(TextJob.setAll([a, a2, b, b2, c], value));
-    expectError(await world.outcome(writing), 'KV_TOO_LARGE', '4194304');
     world.write(2, write(put(b, value)));
     await world.settle();
     const reading = new TextJob([a, b], async ({ reader }) => {
@@ -291,12 +286,10 @@ describe('the progress of transactions', () => {
     expect(await world.finalValues([c, a])).to.deep.equal(['Lx', 'x']);
   });
 
-  it('refuses a job below level 5, and on a follower', () => {
+  it('refuses a job on a follower', () => {
     const onFollower = TextJob.setAll([a, b], '1');
     world.replica(1, 2).shard.transactions.submit(onFollower, textExecutor);
     expectError(onFollower, 'KV_UNAVAILABLE', 'leader');
-    world.level = 4;
-    expectError(world.submit(TextJob.setAll([a, b], '1')), 'KV_UNIMPLEMENTED', 'cluster upgrade');
   });
 
   it('sends a job back whose first key is on another shard', async () => {

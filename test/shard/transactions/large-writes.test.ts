@@ -1,6 +1,5 @@
 /** Counts the log entries and queries of large writes, because those determine their time. */
 import { expect } from 'chai';
-import { supportedClusterLevel } from '../../../src/config/level.js';
 import { sumBy } from '../../../src/runtime/collections.js';
 import type { ReadRequest } from '../../../src/shard/transactions/calls.js';
 import { defaultRoundLimits } from '../../../src/shard/transactions/round-limits.js';
@@ -29,7 +28,6 @@ describe('the work of a large write', () => {
   });
   beforeEach(() => {
     reads = [];
-    world.level = supportedClusterLevel;
     world.link.history.length = 0;
   });
   after(() => world.close());
@@ -40,28 +38,21 @@ describe('the work of a large write', () => {
       (shard) => world.link.history.filter((call) => call === `stage ${shard}`).length - 1,
     );
 
-  // From level 7 on, the elements of a new collection travel in bulk pieces.
-  for (const [level, alone, shared] of [
-    [6, 5, 7],
-    [7, 2, 3],
-  ] as const) {
-    it(`takes pieces of full size if the other shards are only read, at level ${level}`, async () => {
-      world.level = level;
-      expect(await redis.run(`ZUNIONSTORE ${target} 2 ${a} ${b}`)).to.deep.equal([2400]);
-      expect(countPieces()).to.deep.equal([alone, 1, 1]);
-      const [stored, computed] = await redis.run(
-        `ZRANGE ${target} 0 -1 WITHSCORES`,
-        `ZUNION 2 ${a} ${b} WITHSCORES`,
-      );
-      expect(stored).to.have.length(4800).and.deep.equal(computed);
-    });
+  // The elements of a new collection travel in bulk pieces.
+  it('takes pieces of full size if the other shards are only read', async () => {
+    expect(await redis.run(`ZUNIONSTORE ${target} 2 ${a} ${b}`)).to.deep.equal([2400]);
+    expect(countPieces()).to.deep.equal([2, 1, 1]);
+    const [stored, computed] = await redis.run(
+      `ZRANGE ${target} 0 -1 WITHSCORES`,
+      `ZUNION 2 ${a} ${b} WITHSCORES`,
+    );
+    expect(stored).to.have.length(4800).and.deep.equal(computed);
+  });
 
-    it(`takes pieces of half the size if two shards write much, at level ${level}`, async () => {
-      world.level = level;
-      await redis.run(`COPY ${b} ${besideKey(target, level)}`, `COPY ${b} ${besideKey(a, level)}`);
-      expect(countPieces()).to.deep.equal([shared, shared, 1]);
-    });
-  }
+  it('takes pieces of half the size if two shards write much', async () => {
+    await redis.run(`COPY ${b} ${besideKey(target, 'copy')}`, `COPY ${b} ${besideKey(a, 'copy')}`);
+    expect(countPieces()).to.deep.equal([3, 3, 1]);
+  });
 
   it('D296: replaces the old elements of a collection that already exists', async () => {
     const key = besideKey(target, 'existing');

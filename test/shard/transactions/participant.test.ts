@@ -193,10 +193,6 @@ describe('a participant: reads', () => {
     const keys = numberKeys('large', 42);
     for (const key of keys) await served.replica.one(write(put(key, 'x'.repeat(MiB))));
     expect(requireGranted(await look(...keys)).keys).to.have.length(1);
-    served.level = 5;
-    const refused = track(look(...keys));
-    await served.until('the refusal', () => !refused.isPending);
-    expect(refused.error?.code).to.equal('KV_TOO_LARGE');
     const request = { claim: undefined, keys: keys.map(bytes), withoutValues: true };
     const heads = requireGranted(await served.shard.transactions.reserve(request)).keys;
     expect(heads.map(({ record }) => record?.length)).to.deep.equal(keys.map(() => 25));

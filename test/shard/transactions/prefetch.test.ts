@@ -1,6 +1,5 @@
 import { expect } from 'chai';
 import { groupId } from '../../../raft/index.js';
-import { ClusterFeatures, supportedClusterLevel } from '../../../src/config/level.js';
 import { systemClock } from '../../../src/runtime/clock.js';
 import { TimeScale } from '../../../src/shard/base/time-scale.js';
 import { CoordinatorReader } from '../../../src/shard/transactions/coordinator/coordinator-reader.js';
@@ -11,7 +10,6 @@ describe('the prefetch of predicted keys', () => {
   it('D186: goes on after an occupied slot, and asks for its keys again the next time', async () => {
     const lengths: number[] = [];
     const reader = new CoordinatorReader({
-      features: ClusterFeatures.at(supportedClusterLevel),
       clock: systemClock,
       calls: new RoundCalls(() => undefined),
       claim: undefined,

@@ -240,10 +240,4 @@ describe('staged rounds', () => {
     expect(await world.run(read), 'a read is exempt').to.have.length(keys.length);
     expect(await readAll()).to.deep.equal([undefined]);
   });
-
-  it('D16: is not used below cluster level 6', async () => {
-    world.level = 5;
-    await world.run(TextJob.setAll(keys, 'x'));
-    expect(world.link.history).to.include('prepare 2').and.not.include('stage 2');
-  });
 });

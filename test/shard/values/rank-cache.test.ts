@@ -273,22 +273,19 @@ describe('ranks in rounds', function () {
   });
   afterEach(() => world.close());
 
-  for (const level of [5, 6])
-    it(`include the changes of the transaction, at cluster level ${level}`, async () => {
-      world.level = level;
-      await redis.run(increment, `zrank ${key} m400`);
-      const takeCount = countPagePairs(world.leader(2).machine.engine);
-      const script = ['eval', `return redis.call('zrevrank', '${key}', 'm5')`, 0];
-      const replies = await redis.run(
-        increment,
-        `zincrby ${key} 400.5 m5`,
-        script,
-        `zrange ${key} 405 405`,
-      );
-      expect(replies).to.deep.equal([2, '405.5', 394, ['m5']]);
-      // Below level 6, the participant may be too old to answer from its cache.
-      expect(takeCount() < 400).to.equal(level === 6);
-    });
+  it('include the changes of the transaction', async () => {
+    await redis.run(increment, `zrank ${key} m400`);
+    const takeCount = countPagePairs(world.leader(2).machine.engine);
+    const script = ['eval', `return redis.call('zrevrank', '${key}', 'm5')`, 0];
+    const replies = await redis.run(
+      increment,
+      `zincrby ${key} 400.5 m5`,
+      script,
+      `zrange ${key} 405 405`,
+    );
+    expect(replies).to.deep.equal([2, '405.5', 394, ['m5']]);
+    expect(takeCount()).to.be.below(400);
+  });
 
   it('D422: stay exact if a job has searched a set that a staged round had half written', async () => {
     const { machine } = world.leader(2);

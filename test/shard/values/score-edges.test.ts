@@ -22,7 +22,7 @@ describe('a sorted set that serves as a queue', () => {
     expect(await run(served, 'zrange z -1 -1')).to.equal('last');
   });
 
-  it("D16: stores its first and last member in its metadata only once the cluster's feature level is at least 5", async () => {
+  it('stores its first and last member in its metadata', async () => {
     const engine = new MemoryEngine();
     const served = new ServedShard(Replica.fresh(engine));
     served.group.lead();
@@ -32,10 +32,7 @@ describe('a sorted set that serves as a queue', () => {
       ]);
       return decodeValue(stored).bytes.length;
     };
-    served.level = 4;
     await run(served, `zadd z ${Array.from({ length: 200 }, (_, n) => `${n} m${n}`).join(' ')}`);
-    expect(await headBytes()).to.equal(collectionIdBytes + 24);
-    served.level = 5;
     await run(served, 'zpopmin z');
     expect(await headBytes()).to.be.above(collectionIdBytes + 24);
     expect(await run(served, 'zrange z 0 0')).to.equal('m1');

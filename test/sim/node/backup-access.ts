@@ -44,7 +44,7 @@ function findLeaders(
     if (node === undefined) throw new Unhealthy(`shard ${id} has no leader`);
     leaders.set(id, addressOf(node.host));
   }
-  return { clusterId: 'sim', identity: 'sim/1', clusterLevel: topology.level, leaders };
+  return { clusterId: 'sim', identity: 'sim/1', leaders };
 }
 
 export async function joinChunks(chunks: AsyncIterable<Uint8Array>): Promise<Buffer> {

@@ -151,15 +151,10 @@ describe('the session buffer', () => {
     expect(await two.target.one(addOne('a', 1))).to.deep.equal(first);
   });
 
-  it('D16, D405: is opened only by several writes of a client that acknowledges results, and from cluster level 5', async () => {
+  it('D405: is opened only by several writes of a client that acknowledges results', async () => {
     const served = ServedShard.leading();
     let sequence = 0;
-    const opens = async (
-      level: number,
-      length: number,
-      firstUnacknowledged = 1,
-    ): Promise<boolean> => {
-      served.level = level;
+    const opens = async (length: number, firstUnacknowledged = 1): Promise<boolean> => {
       const next = (): Write =>
         write(put('k', 'v'), session(1, ++sequence, { notAfterMs: 0, firstUnacknowledged }));
       await served.written(...Array.from({ length }, next));
@@ -168,12 +163,8 @@ describe('the session buffer', () => {
         .flatMap((command) => (command.kind === 'writes' ? command.writes : []))
         .some(({ opensSessionBuffer }) => opensSessionBuffer === true);
     };
-    expect(await opens(5, 4, 0)).to.equal(false);
-    expect([await opens(4, 4), await opens(5, 3), await opens(5, 4)]).to.deep.equal([
-      false,
-      false,
-      true,
-    ]);
+    expect(await opens(4, 0)).to.equal(false);
+    expect([await opens(3), await opens(4)]).to.deep.equal([false, true]);
   });
 
   it('D16: rejects a stored session of a newer version', () => {

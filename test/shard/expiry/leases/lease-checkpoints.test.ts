@@ -121,16 +121,6 @@ describe('the checkpoints of leases', () => {
     expect(listEntries(served)).to.deep.equal([]);
   });
 
-  it('D16: logs nothing at level 6, and begins after the upgrade', async () => {
-    served.level = 6;
-    await served.pass(40_000);
-    served.replica.machine.beforeTransfer();
-    expect(listEntries(served)).to.deep.equal([]);
-    served.level = 7;
-    await served.pass(1000);
-    expect(findRemainingMs(await elect(served))).to.equal(19_000);
-  });
-
   it('waits while the log is backlogged, and repeats a rejected checkpoint', async () => {
     Object.assign(served.group, { isBacklogged: true, atOnce: false });
     await served.pass(40_000);

@@ -167,18 +167,13 @@ describe('retries of transactions with many results', () => {
     expect([retry, ...(await rounds.write([txn]))]).to.deep.equal([first, first]);
   });
 
-  it('D242: get all results in one slot, but only from level 6', async () => {
-    for (const [level, kind] of [
-      [5, 'refused'],
-      [6, 'transaction'],
-    ] as const) {
-      const served = Object.assign(ServedShard.leading(), { level });
-      const txn = write(mix('{t}'), { ...once, notAfterMs: 0 });
-      await served.written(txn);
-      const retry = served.write(txn);
-      await served.until('the retry', () => retry.answers.length > 0);
-      expect(retry.result.results[0]).to.include({ kind });
-    }
+  it('D242: get all results in one slot', async () => {
+    const served = ServedShard.leading();
+    const txn = write(mix('{t}'), { ...once, notAfterMs: 0 });
+    await served.written(txn);
+    const retry = served.write(txn);
+    await served.until('the retry', () => retry.answers.length > 0);
+    expect(retry.result.results[0]).to.include({ kind: 'transaction' });
   });
 
   it('get a summary while the client has 1 MiB of unacknowledged results', async () => {
