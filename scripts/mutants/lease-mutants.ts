@@ -95,12 +95,4 @@ export const leaseMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: 'slotState.ownership !== SlotOwnership.absent',
     checks: [advanceTests],
   },
-  {
-    name: 'leased-put-before-the-upgrade',
-    breaks: 'A put with a lease reaches an older leader, which ignores the lease (D16)',
-    file: 'src/api/services/kv-service.ts',
-    find: 'if (readsLeaseMembers(write.operation)) this',
-    replace: "if (write.operation.kind === 'revoke') this",
-    checks: [tests('api/leases')],
-  },
 ];

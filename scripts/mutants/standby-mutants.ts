@@ -344,8 +344,8 @@ export const standbyMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'promotion-planned-in-hindsight',
     breaks: 'A forced promotion counts as a planned one (D768)',
     file: 'src/backup/standby/promotion.ts',
-    find: '(await this.records.storesDetails())) return false',
-    replace: '(await this.records.storesDetails())) return true',
+    find: 'if (request.planned === true) return false',
+    replace: 'if (request.planned === true) return true',
     checks: [tests('backup/standby/slips', 'D768')],
   },
   {

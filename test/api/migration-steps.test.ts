@@ -1,5 +1,4 @@
 import { expect } from 'chai';
-import { ClusterFeatures } from '../../src/config/level.js';
 import { KeyKind } from '../../storage/index.js';
 import { applyStepsAtTarget } from '../../src/router/admin/migration-steps.js';
 import { ByteWriter } from '../../src/runtime/bytes.js';
@@ -28,7 +27,7 @@ const stored = encodeValue({ revision: 3, ordinal: 0, expiresAtMs: 0, bytes: key
 async function sent(
   step: MigrationStep | Uint8Array,
   isDiskFull = false,
-  { source = {}, hasExpiring = false, level = 5 } = {},
+  { source = {}, hasExpiring = false } = {},
 ): Promise<{ readonly problem: unknown; readonly logged: readonly string[] }> {
   const logged: string[] = [];
   const shard = {
@@ -38,7 +37,6 @@ async function sent(
     },
     slotState: () => absentSlotState,
     hasExpiring,
-    features: new ClusterFeatures(() => level),
   };
   const writer = new ByteWriter();
   if (!(step instanceof Uint8Array)) encodeStep(writer, step);
@@ -112,12 +110,9 @@ describe('the target shard of a slot migration, on receiving a migration step', 
     expect(session.problem).to.include({ code: 'KV_INVALID' });
   });
 
-  it('D86: logs a packed chunk only at cluster level 5, and only if the disk has room', async () => {
+  it('D86: logs a packed chunk only if the disk has room', async () => {
     const good = packedChunk({ kind: KeyKind.value, key, change: 3, stored });
     expect(await sent(good)).to.deep.equal({ problem: undefined, logged: ['packedChunk'] });
-    const early = await sent(good, false, { level: 4 });
-    expect(early.problem).to.include({ code: 'KV_UNIMPLEMENTED' });
-    expect(early.logged).to.deep.equal([]);
     expect((await sent(good, true)).problem).to.include({ code: 'KV_DISK_FULL' });
   });
 

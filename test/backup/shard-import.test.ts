@@ -48,7 +48,7 @@ describe('the import of a slot from a backup', () => {
     rmSync(directory, { recursive: true });
   });
 
-  it("resumes and completes after repeated lost replies, and raises the slot's change counter, while the cluster level rises", async () => {
+  it("resumes and completes after repeated lost replies, and raises the slot's change counter", async () => {
     const { manifest } = await writeBackup(
       repository,
       createFakeCut([{ slot, chunks: [records] }]),
@@ -72,9 +72,7 @@ describe('the import of a slot from a backup', () => {
     let interruptions = 0;
     for (let isDone = false; !isDone && interruptions < 20;) {
       target.left = 2;
-      const level = interruptions === 0 ? 4 : 5;
-      expect(target.kinds.has('packedChunk')).to.equal(interruptions > 1);
-      isDone = await new ShardImport({ ...options, level }).run(homes).then(
+      isDone = await new ShardImport(options).run(homes).then(
         () => true,
         (error: unknown) => {
           expect(String(error)).to.equal('Error: interrupted');
@@ -84,6 +82,7 @@ describe('the import of a slot from a backup', () => {
       );
     }
     expect(interruptions).to.be.within(3, 10);
+    expect(target.kinds).to.include('packedChunk');
     const state = target.shards.stateAt(target.shards.target, slot);
     const { ownership, epoch, change, keys } = state;
     const wanted = { ownership: SlotOwnership.owned, epoch: 1, change: floor, keys: 1000 };
@@ -104,15 +103,8 @@ describe('the import of a slot from a backup', () => {
       chains: [each],
     }));
     const target = new Target();
-    const options = {
-      client: target,
-      shardId: 1,
-      floor,
-      repository,
-      manifest,
-      onDone: () => undefined,
-    };
-    const run = (): Promise<void> => new ShardImport({ ...options, level: 5 }).run(homes);
+    const options = { client: target, shardId: 1, floor, repository, manifest, onDone: () => undefined };
+    const run = (): Promise<void> => new ShardImport(options).run(homes);
     expect(String(await run().catch((error: unknown) => error))).to.equal('Error: interrupted');
     const progress = { kind: 'changes', after: 9, through: 1e9 + 9 } as const;
     await target.shards.chunk([{ slot, progress, records: [] }]);
@@ -135,7 +127,7 @@ describe('the import of a slot from a backup', () => {
       await target.stepMigration({ ...request, steps: request.steps.slice(1) });
       return target.stepMigration(request);
     };
-    const options = { shardId: 1, level: 5, floor, repository, manifest, onDone: () => undefined };
+    const options = { shardId: 1, floor, repository, manifest, onDone: () => undefined };
     await new ShardImport({ ...options, client: { stepMigration } }).run(homes);
     const state = target.shards.stateAt(target.shards.target, slot);
     expect(state).to.include({ ownership: SlotOwnership.owned, keys: 10 });
@@ -196,17 +188,8 @@ describe('the import of a slot from a backup', () => {
       }));
       const target = new Target();
       target.left = 100;
-      const options = {
-        client: target,
-        shardId: 1,
-        floor,
-        repository,
-        manifest,
-        onDone: () => undefined,
-      };
-      const reason: unknown = await new ShardImport({ ...options, level: 5 })
-        .run(homes)
-        .catch((e: unknown) => e);
+      const options = { client: target, shardId: 1, floor, repository, manifest, onDone: () => undefined };
+      const reason: unknown = await new ShardImport(options).run(homes).catch((e: unknown) => e);
       expect(String(reason)).to.match(/differ from the 1[01] of backup .* does not serve/);
       const { ownership } = target.shards.stateAt(target.shards.target, slot);
       expect(ownership).to.equal(SlotOwnership.ready);

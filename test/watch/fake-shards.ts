@@ -5,7 +5,6 @@
 import { KeyEventKind, type KeyWatchRequest } from '../../proto/messages.js';
 import { groupId, nodeId, replicaId } from '../../raft/index.js';
 import type { UserPermissions } from '../../src/auth/access.js';
-import { ClusterFeatures } from '../../src/config/level.js';
 import { MiB } from '../../src/runtime/bytes.js';
 import { defaultLimits } from '../../src/config/limits.js';
 import { KvError } from '../../src/runtime/errors.js';
@@ -32,8 +31,8 @@ export type Change = string | Mark | PieceMark;
 
 export class FakeReplica implements Replica {
   history: EventHistory;
-  /** A lagging replica applies entries only when it is asked for a read index. An outdated one lacks KV.ReadHistory. */
-  state: 'current' | 'lagging' | 'cutOff' | 'outdated' = 'current';
+  /** A lagging replica applies entries only when it is asked for a read index. */
+  state: 'current' | 'lagging' | 'cutOff' = 'current';
   entriesPerBatch = 1;
   readonly group: { -readonly [K in keyof Replica['group']]: Replica['group'][K] };
   private readonly log: readonly (readonly Change[])[];
@@ -205,7 +204,7 @@ export class FakeCluster {
   hasExpandedString = false;
   readonly clock = new ManualClock();
   readonly limits = { ...defaultLimits };
-  topology: Topology = { ...emptyTopology, version: 1, level: 5 };
+  topology: Topology = { ...emptyTopology, version: 1, level: 8 };
   /** The requests and the bytes that have crossed the network. */
   readonly traffic = { requests: 0, requestBytes: 0, replyBytes: 0 };
   /** Opens the view of a listing, which by default has no keys. */
@@ -307,11 +306,9 @@ export class FakeCluster {
       listPeers: () => [2 - side],
       call: (node, request) => {
         const { state, history } = this.shards.get(request.shard)?.replicas[node - 1] ?? {};
-        if (history?.stored && state !== 'cutOff' && state !== 'outdated')
-          return history.stored.readCopy(request);
-        const code = state === 'outdated' ? 'KV_UNIMPLEMENTED' : 'KV_UNAVAILABLE';
+        if (history?.stored && state !== 'cutOff') return history.stored.readCopy(request);
         return Promise.reject(
-          new KvError(`the replica is ${state}`, { code, outcome: 'notApplied' }),
+          new KvError(`the replica is ${state}`, { code: 'KV_UNAVAILABLE', outcome: 'notApplied' }),
         );
       },
       waitForBulkLimits: () => {
@@ -324,7 +321,6 @@ export class FakeCluster {
   private createService(node: number): WatchService {
     const { clock, traffic } = this;
     return new WatchService({
-      features: new ClusterFeatures(() => this.topology.level),
       node,
       clock,
       limits: this.limits,

@@ -29,7 +29,6 @@ export interface ClusterAccess {
   findLeaders(): Promise<{
     readonly clusterId: string;
     readonly identity?: string | undefined;
-    readonly clusterLevel: number;
     readonly checks?: ReplicaChecks;
     readonly leaders: ReadonlyMap<number, string>;
   }>;
@@ -140,7 +139,7 @@ export function createSlotSources(
 export function createChangeRequester(
   cluster: ClusterAccess,
   slots: readonly ChosenSlot<OpenSnapshot>[],
-): NonNullable<Cut['requestChanges']> {
+): Cut['requestChanges'] {
   const sinceBySlot = new Map<number, number>();
   const readers = new Map<number, SnapshotReader>();
   for (const snapshot of new Set(slots.map((slot) => slot.snapshot))) {

@@ -5,12 +5,12 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { NodeTarget } from '../../client/admin-client.js';
 import type { QuorateClient } from '../../client/index.js';
-import { decodeClusterLevel } from '../../config/level.js';
 import { fetchVoterOverview } from '../cluster/cluster-overview.js';
 import { TransientCutFailure, type ClusterAccess } from '../../backup/cut/cut.js';
 import type { ReplicaChecks } from '../../backup/cut/open-snapshots.js';
 import { awaitsPromotion, type ClusterOverview } from '../../overview/overview.js';
 import { processClock } from '../../runtime/clock.js';
+import { requireServingLevel } from '../../config/level.js';
 import { UsageError } from '../../runtime/command-errors.js';
 
 export function createClusterAccess(client: QuorateClient, signal?: AbortSignal): ClusterAccess {
@@ -20,6 +20,7 @@ export function createClusterAccess(client: QuorateClient, signal?: AbortSignal)
     findLeaders: async () => {
       const overview = await fetchVoterOverview(client);
       const { topology, nodes } = overview;
+      requireServingLevel(topology, 'a snapshot');
       for (const { node } of nodes) targetsByAddress.set(node.clientAddress, { topology, node });
       return findShardLeaders(overview);
     },
@@ -69,7 +70,6 @@ function findShardLeaders({
   return {
     clusterId: topology.clusterId,
     identity: topology.identity,
-    clusterLevel: decodeClusterLevel(topology.level),
     checks: summarizeChecks({ nodes }),
     leaders,
   };

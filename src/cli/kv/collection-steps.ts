@@ -35,8 +35,7 @@ export const temporaryKeyExpiredMessage = `the temporary copy expired after ${te
 export const otherSlotMessage = 'the keys lie in more than one slot';
 
 /**
- * The first page is short, because the element size is still unknown: an element may have 1 MiB,
- * and older releases limit a reply to 8 MiB.
+ * The first page is short, because the element size is still unknown: an element may have 4 MiB.
  */
 export const firstPageLength = 3;
 const pageLengthMax = 1000;

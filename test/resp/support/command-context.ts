@@ -29,7 +29,6 @@ export function createLoneCursors(): ScanCursors {
   return new ScanCursors({
     node: 1,
     listOtherNodes: () => [],
-    mayHaveFormerCursors: () => false,
     fetchState: notTested,
   });
 }

@@ -62,12 +62,4 @@ describe('advancing revisions', () => {
     expect(String(error)).to.match(/slots 100, ?16384 are moving/);
     expect(requests[1]).to.deep.equal({ shardId: 2, skippedSlots: answers[0] });
   });
-
-  it('needs cluster level 5', async () => {
-    const served = ServedShard.leading();
-    served.level = 4;
-    const error: unknown = await served.shard.advanceRevisions([]).catch((cause: unknown) => cause);
-    expect(error).to.include({ code: 'KV_UNIMPLEMENTED' });
-    expect(served.group.proposed).to.deep.equal([]);
-  });
 });

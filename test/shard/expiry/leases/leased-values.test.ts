@@ -1,4 +1,4 @@
-/** Tests the values that name their lease, which exist from cluster level 6. */
+/** Tests the values that name their lease. */
 import { expect } from 'chai';
 import { MemoryEngine } from '../../../../storage/index.js';
 import { encodeCommitsCommand } from '../../../../src/shard/apply/codecs/command-codec.js';
@@ -47,15 +47,15 @@ describe('a leased value', () => {
     expect(retry).to.deep.equal(first).and.include({ applied: true });
   });
 
-  it('is written only from cluster level 6, and reported by reads', async () => {
+  it('is written by a leader, and reported by reads unless an earlier release has logged it', async () => {
     const served = ServedShard.leading();
     const lease = toLeaseId('{a}lease', (await served.written(grant('{a}lease'))).results[0]);
-    for (const level of [5, 6]) {
-      served.level = level;
-      await served.written(attach('{a}key', lease));
+    for (const isEarlierEntry of [false, true]) {
+      const leased = attach('{a}key', lease);
+      await (isEarlierEntry ? served.replica.one(leased) : served.written(leased));
       const read = served.read(['{a}key']);
       await served.settle();
-      expect(read.result.values[0]?.lease).to.deep.equal(level === 6 ? lease : undefined);
+      expect(read.result.values[0]?.lease).to.deep.equal(isEarlierEntry ? undefined : lease);
     }
   });
 });
