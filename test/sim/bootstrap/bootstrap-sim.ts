@@ -7,6 +7,7 @@
  * a cluster admits a node while a majority of its voters runs.
  */
 import assert from 'node:assert/strict';
+import { supportedClusterLevel } from '../../../src/config/level.js';
 import { explainLostBootstrap, nextSeedStep } from '../../../src/node/seeds/protocol.js';
 import type { SeedAnswer, SeedFacts } from '../../../src/node/seeds/protocol.js';
 import { emptySeedRecord } from '../../../src/node/seeds/report.js';
@@ -180,7 +181,13 @@ export class BootstrapSim {
   private buildReport({ address, disk }: SimNode): NodeReport {
     const { directoryId, record, nodeId, identity } = disk;
     const addresses = { clientAddress: address, peerAddress: address.replace('7400', '7401') };
-    const node = { directoryId, ...addresses, labels: [], weight: 100, level: 5 };
+    const node = {
+      directoryId,
+      ...addresses,
+      labels: [],
+      weight: 100,
+      level: supportedClusterLevel,
+    };
     return { clusterId: 'sim', identity, nodeId, node, options: '', ...record };
   }
 

@@ -9,8 +9,6 @@ import { readDumpItems } from '../../../src/backup/values/read-items.js';
 import { BackupRepository } from '../../../src/backup/format/repository.js';
 import type { Cut } from '../../../src/backup/cut/slot-source.js';
 import { writeBackup } from '../../../src/backup/writing/write-backup.js';
-import { hasFeature } from '../../../src/config/level.js';
-import { KvError } from '../../../src/runtime/errors.js';
 import { MemoryStore } from '../../backup/support/memory-store.js';
 import { parse, type RedisValue } from '../../support/redis-client.js';
 import { createClusterAccess, fetchSlots, isBackupRefusal } from '../node/backup-access.js';
@@ -66,18 +64,7 @@ export class FormWorkload {
 
   /** Reads all values a last time. The caller limits the time for that. */
   async conclude(): Promise<void> {
-    const together = this.createSender(this.calls);
-    // A cluster whose upgrade has failed may refuse jobs across slots. Nothing changes any more.
-    const oneByOne: Send = async (steps) => {
-      const replies: RedisValue[] = [];
-      for (const step of steps) {
-        const outcome = await together([step]);
-        if (typeof outcome === 'string') return outcome;
-        replies.push(...outcome);
-      }
-      return replies;
-    };
-    const send = hasFeature(this.operator.topology.level, 'transactions') ? together : oneByOne;
+    const send = this.createSender(this.calls);
     for (const family of this.families)
       while (!(await family.readFinalState(send))) await this.calls.pause(200);
   }
@@ -107,7 +94,7 @@ export class FormWorkload {
   }
 
   private createSender(calls: ClientCalls): Send {
-    const { plan, trace } = this.world;
+    const { trace } = this.world;
     return async (steps) => {
       const [argvs, key] = [steps.map(({ argv }) => argv), Buffer.from(steps[0]?.key ?? '')];
       try {
@@ -117,9 +104,6 @@ export class FormWorkload {
         return steps.map((step, n) => normalizeReply(step, replies[n] ?? '-MISSING\r\n'));
       } catch (error) {
         if (trace.isRead) trace.line(`a job on ${String(key)} has failed: ${String(error)}`);
-        // A cluster below the newest level refuses some forms, and jobs across slots.
-        if (plan.isUpgraded && error instanceof KvError && error.code === 'KV_UNIMPLEMENTED')
-          return 'failed';
         return isOutcomeUnknown(error) ? 'unknown' : 'failed';
       }
     };

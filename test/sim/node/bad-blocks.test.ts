@@ -36,10 +36,9 @@ describe('bad blocks during faults and migrations', function () {
   for (const kind of [watchKind, txnKind])
     it(`D634: keep every guarantee of the ${kind.name} simulation`, async () => {
       const counts = { renewals: 0, halts: 0 };
-      // Multiples of 5 and of 7 begin below the cluster level of renewals, so the seeds avoid them.
       for (let n = 0; n < seeds; n++) {
         const options: NodeRunOptions = {
-          seed: 35 * n + 1 + (n % 4),
+          seed: n + 1,
           seconds: 5,
           traceLines: 0,
           newCompanion: (world, operator) => addBadBlocks(world, operator, counts, 1),

@@ -28,6 +28,7 @@ const occurrences = [
   'slots frozen',
   'import ended without the slot',
   'cluster upgraded',
+  'level raised',
   'migration done',
   'migration cancelled by the source',
   'migration failed',

@@ -66,7 +66,7 @@ export class NodeOperator {
     }
   }
 
-  /** Bootstraps the cluster with the settings of the plan. */
+  /** Bootstraps the cluster with the shards of the plan. */
   async init(): Promise<void> {
     const { plan } = this.world;
     const request = initRequest.encode({ shards: plan.shards, replicas: plan.replication });
@@ -74,6 +74,11 @@ export class NodeOperator {
       await this.ask('InitCluster', request, 1);
       await this.pause(50);
     }
+  }
+
+  /** Applies the settings of the plan. A cluster accepts them once it has the serving level. */
+  async configure(): Promise<void> {
+    const { plan } = this.world;
     const settings = {
       suspectAfterMs: 500,
       downAfterMs: 1000,

@@ -3,7 +3,7 @@
  * clients and an operator during faults, then heals the faults and requires convergence. Time is
  * virtual, and all pending promises settle between two events, so a run is a function of its seed.
  */
-import { supportedClusterLevel } from '../../../src/config/level.js';
+import { servingClusterLevel, supportedClusterLevel } from '../../../src/config/level.js';
 import { stopwatch } from '../../../src/resp/scripts/lua-interpreter.js';
 import { Coverage, type CoverageCounts } from '../coverage.js';
 import { addForms } from '../forms/form-plan.js';
@@ -23,7 +23,13 @@ import { nodeCovered, type NodeCovered } from './node-coverage.js';
 import { NodeNemesis } from './node-nemesis.js';
 import { NodeOperator } from './node-operator.js';
 import { Peers } from './peers.js';
-import { addPriorities, addStaleNames, drawNodePlan, type NodePlan } from './plan.js';
+import {
+  addLevelRaise,
+  addPriorities,
+  addStaleNames,
+  drawNodePlan,
+  type NodePlan,
+} from './plan.js';
 import { ClientRecord } from './record.js';
 import { addressOf, SimNode } from './sim-node.js';
 import type { NodeWorld } from './sim-node.js';
@@ -92,7 +98,8 @@ const turn = (): Promise<void> =>
 
 /** Runs the simulation for one seed. Failures are returned, so this never rejects. */
 export function runNodeSim(options: NodeRunOptions): Promise<NodeRunResult> {
-  return runPlan(addForms(addStaleNames(addPriorities(drawNodePlan(options.seed)))), options);
+  const plan = addLevelRaise(addStaleNames(addPriorities(drawNodePlan(options.seed))));
+  return runPlan(addForms(plan), options);
 }
 
 /** Runs a script while clients work, then heals and checks the cluster. This never rejects. */
@@ -201,10 +208,11 @@ class NodeSim implements NodeWorld {
       trace.line(
         `plan ${JSON.stringify({ ...plan, faults: [...plan.faults], operations: [...plan.operations] })}`,
       );
-    if (plan.isUpgraded) this.peers.level = plan.levelBeforeUpgrade;
+    this.peers.level = plan.isRaised === true ? servingClusterLevel - 1 : this.firstServingLevel;
     for (let place = 1; place <= plan.nodes; place++) this.addNode(place, []);
-    await this.until('the cluster is made', birthMaxMs, this.operator.init());
-    await this.while(birthMaxMs, 'leaders of a new cluster', () => this.convergence.leaderless());
+    await this.until('the cluster is made', birthMaxMs, this.makeCluster());
+    if (plan.isRaised !== true)
+      await this.while(birthMaxMs, 'leaders of a new cluster', () => this.convergence.leaderless());
     trace.line('storm');
     this.isStormy = true;
     const work = Promise.all(this.clients.map((client) => client.work()));
@@ -212,10 +220,12 @@ class NodeSim implements NodeWorld {
     const companionWork = this.companion?.play().catch((error: unknown) => this.fail(error));
     this.operator.begin();
     this.nemesis.begin();
+    const raise = plan.isRaised === true && this.allowRaise(stormMs / 4);
     if (plan.isUpgraded) this.scheduleUpgrade(stormMs / 2);
     if (this.script === undefined) await this.pass(stormMs);
     else await this.until('the script', scriptMaxMs, this.script.play());
     this.heal();
+    if (raise) await this.until('the raise of the level', healMaxMs, raise);
     await this.while(leadersMaxMs, 'leaders after everything healed', () =>
       this.convergence.leaderless(),
     );
@@ -237,6 +247,22 @@ class NodeSim implements NodeWorld {
     this.record.checkRevisions();
     for (const decision of linearized(this.record)) this.coverage.count(`history ${decision}`);
     await this.forms?.check();
+  }
+
+  private get firstServingLevel(): number {
+    return this.plan.isUpgraded ? servingClusterLevel : supportedClusterLevel;
+  }
+
+  private async makeCluster(): Promise<void> {
+    await this.operator.init();
+    if (this.plan.isRaised !== true) await this.operator.configure();
+  }
+
+  /** The nodes report an old level for `afterMs`, so that the raise meets the faults. Resolves once it is done. */
+  private async allowRaise(afterMs: number): Promise<void> {
+    await this.operator.pause(afterMs);
+    this.peers.level = this.firstServingLevel;
+    await this.operator.configure();
   }
 
   private scheduleUpgrade(afterMs: number): void {
@@ -290,6 +316,7 @@ class NodeSim implements NodeWorld {
       const { group, index, hash } = fields;
       this.guard(() => this.checks.hashed(group as never, Number(index), String(hash)));
     } else if (message === 'snapshot installed') coverage.count('snapshot installed');
+    else if (message === 'raised the cluster level') coverage.count('level raised');
     else if (message === 'replica removed') coverage.count('replica removed from its node');
     else if (message === 'changed the members of a group') coverage.count('members changed');
   }

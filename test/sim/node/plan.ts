@@ -101,9 +101,10 @@ export interface NodePlan {
   readonly replaceAfterMs: number;
   readonly freezeMsMax: number;
   readonly bytesPerSecond: number;
-  /** Whether the cluster starts at `levelBeforeUpgrade`, and is upgraded in the middle of the faults. */
+  /** Whether the cluster starts at the level of the previous release, and is upgraded in the middle of the faults. */
   readonly isUpgraded: boolean;
-  readonly levelBeforeUpgrade: number;
+  /** Whether the cluster starts below the serving level, and must raise itself during the faults. */
+  readonly isRaised?: boolean;
   /** The mean interval of each enabled kind of fault, in milliseconds. */
   readonly faults: ReadonlyMap<NodeFault, number>;
   readonly operations: ReadonlyMap<NodeOperation, number>;
@@ -210,7 +211,6 @@ export function drawNodePlan(seed: number): NodePlan {
       [33_554_432, 5],
     ]),
     isUpgraded: seed % 5 === 0,
-    levelBeforeUpgrade: seed % 8 >= 5 ? 6 : 4 + (seed % 2),
     faults: calm ? new Map() : new Map([...faults, ...damage]),
     operations: new Map([...operations, ...reshaping]),
     restartElectionsMax: random.weighted([
@@ -231,6 +231,11 @@ export function addPriorities(plan: NodePlan): NodePlan {
 export function addStaleNames(plan: NodePlan): NodePlan {
   if (plan.seed % 7 !== 2 || plan.faults.size === 0) return plan;
   return { ...plan, faults: new Map(plan.faults).set('addresses exchanged', 3000) };
+}
+
+/** Lets one seed in thirteen start below the serving level. */
+export function addLevelRaise(plan: NodePlan): NodePlan {
+  return plan.seed % 13 === 10 ? { ...plan, isRaised: true } : plan;
 }
 
 function drawLinks(random: SimRandom): LinkPlan {

@@ -36,10 +36,9 @@ describe('verification that runs all the time during faults and migrations', () 
     it(`reports no difference in the ${kind.name} simulation`, async function () {
       this.timeout(600_000);
       const counts = { checks: 0 };
-      // Multiples of 5 and of 7 begin below the cluster level of verification, so the seeds avoid them.
       for (let n = 0; n < seeds * (kind === nodeKind ? 2 : 1); n++) {
         const options: NodeRunOptions = {
-          seed: 35 * n + 1 + (n % 4),
+          seed: n + 1,
           seconds: 6,
           traceLines: 0,
           newCompanion: (world, operator) => checkIntactReplicas(world, operator, counts),

@@ -51,12 +51,7 @@ export class Repairs implements Companion {
     while (node !== undefined && world.isStormy) {
       await operator.pause(random.between(50, 500));
       const group = random.pick(listGroups(node));
-      const isSupported = node.port?.components.view.features.has('verification') === true;
-      if (
-        isSupported &&
-        group !== undefined &&
-        group.status().membership.membership.incoming.length >= 3
-      )
+      if (group !== undefined && group.status().membership.membership.incoming.length >= 3)
         await this.repair(node, group);
     }
   }

@@ -29,7 +29,6 @@ import { BackupRepository } from '../../../src/backup/format/repository.js';
 import { SlotChainReader } from '../../../src/backup/format/slot-chain-reader.js';
 import type { Cut, SlotMetadata } from '../../../src/backup/cut/slot-source.js';
 import { toManifestEntry, writeBackup } from '../../../src/backup/writing/write-backup.js';
-import { hasFeature } from '../../../src/config/level.js';
 import { noBytes } from '../../../src/runtime/bytes.js';
 import { RecordCursor } from '../../../src/shard/export/backup-records.js';
 import { slotCount } from '../../../src/slots/slot.js';
@@ -125,9 +124,6 @@ export class RestorePoints implements Companion {
 
   async play(): Promise<void> {
     const { world, operator, random } = this;
-    const isSupported = (): boolean => hasFeature(operator.topology.level, 'restorePoints');
-    while (world.isStormy && !isSupported()) await operator.pause(100);
-    if (!isSupported()) return;
     await reportSchedule(operator, true);
     const faults = interruptJournals(world, operator, random.split());
     while (world.isStormy) {

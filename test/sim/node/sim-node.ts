@@ -417,7 +417,6 @@ export class SimNode {
       uncommittedMib: 1,
       stopDelayMs: 0,
       http2: 'lean',
-      unaryDoor: 'http2',
       logLevel: 'info',
     };
   }

@@ -30,9 +30,6 @@ export type OperatorCovered = (typeof operatorCovered)[number];
 /** These faults destroy a disk, which a shard with one replica cannot survive. */
 const losses: ReadonlySet<NodeFault> = new Set(['node lost for good', 'flipped bit']);
 
-/** The level of a cluster whose operator has not yet upgraded it from the previous release. */
-const previousLevel = 8;
-
 export function drawOperatorPlan(seed: number): NodePlan {
   const plan = drawNodePlan(seed);
   const random = new SimRandom(seed ^ 0x09e7a7);
@@ -57,7 +54,6 @@ export function drawOperatorPlan(seed: number): NodePlan {
     disk: { ...plan.disk, syncMaxMs: Math.min(plan.disk.syncMaxMs, 30) },
     links: { ...plan.links, chunkDelayMsMax: random.pick([100, 2000, 5000]) ?? 0 },
     isUpgraded: seed % 3 === 0,
-    levelBeforeUpgrade: previousLevel,
     // A change of members takes seconds, so it needs longer breaks between faults than a write.
     faults: new Map(faults.map(([fault, everyMs]) => [fault, 4 * everyMs])),
     operations: drawFrequencies(random, {

@@ -18,7 +18,7 @@ import {
   findCompleteState,
   nameState,
 } from '../../../src/backup/standby/targets.js';
-import { supportedClusterLevel } from '../../../src/config/level.js';
+import { servingClusterLevel, supportedClusterLevel } from '../../../src/config/level.js';
 import { withChosenState } from '../../../src/cli/backup/choose-state.js';
 import type { Clock } from '../../../src/runtime/clock.js';
 import { Unhealthy, UsageError } from '../../../src/runtime/command-errors.js';
@@ -93,14 +93,14 @@ export class OperatorSimulation {
   private isSourceLive = true;
   /** The newest state that the standby has had since a command with `--rewind` last changed it. */
   private kept: Writes = [];
-  /** The command that has passed the commit point, and the cluster level at that time. */
-  private fixedBy: { readonly command: PromoteCommand; readonly level: number } | undefined;
+  /** The command that has passed the commit point. */
+  private fixedBy: PromoteCommand | undefined;
 
   constructor(seed: number) {
     this.random = new SimRandom(seed);
     this.source = new SourceHistory(this.random.split());
     this.wrongReplies = new WrongReplies(this.random.split());
-    if (seed % 3 === 0) this.setLevel(7);
+    if (seed % 3 === 0) this.setLevel(servingClusterLevel);
   }
 
   async run(): Promise<void> {
@@ -352,8 +352,7 @@ export class OperatorSimulation {
     if (error instanceof UsageError || command.dryRun === true)
       expect(hasChanged, 'a change by a refusal or a dry run').to.equal(false);
     const isFirst = before.record.state === 'following';
-    if (isFirst && cluster.record.state !== 'following')
-      this.fixedBy = { command, level: cluster.topology.level };
+    if (isFirst && cluster.record.state !== 'following') this.fixedBy = command;
     if (hasChanged && command.rewind === true) this.kept = [];
     await this.checkContent();
 
@@ -429,17 +428,17 @@ export class OperatorSimulation {
       );
       return;
     }
-    // A forced promotion of the newest state can be repeated although the source has gone on. Level 7 stores no request.
-    const { command: first = command, level = 0 } = this.fixedBy ?? {};
-    if (command.force === true && (level < 8 || !isExact(first))) return;
+    // A forced promotion of the newest state can be repeated although the source has gone on.
+    const first = this.fixedBy ?? command;
+    if (command.force === true && !isExact(first)) return;
     expect(isOlder(writes, dump.writes), 'success at an older state than the newest').to.equal(
       false,
     );
   }
 
   private checkPlanned(command: PromoteCommand, isFirst: boolean, hasAllWrites: boolean): void {
-    const { command: first = command, level = 0 } = this.fixedBy ?? {};
-    if (!isFirst && (level < 8 || first.planned === true)) return;
+    const first = this.fixedBy ?? command;
+    if (!isFirst && first.planned === true) return;
     expect(hasAllWrites, 'a planned promotion has all acknowledged writes').to.equal(true);
   }
 

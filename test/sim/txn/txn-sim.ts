@@ -105,8 +105,7 @@ class TxnScript implements Script {
       const keys = { key, prefix: n < 2, keysOnly: false };
       return new WatchClient(this.watchWorld, n, keys, random.split());
     });
-    // The expiry of hash fields needs an upgraded cluster.
-    if (plan.seed % 5 >= 3 && !plan.isUpgraded)
+    if (plan.seed % 5 >= 3)
       this.localReads = new LocalReadsWorkload(
         world,
         [firstPlace + 7, firstPlace + 8],

@@ -96,7 +96,6 @@ export function drawWatchPlan(seed: number): NodePlan {
     ...(keepsAllEvents(seed) ? calm : {}),
     shards: Math.max(2, plan.shards),
     isUpgraded: seed % 7 === 0,
-    levelBeforeUpgrade: 6,
     historyKib:
       flavour === 'tiny' || flavour === 'stored' ? (random.pick([1, 4, 16]) ?? 1) : wholeHistoryKib,
     watchRetain: random.pick(retentionChoices[flavour]),

@@ -104,10 +104,7 @@ export class RedisWorkload {
       // Leaders are still balanced after healing, and a transfer that takes a second election leaves
       // an unknown outcome. That write stays in the history, and a new one must succeed.
       const untilMs = this.world.timeline.now + bounds.withinMs;
-      // A cluster that began at a lower level may still be there, and then refuses newer formats.
-      const mayBeRefused =
-        ['stream', 'fields'].includes(counter.name) && this.world.plan.isUpgraded;
-      for (const before = this.successfulAdds; !mayBeRefused && this.successfulAdds === before;) {
+      for (const before = this.successfulAdds; this.successfulAdds === before;) {
         if (this.world.timeline.now >= untilMs)
           throw new Error(`no write to {${tag}}${counter.name} succeeded after healing`);
         await this.add(tag, counter, bounds);
