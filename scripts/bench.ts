@@ -10,18 +10,14 @@ import { buildCommit, type CommitBuild } from '../jepsen/build-commit.js';
 import { projectRoot } from './project-root.js';
 import { measureBackups } from './bench/scenarios/backups.js';
 import { measureCatchUp } from './bench/scenarios/catch-up.js';
-import { measurePublish } from './bench/scenarios/publish.js';
 import { measureRenewal } from './bench/scenarios/renewal.js';
-import { measureCliStart } from './bench/scenarios/cli-start.js';
 import { measureLifeCycle } from './bench/autopilot/life-cycle.js';
 import { measureDistance } from './bench/scenarios/distance.js';
 import { measureFailover } from './bench/scenarios/failover.js';
-import { measureFlushes } from './bench/scenarios/flush.js';
 import { measureIdleGroups } from './bench/scenarios/idle-groups.js';
 import { largeDataStepNames, measureLargeData } from './bench/large/bulk-steps.js';
 import { measureNeighbours } from './bench/isolation/neighbours.js';
 import { measureOverload } from './bench/isolation/overload.js';
-import { compareAllocatorSettings } from './bench/memory/allocator.js';
 import { measureMemory } from './bench/memory/peak-memory.js';
 import { measureMigrations } from './bench/scenarios/migrations.js';
 import { measureJobQueue } from './bench/compare/job-queue.js';
@@ -94,12 +90,6 @@ interface BenchOptions {
   readonly vs: string | undefined;
 }
 
-/** Runs the cases of `overload` and `pipelines` that have an aim for one shard. */
-async function measureAims(options: BenchOptions, other?: OtherBuild): Promise<void> {
-  await comparePipelines({ ...options, steps: ['GET', 'local SET'] }, other);
-  await measureOverload({ ...options, steps: ['Put on 1'] });
-}
-
 /** The scenarios that `--only` accepts without `--vs`. */
 const scenarios: Readonly<Record<string, (options: BenchOptions) => Promise<void>>> = {
   backups: () => measureBackups(consistentCutCount),
@@ -114,9 +104,7 @@ const scenarios: Readonly<Record<string, (options: BenchOptions) => Promise<void
   failover: measureFailover,
   'catch-up': measureCatchUp,
   renewal: measureRenewal,
-  'cli-start': measureCliStart,
   distance: measureDistance,
-  publish: measurePublish,
   viewers: measureViewers,
   layouts: compareLayouts,
   pipelines: comparePipelines,
@@ -125,7 +113,6 @@ const scenarios: Readonly<Record<string, (options: BenchOptions) => Promise<void
   'large-writes': measureLargeWrites,
   streams: measureStreams,
   sampling: measureKeySampling,
-  flush: measureFlushes,
   history: measureHistoryCost,
   watch: measureWatchLatency,
   watchers: measureWatchCost,
@@ -135,11 +122,9 @@ const scenarios: Readonly<Record<string, (options: BenchOptions) => Promise<void
   'lock-queues': measureLockQueues,
   transactions: measureTransactions,
   memory: measureMemory,
-  allocator: compareAllocatorSettings,
   import: measureImport,
   neighbours: measureNeighbours,
   overload: measureOverload,
-  aims: measureAims,
   autopilot: () => Promise.resolve(measureLifeCycle()),
   large: (options) => measureLargeData({ ...options, program: undefined }),
 };
@@ -200,7 +185,6 @@ async function compareBuilds(
   const other: OtherBuild = { name, program: build.server };
   if (options.only === 'history') return measureHistoryCost(options, other);
   if (options.only === 'pipelines') return comparePipelines(options, other);
-  if (options.only === 'aims') return measureAims(options, other);
   if (options.only === 'large-writes') return measureLargeWrites(options, other);
   if (options.only === 'large' || options.only === 'overload') {
     const measure = options.only === 'large' ? measureLargeData : measureOverload;

@@ -40,8 +40,6 @@ interface Builds {
 type PipelineCase = AimedCase<RespServer>;
 type Command = 'GET' | 'SET';
 
-/** The aims of the long pipelines are ratios to this commit, so no other commit shows them. */
-const aimBaseCommit = 'aaf6d819';
 /** A round lasts this share of `--seconds`, so that all cases together take about three minutes. */
 const roundShare = 0.4;
 /** The number of commands in the first run of a case, whose rate is not yet known. */
@@ -92,11 +90,11 @@ function defineShortCase(command: Command, aim?: number): PipelineCase {
   return { name: `${command} -P 16`, codePath: command, aim, run };
 }
 
-function defineLongCase(place: 'local' | 'distant', command: Command, aim?: number): PipelineCase {
+function defineLongCase(place: 'local' | 'distant', command: Command): PipelineCase {
   const run = runByDuration<RespServer>(firstCallCount, ({ port }, calls) =>
     sendLongPipeline(port, command, calls),
   );
-  return { name: `${place} ${command}`, codePath: command, aim, run };
+  return { name: `${place} ${command}`, codePath: command, run };
 }
 
 async function createDistantNetwork(): Promise<LoopbackNetwork> {
@@ -132,7 +130,7 @@ function withBuilds(
 const listClusters = ({ own, other }: Builds): readonly DefaultCluster[] =>
   other === undefined ? [own] : [own, other.cluster];
 
-/** Measures a case on both builds and on `stores`. Its aim refers to the first store, or else to the other build. */
+/** Measures a case on both builds and on `stores`. Its aim refers to the first store. */
 function measureCase(
   table: StoreTable,
   { own, other }: Builds,
@@ -142,13 +140,7 @@ function measureCase(
   const bases = [...stores];
   if (other !== undefined)
     bases.push(createClusterRow(other.name, other.cluster, { ...load, aim: undefined }, stores));
-  const hasAim = stores.length > 0 || other?.name.startsWith(aimBaseCommit) === true;
-  const row = createClusterRow(
-    'this build',
-    own,
-    { ...load, aim: hasAim ? load.aim : undefined },
-    bases,
-  );
+  const row = createClusterRow('this build', own, load, bases);
   return table.measureCase(load.name, [...bases, row]);
 }
 
@@ -192,8 +184,8 @@ export async function comparePipelines(
 ): Promise<void> {
   const groups = [
     [defineShortCase('GET', 0.85), defineShortCase('SET')],
-    [defineLongCase('local', 'GET', 2), defineLongCase('local', 'SET', 1.5)],
-    [defineLongCase('distant', 'GET', 4), defineLongCase('distant', 'SET')],
+    [defineLongCase('local', 'GET'), defineLongCase('local', 'SET')],
+    [defineLongCase('distant', 'GET'), defineLongCase('distant', 'SET')],
   ];
   const selected = selectWorkloads(groups.flat(), options.steps?.join(), '--steps');
   const [short = [], local = [], distant = []] = groups.map((cases) =>

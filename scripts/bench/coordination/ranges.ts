@@ -1,12 +1,8 @@
-/**
- * `--only ranges` measures the key index. Release 0.3.0, which has none, writes a million keys. Its
- * cluster is then upgraded, so that the same data also shows how long the index takes to build.
- */
+/** `--only ranges` measures sorted pages and KEYS, which both read the key index. */
 import { randomInt } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { defaultServerEntryPoint, type LocalCluster } from '../../../src/testing/local-cluster.js';
+import type { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { rpc } from '../../../src/wire/rpc.js';
-import { buildCommit } from '../../../jepsen/build-commit.js';
 import { RatioTable, scaleCount, type RoundOptions } from '../compare/rounds.js';
 import { buildKey, deriveValue } from '../load/key-space.js';
 import { encodeCommands, RespConnection } from '../load/resp-connection.js';
@@ -18,7 +14,6 @@ import { startProbedCluster } from '../stores/quorate-cluster.js';
 import { etcdMethods } from './etcd-methods.js';
 import { withConnections, type GrpcConnection } from './grpc-connection.js';
 
-const releaseWithoutIndex = { name: '0.3.0', commit: 'c1248db1' };
 /** The main cases read from this many keys, before scaling. */
 const largeKeyCount = 1_000_000;
 /** A store with this many keys shows how the cost of a page depends on the key count. */
@@ -140,14 +135,14 @@ function writeKeys(
 const listNumbers = (length: number): readonly number[] => Array.from({ length }, (_, n) => n);
 
 function withLoadedCluster<T>(
-  program: string,
   keyCount: number,
   use: (cluster: LocalCluster) => Promise<T>,
 ): Promise<T> {
   const start = async (directory: string): Promise<LocalCluster> =>
-    (await startProbedCluster(directory, { program, shards, redis: true })).cluster;
+    (await startProbedCluster(directory, { shards, redis: true })).cluster;
   return withSystem(start, async (cluster) => {
     await writeKeys(cluster, listNumbers(keyCount), 'put');
+    await waitForIndexes(cluster);
     return use(cluster);
   });
 }
@@ -190,19 +185,6 @@ export async function waitForIndexes(cluster: LocalCluster): Promise<void> {
   });
 }
 
-async function upgradeCluster(cluster: LocalCluster): Promise<void> {
-  cluster.program = defaultServerEntryPoint;
-  for (const node of cluster.ids) {
-    await cluster.terminate(node);
-    cluster.startNode(node);
-    await cluster.waitUntilReady(backgroundWorkTimeoutMs);
-  }
-  await waitUntilIdle(listPids(cluster), backgroundWorkTimeoutMs);
-  await runBesideBystander(cluster, 'building the index on all nodes', () =>
-    cluster.upgrade().then(() => waitForIndexes(cluster)),
-  );
-}
-
 /** Deletes the first eighth of the keys, and measures the page that starts before their tombstones. */
 async function measureAfterDeletes(
   cluster: LocalCluster,
@@ -231,9 +213,6 @@ function measureEtcd(keyCount: number, options: RoundOptions): Promise<Rounds> {
 }
 
 export async function measureRanges(options: RoundOptions): Promise<void> {
-  const { name: release, commit } = releaseWithoutIndex;
-  const build = buildCommit(commit);
-  if (typeof build === 'string') throw new Error(build);
   const table = new RatioTable(options, `${shards} shards`);
   const addRow = (
     name: string,
@@ -247,26 +226,23 @@ export async function measureRanges(options: RoundOptions): Promise<void> {
   };
   const [large, small] = [scaleCount(largeKeyCount, options), scaleCount(smallKeyCount, options)];
   const name = `page of ${pageLength} from ${large} keys`;
-  const pages = await withLoadedCluster(build.server, large, async (cluster) => {
-    const [oldPages, oldKeys] = [
-      await measurePages(cluster, options),
+  const pages = await withLoadedCluster(large, async (cluster) => {
+    const largePages = await measurePages(cluster, options);
+    addRow(
+      'KEYS with a new prefix',
       await measureKeysCommand(cluster, options),
-    ];
-    await upgradeCluster(cluster);
-    const newPages = await measurePages(cluster, options);
-    addRow(name, newPages, release, oldPages, 0.02);
-    addRow('KEYS with a new prefix', await measureKeysCommand(cluster, options), release, oldKeys);
+      'a page',
+      largePages,
+    );
     addRow(
       'page behind the deleted keys',
       await measureAfterDeletes(cluster, large, options),
       'another page',
-      newPages,
+      largePages,
     );
-    return newPages;
+    return largePages;
   });
-  const smallPages = await withLoadedCluster(defaultServerEntryPoint, small, (cluster) =>
-    waitForIndexes(cluster).then(() => measurePages(cluster, options)),
-  );
+  const smallPages = await withLoadedCluster(small, (cluster) => measurePages(cluster, options));
   addRow(name, pages, `from ${small} keys`, smallPages, 2);
   addRow(name, pages, 'etcd', await measureEtcd(large, options));
   table.print();

@@ -3,6 +3,7 @@ import { ReadLevel, type LeaseId, type OperationMessage } from '../../../proto/m
 import type { RpcMethod } from '../../../proto/rpc-method.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { leaseKeysMax } from '../../../src/shard/apply/leases/lease-codec.js';
+import { receivedMessageBytesMax } from '../../../src/wire/grpc-call.js';
 import { rpc, type RpcKey } from '../../../src/wire/rpc.js';
 import { withConnections } from '../coordination/grpc-connection.js';
 import { generate, type FixtureUse } from './fixtures.js';
@@ -79,8 +80,8 @@ const listKeys = (prefix: string, count: number): Buffer[] =>
 const { requestBytesMax, batchLengthMax, streamsMax } = defaultLimits;
 /** The value is sized so that a batch with the most operations also nearly reaches the request size limit. */
 const value = Buffer.alloc(Math.floor(requestBytesMax / batchLengthMax) - 64, 'v');
-/** A client that names a version of the slot map may get the largest replies. */
-const largeReplyHeader = { mapVersion: 1 };
+/** With this header, a client may get the largest replies. */
+const largeReplyHeader = { replyBytesMax: receivedMessageBytesMax };
 const prefix = Buffer.from('k:');
 const onKeys = { fixture: 'keys' };
 const onBlobs = { fixture: 'blobs', key: 'b:0' };

@@ -2,6 +2,7 @@
 import { connect as connectHttp2 } from 'node:http2';
 import { connect as connectTcp, type Socket } from 'node:net';
 import { slotOf } from '../../../src/slots/slot.js';
+import { receivedMessageBytesMax } from '../../../src/wire/grpc-call.js';
 import { frameMessage } from '../../../src/wire/grpc-frame.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import type { LocalNode } from '../../../src/testing/local-cluster.js';
@@ -60,12 +61,13 @@ function ignoreDisconnect(): void {
   // Disconnecting these clients is one of the node's correct answers.
 }
 
+/** A client that accepts large replies, as the client library does, gets up to 40 MiB. */
+const header = { replyBytesMax: receivedMessageBytesMax };
+
 export function createGreedyClients(): Readonly<Record<string, GreedyClient>> {
   const puts = largeKeys.map((key) => ({ key, value: largeValue }));
   const gets = largeKeys.map((key) => [rpc.get.request.encode({ key })]);
   const operations = largeKeys.map((key) => ({ get: { key } }));
-  // A client that sends a map version, as the client library does, gets replies of up to 40 MiB.
-  const header = { mapVersion: 1 };
   const readAll = rpc.batch.request.encode({ header, operations });
   const txn = rpc.txn.request.encode({ then: operations.slice(0, 8) });
   const scan = rpc.scanPage.request.encode({ prefix });
@@ -111,7 +113,7 @@ export function createHugeReplyClients(): Readonly<Record<string, GreedyClient>>
   const { string, list, hash } = hugeKeys;
   const key = Buffer.from(string);
   const get = rpc.get.request.encode({ key });
-  const txn = rpc.txn.request.encode({ header: { mapVersion: 1 }, then: [{ get: { key } }] });
+  const txn = rpc.txn.request.encode({ header, then: [{ get: { key } }] });
   const range = rpc.range.request.encode({ prefix: key });
   const scan = rpc.scanPage.request.encode({ prefix: key, slot: slotOf(key) });
   const watch = rpc.watch.request.encode({ key, current: true });

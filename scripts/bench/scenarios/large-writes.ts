@@ -153,7 +153,6 @@ async function measureBuild({ scale, steps }: LargeWriteOptions, program?: strin
     ...(program !== undefined && { program }),
   });
   try {
-    await cluster.upgrade();
     // A leader that the balancer moves would restart the write.
     await cluster.admin.changeCluster({ kind: 'setSetting', name: 'spreadMax', value: 0 });
     const printRow = startTable(
