@@ -507,7 +507,7 @@ function testLowLevelClient(): void {
   });
 
   it('exports the proto files', () => {
-    const path = createRequire(import.meta.url).resolve('quorate/proto/kv.proto');
+    const path = createRequire(import.meta.url).resolve('quorate/proto/quorate/v1/kv.proto');
     expect(existsSync(path)).to.equal(true);
   });
 }

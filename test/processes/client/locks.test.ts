@@ -47,10 +47,10 @@ describe('locks, elections and leases of the client', function () {
       async () => (await readQueue(name)).length === length,
     );
 
-  /** Makes the client queue by itself, as it does below cluster level 6. */
+  /** Makes the client queue by itself, as it does when a node has no room for the call. */
   function disableLockRpcs(): void {
     const calls = getLockCalls(kv.client);
-    calls.lock = calls.tryLock = () => Promise.resolve('unsupported');
+    calls.lock = calls.tryLock = () => Promise.resolve('overloaded');
   }
 
   /** Ends a contender's lease behind its back, as expiry does. */

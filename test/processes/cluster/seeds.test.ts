@@ -1,5 +1,6 @@
 /** Runs `quorate server --seeds` as operators do: the same command on every node. */
 import { expect } from 'chai';
+import { supportedClusterLevel } from '../../../src/config/level.js';
 import { QuorateClient, type ClientOptions } from '../../../src/client/index.js';
 import { Identity } from '../../../src/config/identity.js';
 import { makeDirectoryDurably } from '../../../src/config/durable-file.js';
@@ -36,7 +37,7 @@ describe('servers with --seeds', function () {
     makeDirectoryDurably(directory);
     const { directoryId } = Identity.openToJoin({ directory, clusterId: 'prod' });
     const addresses = { clientAddress: nodes.address(node), peerAddress: nodes.address(node, 1) };
-    const rest = { labels: [], weight: 100, level: 5 };
+    const rest = { labels: [], weight: 100, level: supportedClusterLevel };
     return { directoryId: Buffer.from(directoryId).toString('hex'), ...addresses, ...rest };
   }
 

@@ -270,7 +270,7 @@ describe('the scheduled verification of replicas', function () {
       expect(after.differences).to.equal(before.differences);
     }));
 
-  it('D744: rebuilds a node whose operator renames only `state`, as release 0.5.0 advises', () =>
+  it('D744: rebuilds a node whose operator renames only `state`', () =>
     withSharedCluster(async (fixture) => {
       const { cluster, client } = fixture;
       await configure(fixture, 'checkEveryMs', 0);

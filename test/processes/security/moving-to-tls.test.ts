@@ -1,10 +1,7 @@
 import { expect } from 'chai';
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { buildCommit } from '../../../jepsen/build-commit.js';
-import { defaultServerEntryPoint } from '../../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../../src/client/index.js';
-import { supportedClusterLevel } from '../../../src/config/level.js';
 import { Certificates } from '../../auth/certificates.js';
 import { startLoadForEach } from '../support/background-load.js';
 import { bytes, text, withCluster } from '../support/fixture.js';
@@ -14,14 +11,8 @@ describe('a running cluster without TLS', function () {
   this.timeout(120_000);
   let old: Certificates;
   let next: Certificates;
-  /** The server of the oldest release that can be built here. */
-  let program: string;
 
-  before(async function () {
-    // The first build of a release takes a minute.
-    this.timeout(900_000);
-    const released = buildCommit('1475a8e');
-    program = typeof released === 'string' ? defaultServerEntryPoint : released.server;
+  before(async () => {
     old = await Certificates.make();
     next = await Certificates.make();
     const both = [old, next]
@@ -34,8 +25,8 @@ describe('a running cluster without TLS', function () {
     next.remove();
   });
 
-  it('upgrades to this version with TLS, rotates its CA and enables permissions, without a failed request', () =>
-    withCluster({ nodes: 3, shards: 2, program }, async ({ cluster, client: plain, directory }) => {
+  it('moves to TLS, rotates its CA and enables permissions, without a failed request', () =>
+    withCluster({ nodes: 3, shards: 2 }, async ({ cluster, client: plain, directory }) => {
       const { endpoints } = cluster;
       const secure = new QuorateClient({ endpoints, tls: old.anyNode, timeoutMs: 20_000 });
       let client = plain;
@@ -70,9 +61,6 @@ describe('a running cluster without TLS', function () {
         await load.waitForSteps(2);
         const quorate = new QuorateCommand(endpoints);
         const backup = argv`backup create ${join(directory, 'backup')}`;
-        if (program !== defaultServerEntryPoint)
-          await quorate.expect(backup, 3, /a version without backup support/);
-        cluster.program = defaultServerEntryPoint;
         await restartAll({ tls: old.anyNode, 'tls-mode': 'prefer' });
         expect((await statuses()).map(({ tls }) => tls)).to.deep.equal(Array(3).fill('prefer'));
         client = secure;
@@ -88,13 +76,6 @@ describe('a running cluster without TLS', function () {
         expect((await statuses()).map(({ tls }) => tls)).to.deep.equal(Array(3).fill('require'));
         const tls = argv`--tls ${next.anyNode}`;
         await quorate.expect(argv`${backup} ${tls}`, 0, /is complete/);
-        if (program !== defaultServerEntryPoint)
-          await quorate.expect(
-            argv`auth role set all --read '' ${tls}`,
-            1,
-            /quorate cluster upgrade/,
-          );
-        await client.changeCluster({ kind: 'setLevel', level: supportedClusterLevel });
         await client.changeCluster({ kind: 'enableRights', enabled: true });
         await load.waitForSteps(2);
         await load.stop();

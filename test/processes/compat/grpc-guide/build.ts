@@ -6,7 +6,7 @@ import { promisify } from 'node:util';
 import { protoDirectory, protoFiles } from '../../../../proto/files.js';
 import { projectRoot } from '../../../../scripts/project-root.js';
 import { compileGo, hasGo, hasGoPackage } from '../../support/go-program.js';
-import { compileJava, hasJava, type Command } from '../stock-clients/build.js';
+import { compileJava, hasJava, kvProtos, type Command } from '../stock-clients/build.js';
 
 export const languages = ['go', 'java', 'python'] as const;
 export type Language = (typeof languages)[number];
@@ -16,7 +16,6 @@ export type Commands = Readonly<Record<Language, FindCommand>>;
 
 export const examplesDirectory = join(projectRoot, 'docs/examples/grpc');
 const run = promisify(execFile);
-const kvProtos = ['quorate/v1/kv.proto', 'quorate/v1/errors.proto'];
 /** The directory of Python and its protoc. That of conda-forge has a newer gRPC than Debian's. */
 const pythonPrograms = [join(process.env['CI_PROGRAMS'] ?? '/usr', 'bin'), '/usr/bin'].find(
   (directory) => existsSync(join(directory, 'grpc_python_plugin')),

@@ -16,7 +16,7 @@ type Build = (folder: string) => Promise<Command | undefined>;
 
 const run = promisify(execFile);
 const sources = join(projectRoot, 'test/processes/compat/stock-clients');
-const flatProtos = ['kv.proto', 'errors.proto'];
+export const kvProtos = ['quorate/v1/kv.proto', 'quorate/v1/errors.proto'];
 const protoc = '/usr/bin/protoc';
 const pluginOf = (language: string): string => `/usr/bin/grpc_${language}_plugin`;
 const jars = [
@@ -63,13 +63,13 @@ export async function compileJava(
 export const builds: Readonly<Record<Language, Build>> = {
   Java: async (folder) => {
     if (!hasJava()) return undefined;
-    return [...(await compileJava(folder, flatProtos, [join(sources, 'Client.java')])), 'Client'];
+    return [...(await compileJava(folder, kvProtos, [join(sources, 'Client.java')])), 'Client'];
   },
   'C++': async (folder) => {
     const headers = ['/usr/include/grpcpp', '/usr/include/google/protobuf/message.h'];
     if (![protoc, pluginOf('cpp'), '/usr/bin/g++', ...headers].every(existsSync)) return undefined;
-    await generate('cpp', folder, flatProtos);
-    const files = [join(sources, 'client.cc'), 'errors.pb.cc'];
+    await generate('cpp', folder, kvProtos);
+    const files = [join(sources, 'client.cc'), 'quorate/v1/errors.pb.cc'];
     const libraries = ['grpc++', 'grpc', 'gpr', 'protobuf', 'absl_synchronization'].map(
       (name) => `-l${name}`,
     );
@@ -82,6 +82,6 @@ export const builds: Readonly<Record<Language, Build>> = {
     Promise.resolve([
       process.execPath,
       join(import.meta.dirname, 'node-client.js'),
-      join(protoDirectory, 'kv.proto'),
+      protoDirectory,
     ]),
 };

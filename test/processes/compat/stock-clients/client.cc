@@ -6,8 +6,8 @@
 #include <set>
 
 // One translation unit, so that the compiler reads the large headers once.
-#include "kv.grpc.pb.cc"
-#include "kv.pb.cc"
+#include "quorate/v1/kv.grpc.pb.cc"
+#include "quorate/v1/kv.pb.cc"
 
 using namespace quorate::v1;
 using grpc::ClientContext;

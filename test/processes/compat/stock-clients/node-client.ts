@@ -1,5 +1,5 @@
 /**
- * A grpc-js client that shares no code with the project. Usage: node-client.js KV_PROTO ADDRESS
+ * A grpc-js client that shares no code with the project. Usage: node-client.js PROTO_DIRECTORY ADDRESS
  * [CA_FILE TOKEN]
  */
 import assert from 'node:assert/strict';
@@ -8,10 +8,12 @@ import { Client, credentials, Metadata, status, type ServiceError } from '@grpc/
 import { loadSync, type ServiceDefinition } from '@grpc/proto-loader';
 import type { BatchReply, GetReply, ScanReply } from '../../../../proto/messages.js';
 
-const [proto = '', address = '', ca, token] = process.argv.slice(2);
-const service = loadSync(proto, { longs: Number, defaults: true })[
-  'quorate.v1.KV'
-] as ServiceDefinition;
+const [protoDirectory = '', address = '', ca, token] = process.argv.slice(2);
+const service = loadSync('quorate/v1/kv.proto', {
+  includeDirs: [protoDirectory],
+  longs: Number,
+  defaults: true,
+})['quorate.v1.KV'] as ServiceDefinition;
 const client = new Client(
   address,
   ca === undefined ? credentials.createInsecure() : credentials.createSsl(readFileSync(ca)),
