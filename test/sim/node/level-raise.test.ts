@@ -24,7 +24,7 @@ function forbidEarlyLeaders(operator: NodeOperator, counts: { followers: number 
 }
 
 describe('a simulated cluster below the serving level', () => {
-  it('D933: leads no shard until it has raised itself during faults, and then keeps every guarantee', async function () {
+  it('D924: leads no shard until it has raised itself during faults, and then keeps every guarantee', async function () {
     this.timeout(600_000);
     const coverage = new Coverage(['level raised', 'restart', 'write ok'] as const);
     const counts = { followers: 0 };
