@@ -418,7 +418,6 @@ export class SimNode {
       uncommittedMib: 1,
       stopDelayMs: 0,
       http2: 'lean',
-      unaryDoor: 'http2',
       logLevel: 'info',
     };
   }
