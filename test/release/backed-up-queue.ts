@@ -1,25 +1,15 @@
 /** A model of a queue beside keys that never change, whose backups leave mostly garbage in their packs. */
-import { pathToFileURL } from 'node:url';
 import type * as repositories from '../../src/backup/format/repository.js';
-import type * as verify from '../../src/backup/format/verify.js';
 import type * as prune from '../../src/backup/retention/prune.js';
 import type * as writer from '../../src/backup/writing/write-backup.js';
 import type { DirectoryStore } from '../../src/backup/stores/store.js';
 import { SimulatedSite } from '../backup/support/simulated-site.js';
 
-export type BackupCode = typeof prune & typeof repositories & typeof verify & typeof writer;
+export type BackupCode = typeof prune & typeof repositories & typeof writer;
 
 export const jobBytes = 40_000;
 /** The recorded location has had this many rounds, each with a backup and a prune. */
 export const recordedRounds = 20;
-
-/** Imports the backup modules of a build of 0.4.0, given its server's entry point. */
-export async function importBackupCode(server: string): Promise<BackupCode> {
-  const modules = ['prune', 'repository', 'verify', 'write-backup'].map(
-    (name): Promise<unknown> => import(new URL(`backup/${name}.js`, pathToFileURL(server)).href),
-  );
-  return Object.assign({}, ...(await Promise.all(modules))) as BackupCode;
-}
 
 /** The content depends only on the number of rounds, so a test can continue a recorded location. */
 export class BackedUpQueue {

@@ -8,18 +8,11 @@ import { DirectoryStore } from '../../src/backup/stores/store.js';
 import * as verify from '../../src/backup/format/verify.js';
 import * as writer from '../../src/backup/writing/write-backup.js';
 import { readRestored } from '../processes/support/restored-cluster.js';
-import {
-  BackedUpQueue,
-  importBackupCode,
-  jobBytes,
-  recordedRounds,
-  type BackupCode,
-} from './backed-up-queue.js';
+import { BackedUpQueue, jobBytes, recordedRounds, type BackupCode } from './backed-up-queue.js';
 import { formatArchiveName } from './recorded-clusters.js';
 import { unpackArchive } from './recorded-directory.js';
-import { loadRelease } from './released-versions.js';
 
-const current: BackupCode = { ...prune, ...repositories, ...verify, ...writer };
+const current: BackupCode = { ...prune, ...repositories, ...writer };
 
 describe('a backup location that 0.4.0 has written', function () {
   this.timeout(120_000);
@@ -36,11 +29,11 @@ describe('a backup location that 0.4.0 has written', function () {
     rmSync(directory, { recursive: true });
   });
 
-  async function verifyBackups(reader: BackupCode): Promise<void> {
-    const repository = new reader.BackupRepository(store);
+  async function verifyBackups(): Promise<void> {
+    const repository = new repositories.BackupRepository(store);
     const names = await repository.listCompleteBackups();
     expect(names).to.have.length(2);
-    for (const name of names) await reader.verifyBackup(repository, await repository.read(name));
+    for (const name of names) await verify.verifyBackup(repository, await repository.read(name));
   }
 
   async function countPackBytes(): Promise<number> {
@@ -57,7 +50,7 @@ describe('a backup location that 0.4.0 has written', function () {
 
   // Each test continues with the location that the previous one has left.
   it('is complete, and can be restored', async () => {
-    await verifyBackups(current);
+    await verifyBackups();
     await expectRestore('as-recorded');
   });
 
@@ -65,11 +58,7 @@ describe('a backup location that 0.4.0 has written', function () {
     expect(await countPackBytes()).to.be.above(8 * jobBytes);
     await queue.backUpRounds(current, store, 2);
     expect(await countPackBytes()).to.be.below(3 * jobBytes);
-    await verifyBackups(current);
+    await verifyBackups();
     await expectRestore('shrunk');
-  });
-
-  it('stays readable for 0.4.0', async function () {
-    await verifyBackups(await importBackupCode((await loadRelease(this, '0.4.0')).server));
   });
 });

@@ -1,15 +1,13 @@
 /** Today's program repairs the recorded collections that release 0.4.0 has damaged (collection-damage.ts). */
 import { expect } from 'chai';
 import { slotOf } from '../../src/slots/slot.js';
-import { defaultServerEntryPoint } from '../../src/testing/local-cluster.js';
 import { startLoadForEach } from '../processes/support/background-load.js';
-import { bytes, withCluster, type RunningCluster } from '../processes/support/fixture.js';
+import { bytes, type RunningCluster } from '../processes/support/fixture.js';
 import { migrate, migrationTo } from '../processes/support/migrating.js';
 import { QuorateCommand } from '../processes/support/quorate-command.js';
 import type { RedisClient, RedisValue } from '../support/redis-client.js';
 import { connectTo, range, sendTo } from './collection-damage.js';
-import { openRecordedCluster } from './recorded-clusters.js';
-import { loadRelease } from './released-versions.js';
+import { prepareRecordedCluster, startNodes } from './recorded-clusters.js';
 
 const listIds = (entries: RedisValue): string =>
   [entries]
@@ -46,7 +44,8 @@ describe('collections that release 0.4.0 has damaged', function () {
   ];
 
   before(async () => {
-    running = await openRecordedCluster('0.4.0', 'damaged-collections');
+    running = await prepareRecordedCluster('0.4.0', 'damaged-collections');
+    await startNodes(running.cluster);
     cli = new QuorateCommand(running.cluster.endpoints);
   });
 
@@ -67,7 +66,7 @@ describe('collections that release 0.4.0 has damaged', function () {
     expect(logs).to.match(/"key":"appended".*a collection is damaged/);
   });
 
-  it('are found and repaired at cluster level 6, while clients write and a slot migrates', async () => {
+  it('are found and repaired while clients write and a slot migrates', async () => {
     const { client } = running;
     const [writer, bystander] = [connect(2), connect(3)];
     for (const first of [0, 10_000, 20_000])
@@ -141,23 +140,5 @@ describe('collections that release 0.4.0 has damaged', function () {
       '5000-0',
       '8-0',
     ]);
-  });
-});
-
-describe('the deep check', () => {
-  it('is refused while a node runs release 0.4.0', async function () {
-    const { server } = await loadRelease(this, '0.4.0');
-    await withCluster({ program: server, startMsMax: 180_000 }, async ({ cluster }) => {
-      await cluster.terminate(1);
-      cluster.program = defaultServerEntryPoint;
-      cluster.startNode(1);
-      await cluster.waitUntilReady(120_000);
-      const { err } = await new QuorateCommand(cluster.endpoints).expect(
-        'cluster check --deep --repair',
-        1,
-        /needs release 0\.5\.0 or later on every node: first upgrade node 2, node 3/,
-      );
-      expect(err.trim().split('\n')).to.have.length(1);
-    });
   });
 });

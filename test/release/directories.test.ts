@@ -1,9 +1,9 @@
 import { expect } from 'chai';
-import { mkdirSync, readdirSync, readFileSync, rmSync } from 'node:fs';
+import { readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { connect } from '../../src/client/index.js';
+import { servingClusterLevel } from '../../src/config/level.js';
 import { LocalCluster } from '../../src/testing/local-cluster.js';
-import { errorOf } from '../client/support/fake-cluster.js';
 import { warmHosts } from '../processes/support/node-hosts.js';
 import { argv, QuorateCommand } from '../processes/support/quorate-command.js';
 import { chooseSize } from '../support/cases.js';
@@ -99,16 +99,9 @@ async function expectListings({ recorded, cluster, client }: Opened): Promise<vo
   try {
     const { value } = await kv.list({ prefix: 'first-count' }).next();
     expect(value?.value).to.equal('35');
-    if (recorded.coordination === undefined)
-      expect((await errorOf(kv.list({ sorted: true }).next())).message).to.include(
-        'cluster upgrade',
-      );
   } finally {
     kv.close();
   }
-  await cluster.upgrade();
-  // This resolves once the node itself knows the new level.
-  await cluster.admin.topology();
   const keys: string[] = [];
   for await (const { kvs = [] } of client.range({}))
     keys.push(...kvs.map(({ key }) => latin1(key)));
@@ -162,17 +155,6 @@ async function expectRestore({ recorded, directory }: Opened): Promise<void> {
   }
 }
 
-async function expectPointsRefused({ quorate, directory }: Opened): Promise<void> {
-  const location = join(directory, 'points');
-  mkdirSync(location);
-  await quorate.expect(
-    argv`backup run ${location} --point-every 10s`,
-    2,
-    /need cluster level 7, .*: run quorate cluster upgrade, or omit --point-every/,
-  );
-  expect(readdirSync(location)).to.eql([]);
-}
-
 /** Resumes the migration that the release has left paused, and waits for its end. */
 async function finishMigration({ cluster, quorate }: Opened): Promise<void> {
   const open = (await cluster.admin.topology()).migrations.find(({ endedMs }) => endedMs === 0);
@@ -224,7 +206,8 @@ describe('a data directory written by a release and opened by the current code',
         });
         expect(again).to.deep.equal({ value, revision });
         expectState(await stateOf(client), recorded.state);
-        const { document } = await client.topology();
+        const { document, level } = await client.topology();
+        expect(level).to.equal(servingClusterLevel);
         expect(
           fieldsOf(JSON.parse(document)),
           'fields that nodes of the release read',
@@ -241,18 +224,11 @@ describe('a data directory written by a release and opened by the current code',
         it('has a backup that restores completely', () => expectRestore(opened));
       }
 
-      if (release === releaseCommits['0.4.0'])
-        it('refuses restore points below their cluster level with exit code 2 and the remedy, before anything is written', () =>
-          expectPointsRefused(opened));
-
-      it('lists its keys as before, and in key order after `cluster upgrade`', () =>
-        expectListings(opened));
+      it('lists its keys, also in key order', () => expectListings(opened));
 
       if (coordination !== undefined)
-        it('keeps its numbered databases, its lease and its held lock after `cluster upgrade`', async () => {
+        it('keeps its numbered databases, its lease and its held lock', async () => {
           const { cluster } = opened;
-          await cluster.upgrade();
-          await expectDump(opened);
           await withRedis(cluster, async (redis) => {
             for (const database of recordedDatabases) {
               await redis.select(database);
@@ -272,9 +248,8 @@ describe('a data directory written by a release and opened by the current code',
           expect(await readBackupSchedule(opened.cluster)).to.deep.equal(level6.schedule);
         });
 
-      it('finishes its paused slot migration after `cluster upgrade`', async () => {
-        const { cluster, client, quorate } = opened;
-        await cluster.upgrade();
+      it('finishes its paused slot migration', async () => {
+        const { client, quorate } = opened;
         // An earlier test has left a lock, which can expire at any time.
         const readLasting = async (): Promise<readonly object[]> =>
           (await stateOf(client)).entries.filter(({ key }) => !isLeasedKey(key));

@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { defaultServerEntryPoint } from '../../src/testing/local-cluster.js';
 import { withCluster, type Fixture } from '../processes/support/fixture.js';
 import { ForwardedCounters } from './forwarded-counters.js';
-import { loadRelease, previousVersion } from './released-versions.js';
+import { loadPreviousRelease, previousVersion } from './released-versions.js';
 import { QuorateCommand } from '../processes/support/quorate-command.js';
 
 /**
@@ -45,7 +45,7 @@ describe(`forwarding in a cluster with nodes of ${previousVersion}`, function ()
   let releasedServer: string;
 
   before(async function () {
-    releasedServer = (await loadRelease(this, previousVersion)).server;
+    releasedServer = (await loadPreviousRelease(this)).server;
   });
 
   it('D04, D79: applies no write twice, and none that it reports as not applied, when an old or a new leader is killed', () =>

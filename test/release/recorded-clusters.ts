@@ -1,9 +1,10 @@
 /** Describes and opens the clusters of three nodes that scripts/record-cluster.ts has recorded. */
+import { expect } from 'chai';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { QuorateClient } from '../../src/client/index.js';
 import { LocalCluster, type LocalClusterOptions } from '../../src/testing/local-cluster.js';
-import { patientTimers, type RunningCluster } from '../processes/support/fixture.js';
+import { patientTimers, text, type RunningCluster } from '../processes/support/fixture.js';
 import { warmHosts } from '../processes/support/node-hosts.js';
 import { shareClock, unpackArchive } from './recorded-directory.js';
 import { releaseCommits, type Version } from './released-versions.js';
@@ -58,14 +59,14 @@ export function buildClusterOptions(scenario: Scenario, directory: string): Loca
   };
 }
 
-/** Starts the current build on a copy of a recording. The nodes' clock continues from its end. */
-export async function openRecordedCluster(
+/** Unpacks a copy of a recording, but starts no node. The nodes' clock continues from its end. */
+export async function prepareRecordedCluster(
   version: Version,
   scenario: Scenario,
 ): Promise<OpenedCluster> {
   const directory = unpackArchive(formatArchiveName(version, scenario));
   const recorded = JSON.parse(readFileSync(join(directory, recordFile), 'utf8')) as RecordedCluster;
-  const cluster = await LocalCluster.start({
+  const cluster = await LocalCluster.prepare({
     ...buildClusterOptions(scenario, directory),
     isTemporary: true,
     launcher: warmHosts,
@@ -77,4 +78,27 @@ export async function openRecordedCluster(
     return cluster.stop();
   };
   return { recorded, cluster, client, directory, stop };
+}
+
+/** Starts some nodes, and waits until every group has a leader. It sends no command. */
+export async function startNodes(cluster: LocalCluster, nodes = cluster.ids): Promise<void> {
+  for (const node of nodes) cluster.startNode(node);
+  await cluster.waitUntilReady(startMsMax);
+}
+
+/** Checks that every acknowledged write of the recording is there, and returns the values of all keys. */
+export async function expectRecordedWrites(
+  { recorded }: OpenedCluster,
+  client: QuorateClient,
+): Promise<ReadonlyMap<string, string>> {
+  const found = new Map<string, string>();
+  for await (const { kvs = [] } of client.scan({}))
+    for (const { key, value } of kvs) found.set(String(text(key)), String(text(value)));
+  const expected = new Map(Object.entries(recorded.values));
+  for (const [key, acknowledged] of Object.entries(recorded.counters)) {
+    expect(Number(found.get(key)), key).to.be.within(acknowledged, acknowledged + 1);
+    expected.set(key, String(found.get(key)));
+  }
+  expect(Object.fromEntries(found)).to.deep.equal(Object.fromEntries(expected));
+  return found;
 }

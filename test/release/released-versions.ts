@@ -1,4 +1,5 @@
-/** Lists the releases, and builds them for the tests that run their servers and client libraries. */
+/** Lists the releases, and builds the previous one for the tests that run its programs. */
+import { dirname, join } from 'node:path';
 import { pathToFileURL } from 'node:url';
 import { buildCommit } from '../../jepsen/build-commit.js';
 import type * as client from '../../src/client/index.js';
@@ -22,19 +23,21 @@ export type ClientLibrary = typeof client;
 export interface Release {
   /** The server entry point for `LocalCluster`. */
   readonly server: string;
+  /** The entry point of the CLI. */
+  readonly cli: string;
   /** An older library lacks some of the exports that this type promises. */
   readonly library: ClientLibrary;
 }
 
-/** Builds a release in a `before` hook, and skips the hook's tests if that is impossible. */
-export async function loadRelease(hook: Mocha.Context, version: Version): Promise<Release> {
+/** Builds the previous release in a `before` hook, and skips the hook's tests if that is impossible. */
+export async function loadPreviousRelease(hook: Mocha.Context): Promise<Release> {
   // The first run installs the release's packages and compiles it.
   hook.timeout(900_000);
-  const build = buildCommit(releaseCommits[version]);
+  const build = buildCommit(releaseCommits[previousVersion]);
   if (typeof build === 'string') {
     console.log(`      skipped: ${build}`);
     hook.skip();
   }
   const library = (await import(pathToFileURL(build.client).href)) as ClientLibrary;
-  return { server: build.server, library };
+  return { server: build.server, cli: join(dirname(build.server), 'cli/quorate.js'), library };
 }

@@ -6,6 +6,7 @@ import { join } from 'node:path';
 import { ReadLevel, type CommandReply, type CommandRequest } from '../../proto/messages.js';
 import { PointLog } from '../../src/backup/points/point-log.js';
 import { DirectoryStore } from '../../src/backup/stores/store.js';
+import { servingClusterLevel } from '../../src/config/level.js';
 import { forwardedHeader } from '../../src/router/calls/unary.js';
 import { LocalCluster, type LocalClusterOptions } from '../../src/testing/local-cluster.js';
 import { rpc } from '../../src/wire/rpc.js';
@@ -31,6 +32,7 @@ import {
   type RecordedReceipt,
 } from './recorded-sites.js';
 import { bytesOf, latin1 } from './recorded-state.js';
+import { loadPreviousRelease, previousVersion, releaseCommits } from './released-versions.js';
 
 /** Reads a key at a level that lets the node answer from its own replica. */
 async function readAt(cluster: LocalCluster, node: number, key: string): Promise<unknown> {
@@ -82,6 +84,48 @@ function forwardCommand(
 /** directories.test.ts calls this, because the recordings share their ports and so cannot run in parallel files. */
 export function describeRecordedSites(): void {
   for (const release of releasesWithSites) describeSites(release);
+  describeInterruptedPromotion();
+}
+
+function describeInterruptedPromotion(): void {
+  describe('a standby of 0.5.0 whose promotion has passed its commit point', function () {
+    this.timeout(300_000);
+    const release = releaseCommits['0.5.0'];
+    const recorded = readSitesRecord(release);
+    let directory: string;
+
+    before(() => {
+      directory = unpackArchive(`${release}.sites`);
+    });
+
+    after(() => {
+      rmSync(directory, { recursive: true });
+    });
+
+    it(`D931: is left alone by today's CLI while it runs ${previousVersion}, and is promoted after the upgrade`, async function () {
+      const { server } = await loadPreviousRelease(this);
+      const environment = shareClock(recorded.recordedMs);
+      const options = { ...buildSiteOptions(directory, 'standby'), environment };
+      const promote = argv`standby promote ${join(directory, 'location')} --force`;
+      await withNodes({ ...options, program: server }, async (cluster) => {
+        await cluster.waitFor('every group has a leader', waitMsMax, () => cluster.isAvailable());
+        const quorate = new QuorateCommand(cluster.endpoints, environment);
+        await quorate.expect(promote, 1, /needs cluster level 8, and this cluster has level 7/);
+        const { standby } = await cluster.admin.topology();
+        expect(standby?.state).to.equal('following');
+        // This is the request with which 0.5.0 fixes the state.
+        const request = { targetId: standby?.applied?.id ?? 0, finished: false };
+        expect((await cluster.admin.promoteStandby(request)).standby?.state).to.equal('promoting');
+        await cluster.kill(1);
+      });
+      await withNodes(options, async (cluster) => {
+        await cluster.waitFor('every group has a leader', waitMsMax, () => cluster.isAvailable());
+        const quorate = new QuorateCommand(cluster.endpoints, environment);
+        await quorate.expect(promote, 0, /promotion has already begun/);
+        expect(await readEntries(cluster)).to.deep.equal(recorded.points.first.entries);
+      });
+    });
+  });
 }
 
 function describeSites(release: string): void {
@@ -232,6 +276,7 @@ function describeSites(release: string): void {
             (await admin.topology()).standby?.applied?.point ?? 0;
           await cluster.waitFor('every group has a leader', waitMsMax, () => cluster.isAvailable());
           expect(await readApplied()).to.equal(recorded.appliedPoint);
+          expect((await admin.topology()).level).to.equal(servingClusterLevel);
           const refusal = await errorOf(admin.get({ key: bytesOf('overwritten') }));
           expect(refusal.message).to.include('standby');
           const agent = new RunningCommand(

@@ -41,7 +41,6 @@ export const serverOptions: readonly Readonly<Record<string, string | number | b
     batchLengthMax: 5000,
     uncommittedMib: 32,
     http2: 'lean',
-    unaryDoor: 'grpc',
     logLevel: 'warn',
     listenHost: '0.0.0.0',
     redisAddress: '10.0.0.2:6380',

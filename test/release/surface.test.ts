@@ -1,50 +1,58 @@
 import { expect } from 'chai';
-import { readdirSync, readFileSync } from 'node:fs';
+import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { projectRoot } from '../../scripts/project-root.js';
-import { withCluster } from '../processes/support/fixture.js';
-import { useEverything } from './client-program.js';
+import { defaultServerEntryPoint } from '../../src/testing/local-cluster.js';
 import { recordsFolder } from './recorded-directory.js';
-import { surfaceParts } from './surface.js';
+import { loadPreviousRelease, previousVersion, releaseCommits } from './released-versions.js';
+import { clusterLines, surfaceParts } from './surface.js';
 
-/** These lines describe wrong results of the releases. */
-const correctedLines = [
-  // `kv load` stored this empty value over the real one.
-  'json quorate kv scan --keys-only: .value',
+/**
+ * These lines of the previous release are gone on purpose, and the changelog names an upgrade step for
+ * each. One more break has no line: a request gets a large reply only for `reply_bytes_max`, and no
+ * longer for a `map_version`.
+ */
+const intendedBreaks = [
+  // The option only repeated `--http2 node`.
+  'option --unary-door "grpc"',
+  'option QUORATE_UNARY_DOOR "grpc"',
+  'option unaryDoor = "grpc"',
+  // These files were copies of those in proto/quorate/v1/.
+  ...['admin', 'backup', 'errors', 'kv', 'peer', 'topology'].map(
+    (name) => `file proto/${name}.proto`,
+  ),
   // The reply was empty, and redis-cli took it in place of its own help and hints.
   'redis command|docs',
 ];
 
-describe('the public interface of earlier releases', function () {
+const recordFile = `${releaseCommits[previousVersion]}.surface.txt`;
+const recordedLines = readFileSync(join(projectRoot, recordsFolder, recordFile), 'utf8')
+  .trimEnd()
+  .split('\n');
+
+/** Expects that of the recorded lines that begin with one of `kinds`, exactly the intended ones are missing. */
+function expectRecordedLines(kinds: string, lines: readonly string[]): void {
+  const isOfKinds = (line: string): boolean => kinds.split(' ').includes(line.split(' ')[0] ?? '');
+  const today = new Set(lines);
+  const recorded = recordedLines.filter(isOfKinds);
+  expect(recorded).to.not.deep.equal([]);
+  expect(
+    recorded.filter((line) => !today.has(line)),
+    `programs and scripts rely on these lines of ${recordFile}`,
+  ).to.deep.equal(intendedBreaks.filter(isOfKinds).sort());
+}
+
+describe(`the public interface of ${previousVersion}`, function () {
   this.timeout(120_000);
-  const folder = join(projectRoot, recordsFolder);
-  const records = readdirSync(folder).filter((file) => file.endsWith('.surface.txt'));
 
   for (const [kinds, linesOf] of Object.entries(surfaceParts))
-    it(`still has every ${kinds.replaceAll(' ', ', ')} of each release`, async () => {
-      const today = new Set(await linesOf(projectRoot));
-      for (const record of records) {
-        const lines = readFileSync(join(folder, record), 'utf8').trimEnd().split('\n');
-        const recorded = lines.filter((line) =>
-          kinds.split(' ').includes(line.split(' ')[0] ?? ''),
-        );
-        expect(recorded).to.not.deep.equal([]);
-        const missing = recorded.filter(
-          (line) => !today.has(line) && !correctedLines.includes(line),
-        );
-        expect(missing, `programs and scripts rely on these lines of ${record}`).to.deep.equal([]);
-      }
+    it(`still has every ${kinds.replaceAll(' ', ', ')}`, async () => {
+      expectRecordedLines(kinds, await linesOf(projectRoot));
     });
 
-  it('still supports a program written for 0.1.0', () =>
-    withCluster({ nodes: 1 }, async ({ cluster }) => {
-      const ofKeys = ['2', true, 5, true, '6', true, ['{t}a', '{t}b'], true];
-      const twoFirst = [
-        ['two', 2],
-        ['one', 1],
-      ];
-      const ofCluster = [1, 1, true, 0, true, 1];
-      const seen = [...ofKeys, undefined, twoFirst, ...ofCluster, [true, 'notApplied', true]];
-      expect(await useEverything(cluster.endpoints)).to.deep.equal(seen);
-    }));
+  // upgrade.test.ts runs the release's client library.
+  it("gives the release's CLI the same exit codes and JSON keys with today's servers", async function () {
+    const { cli } = await loadPreviousRelease(this);
+    expectRecordedLines('exit json', await clusterLines(cli, defaultServerEntryPoint));
+  });
 });

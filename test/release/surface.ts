@@ -23,7 +23,8 @@ import { serverOptions, shownCommands } from './surface-samples.js';
  */
 export const surfaceParts: Readonly<Record<string, (root: string) => Promise<readonly string[]>>> =
   {
-    'rpc field enum export': async (root) => [
+    'file rpc field enum export': async (root) => [
+      ...listProtoFiles(join(root, 'proto')).map((file) => `file proto/${file}`),
       ...protoLines(join(root, 'proto')),
       ...(await exportLines(root, 'quorate')),
       ...(await exportLines(root, 'quorate/testing')).map((line) => `${line} from testing`),
@@ -41,13 +42,18 @@ function programOf(root: string): string {
   return join(root, bin.quorate);
 }
 
+function listProtoFiles(folder: string): readonly string[] {
+  const files = readdirSync(folder, { recursive: true, encoding: 'utf8' });
+  return files.filter((file) => file.endsWith('.proto'));
+}
+
 function protoLines(folder: string): readonly string[] {
   const root = new protobuf.Root();
   root.resolvePath = (_origin, target) =>
     target.startsWith('google/protobuf/') || target.startsWith(folder)
       ? target
       : join(folder, target);
-  const files = readdirSync(folder).filter((file) => file.endsWith('.proto'));
+  const files = listProtoFiles(folder).filter((file) => file.startsWith('quorate/'));
   root.loadSync(files, { keepCase: true }).resolveAll();
   const linesOf = (namespace: protobuf.NamespaceBase): readonly string[] =>
     namespace.nestedArray.flatMap((each) => {
@@ -73,7 +79,7 @@ function fieldLine(field: protobuf.Field): string {
   return `field ${field.fullName.slice(1)} = ${field.id} ${repeated}${field.type}${oneof}`;
 }
 
-/** Lists the exported names. Their members are covered by client-program.ts, which must compile. */
+/** Lists the exported names. */
 async function exportLines(root: string, specifier: string): Promise<readonly string[]> {
   // Resolve the package by name, as a user's program would.
   const entry = createRequire(join(root, 'package.json')).resolve(specifier);
@@ -183,7 +189,7 @@ async function optionLines(program: string): Promise<readonly string[]> {
  * Lists the CLI's exit codes and JSON keys, the metrics and the Redis commands of a running
  * two-node cluster.
  */
-async function clusterLines(program: string, server: string): Promise<readonly string[]> {
+export async function clusterLines(program: string, server: string): Promise<readonly string[]> {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-test-'));
   const options = { nodes: 2, shards: 2, replicas: 1, directory, basePort: 0, program: server };
   const cluster = await LocalCluster.start({ ...options, redis: true, flags: patientTimers });

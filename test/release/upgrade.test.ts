@@ -6,7 +6,12 @@ import {
   type LocalCluster,
 } from '../../src/testing/local-cluster.js';
 import { type BackgroundLoad } from '../processes/support/background-load.js';
-import { startCluster, withCluster, type RunningCluster } from '../processes/support/fixture.js';
+import {
+  bytes,
+  startCluster,
+  withCluster,
+  type RunningCluster,
+} from '../processes/support/fixture.js';
 import { SeedNodes } from '../processes/support/seed-nodes.js';
 import { DashboardClient } from '../support/dashboard-client.js';
 import { startCounting } from './counting.js';
@@ -14,7 +19,7 @@ import { MixedFeatures } from './mixed-features.js';
 import { expectLockClientsExcludeEachOther, whileCoordinating } from './mixed-locks.js';
 import { migrateBothWays } from './mixed-migrations.js';
 import { expectHistory, historyFlags, writeHistory } from './recorded-history.js';
-import { loadRelease, previousVersion, type Release } from './released-versions.js';
+import { loadPreviousRelease, previousVersion, type Release } from './released-versions.js';
 import { TransactionCounters } from './transaction-counters.js';
 import { QuorateCommand } from '../processes/support/quorate-command.js';
 
@@ -23,11 +28,11 @@ describe(`a rolling upgrade from ${previousVersion}`, function () {
   let released: Release;
 
   before(async function () {
-    released = await loadRelease(this, previousVersion);
+    released = await loadPreviousRelease(this);
   });
 
   // The tests share a cluster, and each first restarts the nodes that run the wrong version for it.
-  // The test that raises the cluster level must be the last.
+  // The test that raises the cluster level must follow all those that run the release's server.
   describe('while old and new clients increment counters, alone and in transactions', () => {
     let running: RunningCluster;
     let cluster: LocalCluster;
@@ -150,6 +155,17 @@ describe(`a rolling upgrade from ${previousVersion}`, function () {
         await migrateBothWays(cluster, [1, 3], expectService);
         await expectLockClientsExcludeEachOther(released.library, cluster);
       }));
+
+    it("sends the release's library a reply above the default limit of gRPC", async () => {
+      await switchAll(today);
+      const keys = Array.from({ length: 5 }, (_, n) => bytes(`{large-reply}${n}`));
+      const value = Buffer.alloc(1_000_000);
+      for (const key of keys) await running.client.put({ key, value });
+      const reply = await clients['released']?.txn({ then: keys.map((key) => ({ get: { key } })) });
+      expect(reply?.results?.map(({ get }) => get?.kv?.value.length)).to.deep.equal(
+        keys.map(() => value.length),
+      );
+    });
   });
 
   it('admits a node with --seeds, which the release can then run', () =>

@@ -1,7 +1,6 @@
 /** Upgrades a node from the previous release and rolls it back, all with today's deployment files. */
 import { expect } from 'chai';
-import { dirname, join } from 'node:path';
-import { loadRelease, previousVersion } from '../../release/released-versions.js';
+import { loadPreviousRelease, previousVersion } from '../../release/released-versions.js';
 import {
   isInstalled,
   readChartWorkloads,
@@ -25,7 +24,7 @@ describe(`a rollback to ${previousVersion}`, function () {
 
   before(async function () {
     if (process.platform !== 'linux' || !['helm', 'docker-compose'].every(isInstalled)) this.skip();
-    program = join(dirname((await loadRelease(this, previousVersion)).server), 'cli/quorate.js');
+    program = (await loadPreviousRelease(this)).cli;
   });
   beforeEach(async () => {
     platform = await Orchestrator.create();
