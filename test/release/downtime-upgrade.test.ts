@@ -50,7 +50,7 @@ describe('an upgrade in which all nodes stop', function () {
   });
 
   for (const version of versions)
-    it(`D930: serves all keys of ${version} without a command, although its nodes were killed under load, one is behind and one is missing`, async () => {
+    it(`D925: serves all keys of ${version} without a command, although its nodes were killed under load, one is behind and one is missing`, async () => {
       opened = await prepareRecordedCluster(version, 'killed');
       await startNodes(opened.cluster, [2, 3]);
       await expectService(opened);

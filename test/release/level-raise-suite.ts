@@ -147,7 +147,7 @@ function describeRolledCluster(): void {
         );
       }));
 
-    it('D930, D931: leaves the service to the old node while another is dead, and raises the level with the next node', () =>
+    it('D925, D927: leaves the service to the old node while another is dead, and raises the level with the next node', () =>
       withKilledCluster('0.5.0', async (opened) => {
         const { cluster, client, directory } = opened;
         // Node 3 is behind in every group, so node 1 wins all elections.
@@ -183,7 +183,7 @@ function describeLoneNode(): void {
   describe('a single node of this version on older data', function () {
     this.timeout(300_000);
 
-    it('D928, D929: stays isolated among nodes of 0.5.0, is not ready, and writes nothing new', () =>
+    it('D924, D926: stays isolated among nodes of 0.5.0, is not ready, and writes nothing new', () =>
       withKilledCluster('0.5.0', async ({ cluster }) => {
         const { directory } = cluster.node(1);
         const before = await describeStoppedNode(directory);
@@ -211,7 +211,7 @@ function describeLoneNode(): void {
         expect(await describeStoppedNode(directory)).to.deep.equal(before);
       }));
 
-    it('D929: serves and writes nothing while the metadata group lacks its quorum, and all keys after `quorate recover`', () =>
+    it('D924, D928: serves and writes nothing while the metadata group lacks its quorum, and all keys after `quorate recover`', () =>
       withKilledCluster('0.1.0', async (opened) => {
         const { cluster, client } = opened;
         const { directory } = cluster.node(1);

@@ -75,8 +75,8 @@ export async function describeStoppedNode(directory: string): Promise<object> {
   return {
     files: readdirSync(directory),
     identity: readDocument('identity.json'),
-    // The first release has stored no level, and ignores the field.
-    topology: { level: baseClusterLevel, ...readDocument('topology.json') },
+    // The first release has stored neither field, and ignores both.
+    topology: { level: baseClusterLevel, rightsVersion: 0, ...readDocument('topology.json') },
     replicas: replicas.map((replica) => ({ ...replica, appliedIndex: 0 })),
     recordKinds: [...new Set((await readRecords(directory)).map(nameRecordKind))].sort(),
   };

@@ -102,7 +102,7 @@ function describeInterruptedPromotion(): void {
       rmSync(directory, { recursive: true });
     });
 
-    it(`D931: is left alone by today's CLI while it runs ${previousVersion}, and is promoted after the upgrade`, async function () {
+    it(`D927: is left alone by today's CLI while it runs ${previousVersion}, and is promoted after the upgrade`, async function () {
       const { server } = await loadPreviousRelease(this);
       const environment = shareClock(recorded.recordedMs);
       const options = { ...buildSiteOptions(directory, 'standby'), environment };
