@@ -42,4 +42,12 @@ export const levelMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: 'false',
     checks: [tests('cluster/proposal', 'D925')],
   },
+  {
+    name: 'recovery-waits-for-serving-level',
+    breaks: 'An older cluster never serves after a forced recovery of its metadata group (D928)',
+    file: 'src/cluster/proposal.ts',
+    find: 'recordsOwnRecovery && needsLevelRaise(topology)',
+    replace: 'false',
+    checks: [tests('release/downtime-upgrade', 'D928')],
+  },
 ];

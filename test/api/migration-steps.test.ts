@@ -1,6 +1,7 @@
 import { expect } from 'chai';
 import { KeyKind } from '../../storage/index.js';
 import { applyStepsAtTarget } from '../../src/router/admin/migration-steps.js';
+import { ClusterFeatures, supportedClusterLevel } from '../../src/config/level.js';
 import { ByteWriter } from '../../src/runtime/bytes.js';
 import { KvError } from '../../src/runtime/errors.js';
 import type { Slot } from '../../src/slots/slot.js';
@@ -27,7 +28,7 @@ const stored = encodeValue({ revision: 3, ordinal: 0, expiresAtMs: 0, bytes: key
 async function sent(
   step: MigrationStep | Uint8Array,
   isDiskFull = false,
-  { source = {}, hasExpiring = false } = {},
+  { source = {}, hasExpiring = false, level = supportedClusterLevel } = {},
 ): Promise<{ readonly problem: unknown; readonly logged: readonly string[] }> {
   const logged: string[] = [];
   const shard = {
@@ -37,6 +38,7 @@ async function sent(
     },
     slotState: () => absentSlotState,
     hasExpiring,
+    features: ClusterFeatures.at(level),
   };
   const writer = new ByteWriter();
   if (!(step instanceof Uint8Array)) encodeStep(writer, step);

@@ -103,7 +103,14 @@ describe('the import of a slot from a backup', () => {
       chains: [each],
     }));
     const target = new Target();
-    const options = { client: target, shardId: 1, floor, repository, manifest, onDone: () => undefined };
+    const options = {
+      client: target,
+      shardId: 1,
+      floor,
+      repository,
+      manifest,
+      onDone: () => undefined,
+    };
     const run = (): Promise<void> => new ShardImport(options).run(homes);
     expect(String(await run().catch((error: unknown) => error))).to.equal('Error: interrupted');
     const progress = { kind: 'changes', after: 9, through: 1e9 + 9 } as const;
@@ -188,7 +195,14 @@ describe('the import of a slot from a backup', () => {
       }));
       const target = new Target();
       target.left = 100;
-      const options = { client: target, shardId: 1, floor, repository, manifest, onDone: () => undefined };
+      const options = {
+        client: target,
+        shardId: 1,
+        floor,
+        repository,
+        manifest,
+        onDone: () => undefined,
+      };
       const reason: unknown = await new ShardImport(options).run(homes).catch((e: unknown) => e);
       expect(String(reason)).to.match(/differ from the 1[01] of backup .* does not serve/);
       const { ownership } = target.shards.stateAt(target.shards.target, slot);

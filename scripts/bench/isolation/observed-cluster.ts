@@ -70,7 +70,6 @@ export class ObservedCluster {
     });
     const observed = new ObservedCluster(cluster, directory);
     try {
-      await cluster.upgrade();
       // A leader that the balancer moves would count as an election.
       await cluster.admin.changeCluster({ kind: 'setSetting', name: 'spreadMax', value: 0 });
       await measure(observed);

@@ -11,7 +11,7 @@ import { connect } from '../../../src/client/index.js';
 import { messageOf } from '../../../src/runtime/errors.js';
 import { freePorts } from '../../../src/testing/ports.js';
 import { Certificates, pemOf } from '../../auth/certificates.js';
-import { loadRelease, previousVersion } from '../../release/released-versions.js';
+import { loadPreviousRelease, previousVersion } from '../../release/released-versions.js';
 import { at } from '../support/host-service.js';
 import { argv, quorate, QuorateCommand } from '../support/quorate-command.js';
 import { SeedNodes } from '../support/seed-nodes.js';
@@ -162,7 +162,7 @@ describe('a server with a port for other machines', function () {
   });
 
   it(`D902: exits with code 2 in a cluster of ${previousVersion} that has TLS but no access control`, async function () {
-    const released = await loadRelease(this, previousVersion);
+    const released = await loadPreviousRelease(this);
     const certificates = await Certificates.make();
     const nodes = new SeedNodes();
     try {
