@@ -25,8 +25,8 @@ export const handoverMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'damaged-replica-not-promoted',
     breaks: 'A replica with another key count misses the promotion of its standby (D751)',
     file: 'src/router/admin/migration-steps.ts',
-    find: "features.has('agreedOwnership') ? 'unconditionalPromote' : 'promote'",
-    replace: "features.has('agreedOwnership') ? 'promote' : 'promote'",
+    find: "{ ...step, kind: 'promoteAtFloor' }",
+    replace: "{ ...step, kind: 'promote' }",
     checks: [tests('shard/migration/standby-steps', 'D751')],
   },
   {

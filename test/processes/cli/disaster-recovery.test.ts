@@ -26,6 +26,7 @@ const timePattern = /\d{4}-\d\d-\d\dT[\d:.]+Z/g;
 const varyingParts: readonly RegExp[] = [
   /(?<=point )\d+|^ \d+(?= +\d{4}-)/gm,
   timePattern,
+  /(?<=revision )\d{16}/g, // After a promotion, revisions come from the clock.
   /\d{8}-\d{6}-\d{3}-\w+|(?<=local\/)\w+/g, // A backup's name, and a cluster's identity.
   /(?<=waited for |and is )[\d,.]+ \w+/g,
   /[\d.]+ (B|KiB)\b/g,

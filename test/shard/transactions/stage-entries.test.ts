@@ -1,6 +1,9 @@
 import { expect } from 'chai';
 import { groupId } from '../../../raft/index.js';
-import { encodeMigrationStep } from '../../../src/shard/apply/codecs/command-codec.js';
+import {
+  encodeFloorCommand,
+  encodeMigrationStep,
+} from '../../../src/shard/apply/codecs/command-codec.js';
 import {
   encodeDecideCommand,
   encodeFinishPieceCommand,
@@ -98,6 +101,14 @@ describe('the log entries of a staged round', () => {
       2, 3,
     ]);
   });
+
+  for (const decision of ['committed', 'aborted'] as const)
+    it(`D907: raise their slot to a floor only when the round has ended as ${decision}`, async () => {
+      await replica.apply([lock(), first, last, encodeFloorCommand(5000, 0)]);
+      expect(replica.change('k')).to.equal(1);
+      await replica.apply([finish(decision), finish(decision)]);
+      expect(replica.change('k')).to.equal(5000);
+    });
 
   it('leave no record after an abort, or if a piece is missing', async () => {
     const { pairs } = await replica.hash();
