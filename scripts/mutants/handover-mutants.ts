@@ -25,8 +25,8 @@ export const handoverMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'damaged-replica-not-promoted',
     breaks: 'A replica with another key count misses the promotion of its standby (D751)',
     file: 'src/router/admin/migration-steps.ts',
-    find: "{ ...step, kind: 'unconditionalPromote' }",
-    replace: 'step',
+    find: "features.has('risingTokens') ? 'promoteAtFloor' : 'unconditionalPromote'",
+    replace: "features.has('risingTokens') ? 'promote' : 'promote'",
     checks: [tests('shard/migration/standby-steps', 'D751')],
   },
   {
