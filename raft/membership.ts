@@ -15,7 +15,7 @@ import { nodeId, replicaId, type Member, type Membership, type ReplicaId } from 
 
 /** The format version of an encoded membership. The decoder rejects unknown versions (D16). */
 const membershipFormatVersion = 1;
-/** The bits of the flags byte. A release before 0.5.0 rejects `hasReaders`, which needs cluster level 7. */
+/** The bits of the flags byte. */
 const membershipFlags = { autoLeave: 1, hasReaders: 2 } as const;
 
 const compareReplicaIds = (a: ReplicaId, b: ReplicaId): number => a - b;

@@ -65,7 +65,6 @@ import {
 import { permitsMax, waitingCallsMax } from '../../src/router/views/view-permits.js';
 import { tokenPositionsMax } from '../../src/router/messages/session-token.js';
 import { refusedBatchLengthMax } from '../../src/api/grpc/stream-handlers.js';
-import { leaseKeyBytesMax, leaseKeysMax } from '../../src/shard/apply/leases/lease-codec.js';
 import { largeResultsBytesMax, resultBytesMax } from '../../src/shard/apply/sessions/sessions.js';
 import { sessionDeadlineMsMax } from '../../src/shard/base/shard-errors.js';
 import { receiptBytesMax } from '../../src/shard/executor/job-receipts.js';
@@ -88,6 +87,7 @@ import { delaySecondsMax } from '../../src/cli/standby/follow-command.js';
 import { getSetting } from '../../src/meta/topology/settings.js';
 import { formatCode, renderPage, renderTable } from './markdown.js';
 import { jobBudget } from '../../src/config/job-budget.js';
+import { leaseKeyBytesMax, leaseKeysMax } from '../../src/shard/apply/fixed-limits.js';
 
 type Row = readonly [limit: string, value: string, beyond: string, option?: string];
 

@@ -158,8 +158,8 @@ function describeStream(revision: number): Skipper {
 type Layouts = Readonly<Record<number, Skipper>>;
 
 /**
- * The layout of each encoding. The value goes to a node as it is, and that node may run an older release,
- * so these tables have only encodings that RESTORE has accepted since Quorate 0.4.
+ * The layout of each encoding. The value goes to a node as it is, so these tables have only
+ * encodings that RESTORE accepts.
  */
 const commonLayouts: Layouts = {
   [Encoding.list]: counted(string),

@@ -2,13 +2,13 @@
 import { ReadLevel, type LeaseId, type OperationMessage } from '../../../proto/messages.js';
 import type { RpcMethod } from '../../../proto/rpc-method.js';
 import { defaultLimits } from '../../../src/config/limits.js';
-import { leaseKeysMax } from '../../../src/shard/apply/leases/lease-codec.js';
 import { receivedMessageBytesMax } from '../../../src/wire/grpc-call.js';
 import { rpc, type RpcKey } from '../../../src/wire/rpc.js';
 import { withConnections } from '../coordination/grpc-connection.js';
 import { generate, type FixtureUse } from './fixtures.js';
 import type { HeavyClient, HeavyRequest } from './heavy-request.js';
 import { listScatteredKeys } from './keys.js';
+import { leaseKeysMax } from '../../../src/shard/apply/fixed-limits.js';
 
 interface Options {
   /** The fixture that the request reads. */

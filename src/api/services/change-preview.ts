@@ -1,7 +1,7 @@
 /**
  * Implements Admin.PreviewChange. It runs the metadata group's pure transition function on this
  * node's copy of the state, and describes the difference. Nothing is proposed or forwarded, so a
- * preview needs no quorum, and no node of an older release can mistake it for a change.
+ * preview needs no quorum.
  */
 import type { PreviewChangeReply } from '../../../proto/messages.js';
 import type { Permissions } from '../../auth/permissions.js';

@@ -54,8 +54,7 @@ function updateRecord(before: StandbyRecord, update: Update, freshId: number): S
   if (completed) standby = completeTarget(standby, nowMs);
   if (divergence !== '') standby = withDivergence(standby, divergence);
   if (update.newLimit !== undefined) standby = withLimit(standby, update.newLimit);
-  // While a limit is stored, only requests that name it may choose a target. That also stops agents of 0.5.0
-  // (D770).
+  // While a limit is stored, only requests that name it may choose a target.
   if (update.limit !== standby.limit) return standby;
   // A backup can replace any data, but a point only holds the changes since an earlier point.
   if (next === undefined || (next.backup === '' && !equalsTarget(standby))) return standby;

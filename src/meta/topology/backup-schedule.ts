@@ -16,7 +16,7 @@ export const backupReportFields = {
   takenMs: dateSchema,
   intervalMs: millisecondsSchema,
   failure: failureSchema,
-  // The remaining fields are absent while restore points are off, because level 6 rejects them.
+  // The remaining fields are absent while restore points are off, so that a replayed log reaches the same state.
   pointIntervalMs: millisecondsSchema.positive().exactOptional(),
   pointNumber: z.number().int().nonnegative().exactOptional(),
   pointTakenMs: dateSchema.exactOptional(),

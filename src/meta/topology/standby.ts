@@ -36,7 +36,7 @@ export const standbySchema = z.strictObject({
   divergedId: uintSchema,
   sinceMs: uintSchema,
   reportedMs: uintSchema,
-  // The remaining fields are absent unless they are set, because level 7 rejects them.
+  // The remaining fields are absent unless they are set, so that a replayed log reaches the same state.
   limit: lineSchema.min(1).exactOptional(),
   isPlanned: z.literal(true).exactOptional(),
   isExact: z.literal(true).exactOptional(),

@@ -90,7 +90,7 @@ export interface ShardRecord {
   readonly generation?: Generation;
   /**
    * The times of the last manual changes to this shard. The field is absent until an operator
-   * changes the shard at cluster level 6 or above.
+   * changes the shard.
    */
   readonly manual?: ManualChanges;
 }

@@ -20,7 +20,6 @@ import { sumBy } from '../../runtime/collections.js';
 import { invalid, KvError } from '../../runtime/errors.js';
 import { commandTimeoutError, commandTimeoutMs } from '../../router/calls/command-deadline.js';
 import { isReplyLost } from '../../router/forwarding/delivery-errors.js';
-import { receiptLifetimeMs } from '../../shard/apply/sessions/receipts.js';
 import { receiptBytesMax } from '../../shard/executor/job-receipts.js';
 import type { JobSession } from '../../shard/executor/job.js';
 import { encodeReply, type Reply, type RespVersion } from '../protocol/reply.js';
@@ -29,6 +28,7 @@ import type { ScriptChannels } from '../pubsub/script-channels.js';
 import type { RedisJobRequest, Store } from '../store/store.js';
 import { decodeOnePhaseReceipt } from './one-phase-replies.js';
 import { RebuildNeededError } from './restart.js';
+import { receiptLifetimeMs } from '../../shard/apply/fixed-limits.js';
 
 const sessionIdBytes = 16;
 /** The number of lost leaders after which a job or its inquiry fails with an unknown outcome. */

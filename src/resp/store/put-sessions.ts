@@ -11,8 +11,8 @@ import type { Clock } from '../../runtime/clock.js';
 import { commandTimeoutMs } from '../../router/calls/command-deadline.js';
 import { isReplyLost } from '../../router/forwarding/delivery-errors.js';
 import type { Session, Write, WriteOperation } from '../../shard/apply/command.js';
-import { bufferedResultsMax } from '../../shard/apply/sessions/session-buffer.js';
 import type { RequestBatcher } from './request-batcher.js';
+import { bufferedResultsMax } from '../../shard/apply/fixed-limits.js';
 
 export interface KeyWrite extends Write {
   readonly operation: WriteOperation;

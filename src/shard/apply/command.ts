@@ -30,7 +30,7 @@ export type KeyOperation =
       readonly keepsExpiry?: boolean;
       readonly condition: Condition;
       readonly returnPrevious: boolean;
-      /** The lease to attach the key to. Requires cluster level 5. */
+      /** The lease to attach the key to. */
       readonly lease?: LeaseId;
     }
   | {
@@ -46,7 +46,6 @@ export type KeyOperation =
       readonly ttlMs: number;
     };
 
-/** Requires cluster level 5. */
 export type LeaseOperation =
   | { readonly kind: 'grant'; readonly key: Uint8Array; readonly ttlMs: number }
   | ({ readonly kind: 'renew' } & LeaseId)
@@ -70,11 +69,10 @@ export interface Transaction {
   readonly else: readonly Operation[];
   /**
    * True for a one-phase commit, which may use any slots of the shard. It is rejected as
-   * `tooManySlots` unless the shard serves them all, unlocked (rule T10). It has no session,
-   * and requires cluster level 5.
+   * `tooManySlots` unless the shard serves them all, unlocked (rule T10). It has no session.
    */
   readonly isOnePhase?: boolean;
-  /** Set for a one-phase commit that stands in for a forwarded job. Requires cluster level 7. */
+  /** Set for a one-phase commit that stands in for a forwarded job. */
   readonly receipt?: OnePhaseReceipt | undefined;
 }
 
@@ -105,15 +103,15 @@ export interface Session {
 export interface Write {
   readonly operation: WriteOperation | Transaction;
   readonly session: Session | undefined;
-  /** Set by the leader for a busy client; see session-buffer.ts. Requires cluster level 5. */
+  /** Set by the leader for a busy client; see session-buffer.ts. */
   readonly opensSessionBuffer?: boolean;
-  /** Replaces the TTL of a put with a session; see wall-clock-ttl.ts. Requires cluster level 6. */
+  /** Replaces the TTL of a put with a session; see wall-clock-ttl.ts. */
   readonly convertedTtlMs?: number;
-  /** Set by the leader for a transaction; see `hasRoomForResult`. Requires cluster level 6. */
+  /** Set by the leader for a transaction; see `hasRoomForResult`. */
   readonly keepsLargeResult?: boolean;
   /**
-   * Set by the leader from cluster level 6, to make each put store the id of its lease with the value.
-   * It is not a part of the operation, whose bytes must be the same for a retry after the upgrade.
+   * Set by the leader, to make each put store the id of its lease with the value.
+   * It is not a part of the operation, whose bytes must be the same for a retry.
    */
   readonly namesLeases?: boolean;
   /**

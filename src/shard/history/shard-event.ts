@@ -82,7 +82,7 @@ export interface FlushMark {
   readonly database: number;
 }
 
-/** Marks an entry that applies one piece of a staged round. It occurs only from cluster level 6. */
+/** Marks an entry that applies one piece of a staged round. */
 export interface PieceMark {
   readonly kind: 'piece';
   /** The round's id, as text. */
@@ -92,8 +92,8 @@ export interface PieceMark {
 
 /**
  * The content of an expanded string that the entry has removed or replaced. It follows the entry's
- * other events, and watches use it only to rebuild the string's earlier values (D437). It occurs only
- * from cluster level 6. Unlike all other events, it may be missing on some replicas.
+ * other events, and watches use it only to rebuild the string's earlier values (D437).
+ * Unlike all other events, it may be missing on some replicas.
  */
 export interface FinalValue {
   readonly kind: 'finalValue';

@@ -1,6 +1,6 @@
 /**
  * A lease checkpoint records how much of a lease's TTL was left, for later leaders and later owners of
- * its slot. Log entries, migration steps and stored records share this encoding (cluster level 7).
+ * its slot. Log entries, migration steps and stored records share this encoding.
  *
  *   checkpoint = key (length u32, bytes), renewal u64, generation u64, remaining ms u32
  */

@@ -14,17 +14,17 @@
  *   record = kind u8 (KeyKind; +128 if removed), change u64, key, [stored]
  *   after, next, key, stored = length u32, bytes
  *
- * From cluster level 5, the scan travels in packed chunks. Their records stay in one buffer, which
+ * The scan travels in packed chunks. Their records stay in one buffer, which
  * only worker threads encode and store (packed-export.ts, packed-import.ts).
  *
  *   packed chunk = count u32, then each part: slot u16, after, next, end u8, length u32;
  *                  then the records of all parts, back to back
  *
- * From cluster level 7, the checkpoints of leases travel between the handover and the activation.
+ * The checkpoints of leases travel between the handover and the activation.
  *
  *   checkpoints = count u32, then each as in lease-checkpoint.ts
  *
- * Also from level 7, a standby cluster uses reimport, replay and promote (apply-standby.ts).
+ * A standby cluster uses reimport, replay and promote (apply-standby.ts).
  *
  *   replay = count u32, then each part: slot u16, offset u64, change u64, records
  *

@@ -21,8 +21,8 @@ export interface ScanPosition {
 }
 
 export function encodeCursor({ slot, from }: ScanPosition): Uint8Array {
-  // Encode a key's immediate successor as "after the key" (flag 1), because older versions do not
-  // know "at the key" (flag 2).
+  // Encode a key's immediate successor as "after the key" (flag 1), and any other position as
+  // "at the key" (flag 2).
   const isAfterKey = from.at(-1) === 0 && from.length > 1;
   const key = isAfterKey ? from.subarray(0, -1) : from;
   const bytes = Buffer.alloc(headerBytes + key.length);

@@ -1,6 +1,5 @@
 import { expect } from 'chai';
 import { KeyKind } from '../../../storage/index.js';
-import { bufferedResultsMax } from '../../../src/shard/apply/sessions/session-buffer.js';
 import { PutSessions, type KeyWrite } from '../../../src/resp/store/put-sessions.js';
 import { toRejectionError } from '../../../src/router/messages/rejections.js';
 import { diskFullError, sessionDeadlineMsMax } from '../../../src/shard/base/shard-errors.js';
@@ -15,6 +14,7 @@ import {
   type Link,
 } from '../support/forwarding-redis.js';
 import type { ShardRedis } from '../support/shard-redis.js';
+import { bufferedResultsMax } from '../../../src/shard/apply/fixed-limits.js';
 
 describe('a node that forwards Redis commands', () => {
   let leader: ShardRedis;

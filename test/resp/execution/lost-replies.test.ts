@@ -2,7 +2,6 @@ import { once } from 'node:events';
 import { expect } from 'chai';
 import { KeyKind } from '../../../storage/index.js';
 import { unreachableError } from '../../../src/router/forwarding/forwarder.js';
-import { receiptLifetimeMs } from '../../../src/shard/apply/sessions/receipts.js';
 import type { RedisClient } from '../../support/redis-client.js';
 import {
   breakConnection,
@@ -13,6 +12,7 @@ import {
   type Link,
 } from '../support/forwarding-redis.js';
 import type { ShardRedis } from '../support/shard-redis.js';
+import { receiptLifetimeMs } from '../../../src/shard/apply/fixed-limits.js';
 
 describe('a Redis command in a numbered database whose leader is lost', () => {
   let leader: ShardRedis;

@@ -173,9 +173,9 @@ export type Command =
   | { readonly kind: 'found'; readonly logTimeMs: number; readonly slots: readonly SlotSpan[] }
   /** Makes every replica hash its state at this log index. Changes only the log time. */
   | { readonly kind: 'hash'; readonly logTimeMs: number }
-  /** Makes every replica open a scan for its hash tree at this log index. Requires cluster level 7. */
+  /** Makes every replica open a scan for its hash tree at this log index. */
   | { readonly kind: 'verify'; readonly logTimeMs: number }
-  /** Derives a slot's totals and indexes from its records (apply-recount.ts). Requires cluster level 8. */
+  /** Derives a slot's totals and indexes from its records (apply-recount.ts). */
   | { readonly kind: 'recount'; readonly logTimeMs: number; readonly slot: Slot }
   /** Closes or reopens the shard (apply-closure.ts). Requires cluster level 9. */
   | { readonly kind: 'closure'; readonly logTimeMs: number; readonly closure: ShardClosure }
@@ -184,28 +184,28 @@ export type Command =
   | { readonly kind: 'step'; readonly logTimeMs: number; readonly step: MigrationStep }
   | { readonly kind: 'pin'; readonly logTimeMs: number; readonly step: PinStep }
   /**
-   * Carries the read and write sets of executed Redis commands. Requires cluster feature level 4.
+   * Carries the read and write sets of executed Redis commands.
    */
   | {
       readonly kind: 'runs';
       readonly logTimeMs: number;
       readonly commits: readonly OptimisticCommit[];
     }
-  /** Enables batched storage of slot states (slot-journal.ts). Requires cluster feature level 4. */
+  /** Enables batched storage of slot states (slot-journal.ts). */
   | { readonly kind: 'journal'; readonly logTimeMs: number }
-  /** A step of two-phase commit (transactions/part.ts). Requires cluster level 5. */
+  /** A step of two-phase commit (transactions/part.ts). */
   | (RoundCommand & { readonly logTimeMs: number })
-  /** A step of a staged round (transactions/stage.ts). Requires cluster level 6. */
+  /** A step of a staged round (transactions/stage.ts). */
   | (StagedCommand & { readonly logTimeMs: number })
-  /** Changes the checkpoints of leases (stored-checkpoints.ts). Requires cluster level 7. */
+  /** Changes the checkpoints of leases (stored-checkpoints.ts). */
   | {
       readonly kind: 'checkpoints';
       readonly logTimeMs: number;
       readonly changes: readonly CheckpointChange[];
     }
-  /** Raises the change numbers of these slots (apply-advance.ts). Requires cluster level 5. */
+  /** Raises the change numbers of these slots (apply-advance.ts). */
   | { readonly kind: 'advance'; readonly logTimeMs: number; readonly slots: readonly SlotSpan[] }
-  /** Deletes all keys of these hash slots (apply-flush.ts). Requires cluster feature level 5. */
+  /** Deletes all keys of these hash slots (apply-flush.ts). */
   | {
       readonly kind: 'flush';
       readonly logTimeMs: number;

@@ -17,7 +17,7 @@ const resultKindCodes = {
 } as const;
 /**
  * The rejections that can be stored; the index is the stored code. `resultForgotten` is absent
- * because it is stored as a summary, from cluster level 5.
+ * because it is stored as a summary.
  */
 const rejectionCodes: readonly RejectionReason[] = [
   'wrongShard',

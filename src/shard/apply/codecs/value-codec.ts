@@ -4,7 +4,7 @@
  *
  *   value      = version u8, type u8 (1 string, 2 hash, 3 list, 4 set, 5 sorted set, 6 stream,
  *                7 lease, 8 expanded string), u32 (0), revision u64, ordinal u16 (within its transaction), expires at u64 (log time ms,
- *                0 never), then the string's bytes or a collection. In version 2, which needs cluster level 6,
+ *                0 never), then the string's bytes or a collection. In version 2,
  *                a lease id precedes the string's bytes. Version 3 needs cluster level 9, and marks a kept lease.
  *                It is like version 2, but may be an expanded string, whose lease id follows the form
  *   lease id   = key (length u32, bytes), grant revision u64

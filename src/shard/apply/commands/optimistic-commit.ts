@@ -8,14 +8,14 @@
  *              write set (count u32, mutations)
  *   mutation = kind u8, then for a user key:
  *                store (1) key, type u8 (see value-codec.ts; +128 if expanded), expires u64, value
- *                leased store (7) the fields of a store, lease id (see value-codec.ts); from level 6
+ *                leased store (7) the fields of a store, lease id (see value-codec.ts)
  *                store that keeps a lease (8) the fields of a leased store; from level 9
  *                expiry (2) key, expires u64
  *                remove (3) key
  *              or for the key of an element record:
  *                put (4) key, type u8, content
  *                take (5) key
- *              or, from cluster level 5, for a session (see receipts.ts):
+ *              or, for a session (see receipts.ts):
  *                receipt (6) session id, sequence u64, result
  */
 import { ByteWriter, type ByteReader } from '../../../runtime/bytes.js';
@@ -40,7 +40,7 @@ export type Mutation =
       readonly value: Uint8Array;
       /** The expiry in log time (Unix ms), or 0 if the key never expires. */
       readonly expiresAtMs: number;
-      /** The lease that the string names. Requires cluster level 6. */
+      /** The lease that the string names. */
       readonly lease?: LeaseId | undefined;
       /** See `StoredValue`. Requires cluster level 9. */
       readonly isLeaseKept?: boolean | undefined;

@@ -28,12 +28,11 @@ import {
   encodeLease,
   findBucket,
   isAttached,
-  leaseKeyBytesMax,
-  leaseKeysMax,
   listUsedBuckets,
   type Lease,
   type Member,
 } from './lease-codec.js';
+import { leaseKeyBytesMax, leaseKeysMax } from '../fixed-limits.js';
 
 type OperationOf<K> = Extract<LeaseOperation, { readonly kind: K }>;
 

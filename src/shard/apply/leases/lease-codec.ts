@@ -9,15 +9,13 @@
  *   bucket     = count u32, then each member: key (length u32, bytes), revision u64, ordinal u16
  */
 import { crc32 } from 'node:zlib';
-import { ByteReader, ByteWriter, KiB } from '../../../runtime/bytes.js';
+import { ByteReader, ByteWriter } from '../../../runtime/bytes.js';
 import type { Slot } from '../../../slots/slot.js';
 import { collectionIdBytes, decodeElement, encodeElement } from '../../values/element-codec.js';
 import type { LeaseId } from '../command.js';
 import type { StoredValue } from '../codecs/value-codec.js';
 
-/** `apply` enforces these limits, so changing them needs a new cluster level. */
-export const leaseKeysMax = 1000;
-export const leaseKeyBytesMax = 512 * KiB;
+/** The stored keys of a lease are divided among this many records, so the number must never change. */
 const bucketCount = 32;
 
 export interface Lease {

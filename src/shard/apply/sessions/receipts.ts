@@ -11,9 +11,7 @@ import type { Receipt } from '../commands/optimistic-commit.js';
 import { storeSessionRecord } from './stored-sessions.js';
 import { decodeSessionRecord } from '../codecs/value-codec.js';
 import type { WorkingState } from '../state/working-state.js';
-
-/** A receipt is kept for at least this much log time. Changing it needs a new log code (D16). */
-export const receiptLifetimeMs = 60_000;
+import { receiptLifetimeMs } from '../fixed-limits.js';
 
 /**
  * Looks for a job's result in the stored record of its session. Returns undefined if the job may

@@ -24,15 +24,10 @@ import { readMachineRecords } from '../codecs/machine-records.js';
 import { encodeResult, readResult, writeResult } from '../codecs/result-codec.js';
 import { mergeSessions, sessionEntriesMax, type Fingerprint } from './sessions.js';
 import type { SessionRecord } from '../codecs/value-codec.js';
+import { bufferedSessionsMax, bufferedResultsMax } from '../fixed-limits.js';
 
 const formatVersion = 1;
 const keyPrefix = 'session/';
-
-// These two limits determine the stored bytes, so changing one needs a new command (D16).
-/** The maximum number of clients. A migration writes a record for each of them in every slot. */
-export const bufferedSessionsMax = 64;
-/** The maximum number of results per client. A batch that adds one stores all of them again. */
-export const bufferedResultsMax = 1024;
 
 // These two sizes only estimate how large a buffer `encode` should allocate at first.
 /** The encoded size of the fields that precede a session's results. */

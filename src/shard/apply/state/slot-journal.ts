@@ -11,7 +11,7 @@
  *   journal record = version u8, then for each state: slot u16, state as in slot-state.ts
  */
 import { stateMachineKey, type Engine, type EngineBatch } from '../../../../storage/index.js';
-import { ByteReader, ByteWriter, MiB } from '../../../runtime/bytes.js';
+import { ByteReader, ByteWriter } from '../../../runtime/bytes.js';
 import { toSlotOrPin, type Slot } from '../../../slots/slot.js';
 import type { SlotStates } from '../../migration/slot-lookup.js';
 import {
@@ -23,6 +23,12 @@ import {
 } from '../../migration/slot-state.js';
 import { readMachineRecords } from '../codecs/machine-records.js';
 import { SlotTable } from '../../../slots/slot-table.js';
+import {
+  journaledSlotsMin,
+  journalStatesPerSlot,
+  journalRecordsMax,
+  journalBytesMax,
+} from '../fixed-limits.js';
 
 const formatVersion = 1;
 /**
@@ -32,19 +38,6 @@ const formatVersion = 1;
 const slotKeyPrefix = 'slot/';
 /** The keys of journal records have this prefix, followed by the record's number. */
 const journalKeyPrefix = 'journal/';
-
-// The next four limits determine the stored bytes, so changing one needs a new command (D16).
-/**
- * A command with fewer slots bypasses the journal, unless one of them is already in the journal.
- */
-const journaledSlotsMin = 4;
-/**
- * The journal holds at most this many states per distinct slot. With uniform writes, compaction
- * then has to write back only 1 state in 17.
- */
-const statesPerSlot = 3;
-const recordsMax = 4096;
-const bytesMax = 4 * MiB;
 
 /** The usual encoded size of a state, including its slot number. */
 const typicalStateBytes = 62;
@@ -130,9 +123,9 @@ export class SlotJournal {
 
   private get isOverLimit(): boolean {
     return (
-      this.stateCount > statesPerSlot * this.newestRecordBySlot.size ||
-      this.records.length > recordsMax ||
-      this.totalBytes > bytesMax
+      this.stateCount > journalStatesPerSlot * this.newestRecordBySlot.size ||
+      this.records.length > journalRecordsMax ||
+      this.totalBytes > journalBytesMax
     );
   }
 

@@ -1,4 +1,4 @@
-/** Builds the log entries of two-phase commit. They need cluster level 5, and those of staged rounds 6. */
+/** Builds the log entries of two-phase commit. */
 import { beginCommand, commandKind } from '../codecs/command-codec.js';
 import { writeCommit, writeFinish, writeRoundId, writeShards } from './part-codec.js';
 import type { Commit, Finish, RoundId } from './part.js';

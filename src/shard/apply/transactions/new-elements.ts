@@ -1,7 +1,7 @@
 /**
  * A bulk load of the collections that a staged round creates, such as the result of ZUNIONSTORE. Their
  * ids were never used, so `apply` writes the elements without looking for old records. The elements
- * stay packed until then. This needs cluster level 7.
+ * stay packed until then.
  *
  *   packed = for each element: key, type u8, content
  *

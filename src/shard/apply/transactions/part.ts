@@ -22,7 +22,7 @@ export interface RoundId {
 
 /**
  * A coordinator runs one round at a time in each of two lanes. Light rounds batch small jobs, and a
- * heavy round has one large or slow job. Heavy rounds need cluster level 6.
+ * heavy round has one large or slow job.
  */
 export type RoundLane = 'light' | 'heavy';
 
@@ -53,7 +53,7 @@ export interface SessionResult {
   readonly fingerprint: Fingerprint;
   /** The result as result-codec.ts encodes it. */
   readonly result: Uint8Array;
-  /** True if the result is stored whatever its size. Requires cluster level 6. */
+  /** True if the result is stored whatever its size. */
   readonly isKeptWhole?: boolean;
 }
 

@@ -1,5 +1,5 @@
 /**
- * Binary encoding of the commands of staged rounds, which need cluster level 6. Rounds, parts and
+ * Binary encoding of the commands of staged rounds. Rounds, parts and
  * lists are as in part-codec.ts.
  *
  *   stage (16)        = round, number u32, step
@@ -8,7 +8,7 @@
  *   step = kind u8: lock (1) list of (slot u16, change number u64, last pin u64), list of hashes u32
  *                   time (2) log time u64
  *                   piece (3) is last u8, list of parts, list of collection ids
- *                   bulk piece (4) the fields of a piece, slot u16, packed (new-elements.ts); from level 7
+ *                   bulk piece (4) the fields of a piece, slot u16, packed (new-elements.ts)
  */
 import type { ByteReader, ByteWriter } from '../../../runtime/bytes.js';
 import { toSlotOrPin } from '../../../slots/slot.js';

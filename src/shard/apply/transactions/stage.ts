@@ -26,7 +26,7 @@ export interface Piece {
    * gives them another key, as RENAME does.
    */
   readonly keptCollections: readonly Uint8Array[];
-  /** These are stored before the parts. Requires cluster level 7. */
+  /** These are stored before the parts. */
   readonly newElements?: NewElements;
 }
 

@@ -1,5 +1,5 @@
 /**
- * Binary encoding of hash field expiry, which needs cluster level 6. A hash with an expiring field
+ * Binary encoding of hash field expiry. A hash with an expiring field
  * is always expanded. Such a field has its own element type, and an entry in the score index whose
  * score is the expiry. All stored times are log times.
  *

@@ -1,5 +1,5 @@
 /**
- * An *expanded* string is stored in chunks, which needs cluster level 6. Its value record has the
+ * An *expanded* string is stored in chunks. Its value record has the
  * metadata of an expanded collection (collections.ts), with the number of stored chunks, the
  * string's length and its version (string-delta.ts).
  *

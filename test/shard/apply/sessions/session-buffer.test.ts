@@ -6,11 +6,7 @@ import {
   encodeWrites,
 } from '../../../../src/shard/apply/codecs/command-codec.js';
 import type { Session, Write, WriteResult } from '../../../../src/shard/apply/command.js';
-import {
-  BufferedSession,
-  bufferedResultsMax,
-  bufferedSessionsMax,
-} from '../../../../src/shard/apply/sessions/session-buffer.js';
+import { BufferedSession } from '../../../../src/shard/apply/sessions/session-buffer.js';
 import type { PinRule } from '../../../../src/slots/pins.js';
 import { slotOf, type Slot } from '../../../../src/slots/slot.js';
 import { SimRandom } from '../../../sim/random.js';
@@ -32,6 +28,10 @@ import { lock, store } from '../../support/planted-locks.js';
 import { entryOf, Replica } from '../../support/replica.js';
 import { ServedShard } from '../../support/served-shard.js';
 import { TwoShards } from '../../support/two-shards.js';
+import {
+  bufferedResultsMax,
+  bufferedSessionsMax,
+} from '../../../../src/shard/apply/fixed-limits.js';
 
 const forgotten = { kind: 'refused', refusal: 'sessionForgotten' };
 const slotOfKey = (key: string): Slot => slotOf(bytes(key));
