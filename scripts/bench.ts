@@ -1,5 +1,5 @@
 /**
- * `npm run bench` produces the figures in docs/benchmarks.md and docs/internals/measurements.md.
+ * `npm run bench` produces the figures in docs/benchmarks.md.
  * Three nodes and the load generator share this machine, with fsync on.
  */
 import { execFile } from 'node:child_process';

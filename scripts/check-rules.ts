@@ -1,5 +1,5 @@
 /**
- * Checks the rule codes (D.., R.., W., H., L. and T.): every cited code is defined in docs/internals/rules.md, every file
+ * Checks the rule codes (D.., R.., W., H., L. and T.): every cited code is defined in test/rules.md, every file
  * named there exists, and every rule has a test with the code in its title. Part of `npm run check`.
  */
 import { execFileSync } from 'node:child_process';
@@ -7,7 +7,7 @@ import { existsSync, readFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
 import { projectRoot } from './project-root.js';
 
-const rulesPagePath = 'docs/internals/rules.md';
+const rulesPagePath = 'test/rules.md';
 const ruleCodePattern = /\b(?:[DR]\d{2,3}|[KWHLT][1-9]\d?)\b/g;
 const ruleDefinitionPattern = /^\| ([DR]\d{2,3}|[KWHLT][1-9]\d?) \| .+ \| `(.+)` \|$/gm;
 const testTitlePattern = /\b(?:it|itWithAllCases|describe)\(\s*(['"`])((?:\\.|(?!\1)[\s\S])*?)\1/g;

@@ -30,7 +30,7 @@ export const watchRetainOption = z.unknown().transform((value, context) => {
 
 /**
  * Parses a value that `watchRetainOption` has accepted. There is no default rule, because
- * one for all keys would write every value twice, which slows puts (docs/internals/measurements.md).
+ * one for all keys would write every value twice, which slows puts (docs/benchmarks.md).
  */
 export function parseRetentionRules(text = 'off'): readonly RetentionRule[] {
   return splitRules(text).flatMap((rule) => parseRule(rule) ?? []);

@@ -66,10 +66,12 @@ describe('the examples of the guides', function () {
     await reader.start('node guide.mjs').expectEnd(lines.join('\n'));
   }
 
-  // The blocks of a page form one program.
-  for (const page of ['develop/client.md', 'develop/transactions.md', 'develop/delete-range.md'])
-    it(`compile, and print what the comments of ${page} say`, () =>
-      runProgram(readCode(page, 'ts')));
+  // A block that imports `connect` begins a program, which the following blocks continue.
+  for (const page of ['develop/client.md', 'develop/transactions.md'])
+    it(`compile, and print what the comments of ${page} say`, async () => {
+      for (const program of readCode(page, 'ts').split(/^(?=import \{ connect \})/m))
+        await runProgram(program);
+    });
 
   it("compile, and print what the @example comments of the client's declarations say", async () => {
     const examples = readDeclaredExamples('d.ts');

@@ -1,4 +1,4 @@
-/** Follows docs/operate/restore-points.md on one cluster. Each test continues from the one before it. */
+/** Follows "Restore points" of docs/operate/backup.md on one cluster. Each test continues the one before it. */
 import { expect } from 'chai';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
