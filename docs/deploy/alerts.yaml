@@ -108,7 +108,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: No node of {{ $labels.job }} reports the problems of the cluster
-          description: The metadata group has no leader, or its leader is not scraped or older than 0.4.0. Run `quorate cluster status`.
+          description: The metadata group has no leader, or its leader is not scraped. Run `quorate cluster status`.
 
       - alert: QuorateNodeRestarting
         expr: changes(process_start_time_seconds{job=~".*quorate.*"}[30m]) > 2

@@ -515,8 +515,7 @@ export function renderLimitsPage(): string {
       'and the work of one [transaction or Redis command](#transactions). Redis collections have no size limit.',
     'The last column names the [server option](server-options.md) that changes a limit, and the other limits are fixed.\n' +
       `Those that follow the node's [memory](../operate/tuning.md#the-memory-limit) are given for \`--memory-mib ${config.memoryMib}\`.\n` +
-      '[Errors](errors.md) explains the codes. A cluster whose upgrade is unfinished can have\n' +
-      '[lower limits](../operate/upgrade.md#at-a-lower-level).',
+      '[Errors](errors.md) explains the codes.',
     renderSection('Keys and requests', requests),
     renderSection('Transactions', transactions),
     renderSection('Redis commands', redis),

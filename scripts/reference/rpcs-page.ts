@@ -12,10 +12,11 @@ const permissionMeanings: Readonly<Record<RpcPermission, string>> = {
   user: 'Any authenticated user',
   backup: 'A user with a role that has `--backup`',
   operate: 'A user with a role that has `--operate`',
-  node: 'Only the nodes of the cluster. This page omits the messages of these RPCs',
+  node: 'Only the nodes of the cluster',
 };
 
-const introduction = `This page lists the services and messages of the package \`quorate.v1\`, which the files in \`proto/quorate/v1/\` define.
+const introduction = `This page lists the services of the package \`quorate.v1\`, and the messages with which applications call KV. The
+[.proto files](../../proto/quorate/v1/) describe all other messages.
 The [gRPC guide](../develop/grpc.md) explains how to call them, and [errors](errors.md) lists the error codes.
 
 If [access control](../operate/security.md) is enabled, each RPC requires one of the following permissions, and the RPCs that are marked
@@ -50,7 +51,12 @@ function getOptions(method: protobuf.Method): RpcOptions {
   return options;
 }
 
-/** Returns the messages and enums that occur in the RPCs that users may call. */
+/** Returns true for the RPCs whose messages the page describes. */
+function isForApplications(method: protobuf.Method): boolean {
+  return method.parent?.name === 'KV' && getOptions(method).permission !== 'node';
+}
+
+/** Returns the messages and enums that occur in the RPCs for applications. */
 function findPublicTypes(
   services: readonly protobuf.Service[],
 ): ReadonlySet<protobuf.ReflectionObject | null> {
@@ -59,7 +65,7 @@ function findPublicTypes(
       // A client may decode the bytes of a token to merge it with another.
       service.lookupType('SessionToken'),
       ...service.methodsArray
-        .filter((method) => getOptions(method).permission !== 'node')
+        .filter(isForApplications)
         .flatMap((method) => [method.resolvedRequestType, method.resolvedResponseType]),
     ]),
   );
@@ -76,7 +82,7 @@ function renderService(service: protobuf.Service): readonly string[] {
   const rows = service.methodsArray.map((method) => {
     const { permission, audited = false } = getOptions(method);
     const formatType = (name: string, isStream = false): string =>
-      `${isStream ? 'stream of ' : ''}${permission === 'node' ? name : formatLink(name)}`;
+      `${isStream ? 'stream of ' : ''}${isForApplications(method) ? formatLink(name) : name}`;
     return [
       formatCode(method.name),
       formatType(method.requestType, method.requestStream),
@@ -89,7 +95,7 @@ function renderService(service: protobuf.Service): readonly string[] {
     `## ${service.name}`,
     ...formatParagraphs(fileComment?.replace(/^\/\/ ?/gm, '')),
     ...formatParagraphs(service.comment),
-    `The service is defined in ${formatCode(basename(file))}.`,
+    `The service is defined in [${formatCode(basename(file))}](../../proto/${file}).`,
     renderTable(['RPC', 'request', 'reply', 'permission', 'description'], rows),
   ];
 }

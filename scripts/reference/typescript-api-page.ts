@@ -134,7 +134,7 @@ export function renderTypeScriptApiPage(): string {
       'Most applications start with [`connect`](#connect), which returns a [`KvConnection`](#kvconnection), and most tests with\n' +
       '[`startCluster`](#startcluster). The guides to the [client library](../develop/client.md) and to [testing](../develop/testing.md) explain them.\n' +
       'In the examples below, `kv` is the result of `connect()`, and the comment after a `console.log` is its output.',
-    '`quorate` also exports `ReadLevel` and the types of the gRPC messages, such as `GetRequest`. [RPCs](rpcs.md) describes their\n' +
+    '`quorate` also exports `ReadLevel` and the types of the gRPC messages, such as `GetRequest`. [RPCs](rpcs.md) and the .proto files describe their\n' +
       'fields, which TypeScript spells in camel case.',
     ...modules.flatMap(({ name, items }) => [`## ${name}`, ...renderSection(checker, items)]),
     '## Supporting types',

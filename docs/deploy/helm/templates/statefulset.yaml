@@ -76,7 +76,6 @@ spec:
       containers:
         - name: quorate
           {{- include "quorate.containerSettings" . | nindent 10 }}
-          {{- /* Version 0.4.0 rejects this flag. It would ignore a variable, and join as a voter. */}}
           args: [server{{ if .isReader }}, --role=reader{{ end }}]
           env:
             {{- include "quorate.environment" . | nindent 12 }}
