@@ -27,7 +27,7 @@ const findRuleCodes = (text: string): readonly string[] => text.match(ruleCodePa
 /** Finds the codes in `it` and `describe` titles. A Raft scenario's title is its file name. */
 function findTestedCodes(file: string, text: string): readonly string[] {
   if (file.startsWith('test/raft/scenarios/')) return findRuleCodes(basename(file).toUpperCase());
-  if (!file.endsWith('.test.ts')) return [];
+  if (!/(\.test|-suite)\.ts$/.test(file)) return [];
   return [...text.matchAll(testTitlePattern)].flatMap(([, , title = '']) => findRuleCodes(title));
 }
 

@@ -149,11 +149,6 @@ describe('the permissions that Redis commands require', () => {
       'lmove w w2 left left': 'both all',
       'rename r w': 'all',
     },
-    'include read permission for a comparison with the value (D451)': {
-      'set w v ifeq old': 'both all',
-      'set w v IFDEQ old': 'both all',
-      'set w v IFNE old': 'both all',
-    },
     'cover every key of MSETEX': {
       'msetex 2 w r w2 r ex 1': 'both all',
       'msetex 2 w v r v': 'all',
@@ -167,6 +162,11 @@ describe('the permissions that Redis commands require', () => {
       for (const [command, may] of Object.entries(cases))
         expect(allowed(command), command).to.equal(may);
     });
+
+  it('D451: include read permission for a comparison with the value', () => {
+    for (const command of ['set w v ifeq old', 'set w v IFDEQ old', 'set w v IFNE old'])
+      expect(allowed(command), command).to.equal('both all');
+  });
 
   it('are checked without compiling the glob pattern of KEYS or PSUBSCRIBE, which could take gigabytes of memory', () => {
     const sets = '[^]'.repeat(1_000_000);
