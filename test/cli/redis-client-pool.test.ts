@@ -65,10 +65,11 @@ describe('an import whose writes are slow or lost', () => {
       (socket, attempt) => setTimeout(() => socket.write(`:${attempt}\r\n`), 5 * timeoutMs),
       async (connection) => {
         expect(await connection.execute('SET', 'a', 1)).to.equal(1);
+        expect(connection.hasAbandonedCommands).to.equal(false);
       },
     ));
 
-  it('D612: repeats a write without a reply only after it has closed its connection and the deadline has passed', async () => {
+  it('D612, D937: repeats a write without a reply only after it has closed its connection and the deadline has passed', async () => {
     const arrivals: { readonly socket: Socket; readonly atMs: number }[] = [];
     await withNode(
       commandDeadlineMs,
@@ -80,6 +81,7 @@ describe('an import whose writes are slow or lost', () => {
         const startMs = performance.now();
         expect(String(await connection.execute('SET', 'a', 1))).to.equal('OK');
         const [first, second] = arrivals;
+        expect(connection.hasAbandonedCommands).to.equal(true);
         expect(first?.socket.readableEnded).to.equal(true);
         expect(second?.atMs).to.be.above(startMs + 2 * commandDeadlineMs);
       },

@@ -5,7 +5,8 @@
  * otherwise overwrite a newer value (rule D612). A node answers every command by its deadline, so a
  * slow command is simply awaited. If even that time passes, all clients are closed, so that ioredis
  * cannot send any of their commands again. The pool then waits for another deadline, because the node
- * may have started a command only just before, and opens new clients.
+ * may have started a command only just before, and opens new clients. A frozen node may not even have read
+ * the commands, and would execute them when it resumes, so such an import cannot end with success.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Address } from '../../config/address.js';
@@ -35,6 +36,8 @@ export interface PoolOptions {
 type Clients = readonly [Client, ...Client[]];
 
 export class ClientPool {
+  /** True once the pool has closed clients whose commands had no reply. */
+  hasAbandonedCommands = false;
   private readonly options: PoolOptions;
   private clients: Clients;
   /** The replacement of `clients` that is in progress, or that has failed. */
@@ -96,10 +99,11 @@ export class ClientPool {
     const { options, clients, closing } = this;
     const nodes = clients.flatMap((client) => listPrimaryAddresses(client) ?? []);
     disconnectAll(clients);
+    this.hasAbandonedCommands = true;
     const wait = formatDuration(options.replyWaitMs);
     console.error(
       `${options.name}: a node has not replied for ${wait}, so its commands are sent again in ${wait}. ` +
-        'If it is frozen, kill it before you switch over',
+        'If it is frozen, kill it. An import that writes must be repeated afterwards',
     );
     const replaceClients = async (): Promise<void> => {
       await sleep(options.replyWaitMs, undefined, { signal: closing.signal });

@@ -113,6 +113,11 @@ export class RedisConnection {
     return new RedisConnection(link, name, info, timeoutMs);
   }
 
+  /** True if a node of Quorate has left commands unanswered, which it may still execute. */
+  get hasAbandonedCommands(): boolean {
+    return this.link instanceof ClientPool && this.link.hasAbandonedCommands;
+  }
+
   private get client(): Client {
     return this.link instanceof ClientPool ? this.link.firstClient : this.link;
   }

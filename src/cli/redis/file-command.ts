@@ -28,9 +28,9 @@ export async function runFileImport(request: ImportRequest<{ path: string }>): P
     }
     await run.prepareTarget();
     await run.copy(file);
-    for (const warning of run.warnings) console.error(warning);
-    const { stats: lastPass, skipped } = run;
-    reportImport(file.name, { lastPass, skipped, isFromSnapshot: true }, request);
+    const { stats: lastPass, skipped, sparedDatabases } = run;
+    const doubts = { sparedDatabases, hasAbandonedCommands: to.hasAbandonedCommands };
+    reportImport(file.name, { lastPass, skipped, isFromSnapshot: true, ...doubts }, request);
   }).finally(() => handle.close());
 }
 

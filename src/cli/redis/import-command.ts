@@ -3,10 +3,12 @@
  * keys, and prints the report.
  */
 import { formatAddress } from '../../config/address.js';
-import type { ServerOptions } from './connection.js';
-import { describeUncomparedDatabases, pairDatabases } from './databases.js';
+import { findDatabase } from '../../slots/databases.js';
+import type { RedisConnection, ServerOptions } from './connection.js';
+import { pairDatabases } from './databases.js';
 import { RedisImport, type ImportOptions } from './import.js';
 import { rejectUnsafeDelete, withImportSession, type ImportRequest } from './import-session.js';
+import { toStoredPattern } from './key-selection.js';
 import { formatKeyCount, PassStats, reportImport, type ImportResult } from './report.js';
 import { findSkippedData } from './skipped-keys.js';
 import { RedisStore } from './store.js';
@@ -33,17 +35,48 @@ export function runImport(request: ImportRequest<ServerOptions>): Promise<void> 
     }
     const passes = await copyAndCompare(sources, new RedisStore(to), request);
     const skipped = findSkippedData([...before, ...(await from.readInfoOfPrimaries())], imported);
-    if (request.targetDatabase === undefined)
-      for (const warning of await describeUncomparedDatabases(imported, to)) console.error(warning);
-    reportImport(formatAddress(source), { ...passes, skipped }, request);
+    const uncompared =
+      request.targetDatabase === undefined
+        ? await findUncomparedDatabases(imported, to, request.pattern)
+        : [];
+    for (const database of request.deletes ? [] : uncompared)
+      console.error(
+        `database ${database} has keys in Quorate and was not compared: ` +
+          `to compare it, end the URL with /${database} and add --to-database ${database}`,
+      );
+    const doubts = {
+      sparedDatabases: request.deletes ? uncompared : [],
+      hasAbandonedCommands: to.hasAbandonedCommands,
+    };
+    reportImport(formatAddress(source), { ...passes, skipped, ...doubts }, request);
   });
+}
+
+/**
+ * Finds the databases that have selected keys only in Quorate. Those may be left from an earlier import
+ * or belong to another application, so the user decides whether to delete them.
+ */
+async function findUncomparedDatabases(
+  compared: readonly number[],
+  to: RedisConnection,
+  pattern: string | undefined,
+): Promise<readonly number[]> {
+  const hasSelectedKey = async (database: number): Promise<boolean> => {
+    for await (const page of new RedisStore(to).keys(toStoredPattern(database, pattern)))
+      if (page.some((key) => findDatabase(key) === database)) return true;
+    return false;
+  };
+  const found: number[] = [];
+  for (const { database } of findSkippedData(await to.readInfoOfPrimaries(), compared).databases)
+    if (pattern === undefined || (await hasSelectedKey(database))) found.push(database);
+  return found;
 }
 
 async function copyAndCompare(
   sources: readonly DatabaseSource[],
   to: RedisStore,
   options: ImportOptions,
-): Promise<Omit<ImportResult, 'skipped'>> {
+): Promise<Pick<ImportResult, 'firstPass' | 'lastPass'>> {
   // Progress is shown only on a terminal, because it would clutter a pipe or a log.
   const isShown = process.stderr.isTTY;
   const runPhase = async (

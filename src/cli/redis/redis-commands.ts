@@ -80,7 +80,7 @@ Each database keeps its number. If the URL names a database, only that one is co
     .option('--delete', 'delete keys that only Quorate has')
     .option(
       '--partial',
-      'accept that Redis functions, module indexes, some databases or the tail of an AOF are not imported',
+      'accept that Redis functions, module indexes, some databases or the tail of an AOF are not imported, and that --delete spares databases that are empty in the source',
     )
     .option('--verify-only', 'only compare')
     .option(

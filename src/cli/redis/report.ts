@@ -58,6 +58,10 @@ export interface ImportResult {
   /** With `--follow`, the number of times that a key was brought up to date. */
   readonly updates?: number;
   readonly skipped: SkippedData;
+  /** The databases that are empty in the source, and in which `--delete` has left selected keys. */
+  readonly sparedDatabases: readonly number[];
+  /** True if the import has given up waiting for a node of Quorate, which may still execute its commands. */
+  readonly hasAbandonedCommands: boolean;
 }
 
 export interface ReportOptions {
@@ -65,7 +69,7 @@ export interface ReportOptions {
   readonly replaces: boolean;
   readonly deletes: boolean;
   readonly isJson: boolean;
-  /** True with `--partial`: the user accepts that `SkippedData` is not imported. */
+  /** True with `--partial`: the user accepts that `SkippedData` is not imported, and `sparedDatabases`. */
   readonly isPartial?: boolean;
 }
 
@@ -76,22 +80,42 @@ export interface ReportOptions {
 export function reportImport(source: string, result: ImportResult, options: ReportOptions): void {
   const {
     skipped,
+    sparedDatabases,
+    hasAbandonedCommands,
     lastPass: { problems },
   } = result;
   if (options.isJson) printJson(formatReportJson(result));
   else for (const line of formatReport(result, options)) console.log(line);
   const missing = options.isPartial === true ? '' : describeSkippedData(skipped).join(', ');
+  const spared = sparedDatabases.map(
+    (database) =>
+      `database ${database} is empty in the source, so --delete has spared the keys that it has in Quorate`,
+  );
+  if (options.isPartial === true) for (const warning of spared) console.error(warning);
   const reasons = [
     problems > 0 && `Quorate and ${source} differ in ${formatKeyCount(problems)}`,
     skipped.isStaleReplica &&
       `${source} is a replica whose link to its primary is or was down, so it may lack writes: import from the primary`,
     missing !== '' && `left behind on ${source}: ${missing} (--partial accepts that)`,
+    spared.length > 0 &&
+      options.isPartial !== true &&
+      `${spared.join('; ')}: delete them if an earlier import has left them, or add --partial if they are another application's`,
+    hasAbandonedCommands &&
+      (options.copies || options.deletes) &&
+      'a node of Quorate has left commands unanswered, and may overwrite newer values when it resumes: ' +
+        'restart or kill every node that is frozen, and then repeat the import with --replace --delete',
   ].filter((reason) => reason !== false);
   if (reasons.length > 0) throw new Unhealthy(reasons.join('; '));
 }
 
 export function formatReport(
-  { firstPass: first, lastPass: last, isFromSnapshot = false, updates, skipped }: ImportResult,
+  {
+    firstPass: first,
+    lastPass: last,
+    isFromSnapshot = false,
+    updates,
+    skipped,
+  }: Omit<ImportResult, 'sparedDatabases' | 'hasAbandonedCommands'>,
   { copies, replaces, deletes }: ReportOptions,
 ): readonly string[] {
   const lines: string[] = [];

@@ -57,7 +57,8 @@ const reportedKindsMax = 1000;
 
 export class SnapshotImport {
   readonly stats = new PassStats();
-  readonly warnings: string[] = [];
+  /** The databases that are empty in the source, and in which `--delete` has left selected keys. */
+  readonly sparedDatabases: number[] = [];
   private selectedKeyCount = 0;
   /** The databases of Quorate for which the snapshots have keys. */
   private readonly usedDatabases = new Set<number>();
@@ -142,13 +143,11 @@ export class SnapshotImport {
     if (!request.deletes) return;
     if (this.selectedKeyCount === 0) throw new Error(emptySourceMessage);
     if (usedDatabases.size === 1 && usedDatabases.has(0)) rejectUnsafeDelete(this.skipped, request);
-    // Keys in a database that the snapshots do not use only cause a warning, because they may belong
+    // Keys in a database that the snapshots do not use are only reported, because they may belong
     // to another application.
     for (const database of this.selection.databases.values())
       if (!usedDatabases.has(database) && (await this.findTargetKey([database])) !== undefined)
-        this.warnings.push(
-          `database ${database} is empty in the snapshot, so --delete has spared the keys that it had in Quorate`,
-        );
+        this.sparedDatabases.push(database);
     for await (const page of this.listTargetKeys(usedDatabases))
       await runWorkers(request.concurrency, page, async (keys) => {
         for (const key of keys) {

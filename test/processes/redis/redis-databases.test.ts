@@ -131,8 +131,13 @@ describe('numbered Redis databases on three nodes', function () {
       const second = await importFrom('', '--replace', '--delete');
       expect(second.out).to.contain('1 key only in Quorate, deleted: {redis.db1}old');
       expect(second.err).to.contain('1 key in database 17');
-      expect(second.err).to.contain('database 4 has keys in Quorate and was not compared');
+      expect(second.err).to.contain('database 4 is empty in the source');
       expect(second.code).to.equal(3);
+      await connect(17, port).del('beyond');
+      // Database 4 is now the only difference, and it counts only if it has a selected key.
+      expect((await importFrom('', '--replace', '--delete')).code).to.equal(3);
+      expect((await importFrom('', '--replace', '--delete', '--match', 'a')).code).to.equal(0);
+      expect((await importFrom('', '--replace', '--delete', '--match', '[ao]*')).code).to.equal(3);
       expect((await importFrom('/0', '--to-database', '5', '--partial')).code).to.equal(0);
       expect(await readKeyspace(target)).to.deep.equal([
         'db0:keys=1',

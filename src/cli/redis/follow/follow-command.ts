@@ -81,9 +81,12 @@ export function runFollowingImport(
         run.stats.addRejected(Buffer.from(name, 'latin1'), reason);
     const infos = await from.readInfoOfPrimaries();
     const skipped = { ...run.skipped, ...findSkippedData(infos, [...selection.databases.keys()]) };
-    for (const warning of run.warnings) console.error(warning);
+    const doubts = {
+      sparedDatabases: run.sparedDatabases,
+      hasAbandonedCommands: to.hasAbandonedCommands,
+    };
     const updates = sumBy(servers, ({ progress }) => progress.updateCount);
-    reportImport(formatAddress(source), { ...result, updates, skipped }, request);
+    reportImport(formatAddress(source), { ...result, updates, skipped, ...doubts }, request);
   });
 }
 

@@ -48,11 +48,9 @@ async function deleteTargetOnlyKeys(
   await requireSafeDelete(servers, usedDatabases, context);
   for (const [database, targetDatabase] of selection.databases) {
     if (!usedDatabases.has(database)) {
-      // These keys only cause a warning, because they may belong to another application.
+      // These keys are only reported, because they may belong to another application.
       if ((await run.findTargetKey([targetDatabase])) !== undefined)
-        run.warnings.push(
-          `database ${targetDatabase} is empty in the source, so --delete has spared the keys that it had in Quorate`,
-        );
+        run.sparedDatabases.push(targetDatabase);
       continue;
     }
     const isOpen = database === request.source.database;
