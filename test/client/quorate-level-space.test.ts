@@ -277,6 +277,17 @@ describe('QuorateLevel (the LevelDB-style abstract-level adapter) on one node', 
   });
 });
 
+describe('opening a QuorateLevel', () => {
+  it('fails with errorIfExists, which it cannot honour', () =>
+    withNodes({}, async ({ client }) => {
+      const level = new QuorateLevel(client, { space: 'new', errorIfExists: true });
+      expect(await failureOf(level.open())).to.have.nested.property(
+        'cause.code',
+        'LEVEL_NOT_SUPPORTED',
+      );
+    }));
+});
+
 describe('QuorateLevel (the LevelDB-style abstract-level adapter) on three nodes', function () {
   this.timeout(60_000);
 

@@ -8,6 +8,7 @@ import {
   type AbstractClearOptions,
   type AbstractDatabaseOptions,
   type AbstractIteratorOptions,
+  type AbstractOpenOptions,
 } from 'abstract-level';
 import type { OperationMessage } from '../../../proto/messages.js';
 import { splitIntoChunks } from '../../runtime/collections.js';
@@ -65,7 +66,7 @@ interface LevelWrite {
  *   `clear` is not atomic.
  * - `getSync`, because reads use the network.
  * - `createIfMissing` and `errorIfExists`, because a space needs no creation and opening sends no
- *   request.
+ *   request. The first is ignored, and opening fails with the second.
  * - Aborting a read in flight. Signals are checked between reads.
  *
  * A reverse iterator buffers its range (or the last `limit` entries), and rejects with
@@ -95,6 +96,15 @@ export class QuorateLevel<K = string, V = string> extends AbstractLevel<Uint8Arr
     const prefix = encodeSpacePrefix(space);
     this.location = { client, prefix, slot: slotOf(prefix) };
     this.reverseBytesMax = reverseBytesMax;
+  }
+
+  _open({ errorIfExists }: AbstractOpenOptions): Promise<void> {
+    if (errorIfExists !== true) return Promise.resolve();
+    return Promise.reject(
+      notSupportedError(
+        'errorIfExists is not supported, because every space exists: remove the option',
+      ),
+    );
   }
 
   async _get(key: Uint8Array): Promise<Uint8Array | undefined> {
