@@ -68,6 +68,7 @@ import {
   type RangeDeletionResult,
 } from './range-calls.js';
 import { rangePages, type Range, type RangeBounds } from './range.js';
+import { checkFieldNames, checkOperationNames } from './field-names.js';
 import { scanPages } from './scan.js';
 import { PipelineSender, UnarySender } from './batching/senders.js';
 import { slotOf } from '../slots/slot.js';
@@ -169,6 +170,7 @@ export abstract class KvClient extends AdminClient {
    */
   async txn(request: Txn, options: OperationOptions = {}): Promise<TxnReply> {
     checkRequest('txn', request);
+    checkFieldNames('txn', request);
     const key = checkTxn(request);
     const operationCount = Math.max(request.then?.length ?? 0, request.else?.length ?? 0);
     const attemptMsMin = operationCount * attemptMsPerOperation;
@@ -324,6 +326,7 @@ export abstract class KvClient extends AdminClient {
    */
   async lease(request: Partial<Grant> = {}, options: OperationOptions = {}): Promise<Lease> {
     checkRequest('lease', request);
+    checkFieldNames('lease', request);
     const { key = Buffer.from(createLeaseKey()) } = request;
     return this.leases.grant(key, request.ttlMs ?? defaultLeaseTtlMs, options);
   }
@@ -331,6 +334,7 @@ export abstract class KvClient extends AdminClient {
   /** Grants a lease that the caller must renew. */
   async grant(request: Grant, options: OperationOptions = {}): Promise<GrantReply> {
     checkRequest('grant', request);
+    checkFieldNames('grant', request);
     const { key, ttlMs } = request;
     checkBytes('key', key);
     checkInteger('ttlMs', ttlMs);
@@ -392,6 +396,7 @@ export abstract class KvClient extends AdminClient {
   private async read(request: GetRequest, options: OperationOptions): Promise<GetReply> {
     this.topologyCache.open();
     checkRequest('get', request);
+    checkFieldNames('get', request);
     const context = this.createContext(options);
     checkOperationFields({ get: request });
     const reply = this.batching
@@ -434,6 +439,7 @@ export abstract class KvClient extends AdminClient {
     options: OperationOptions,
   ): Promise<ReplyOf<K>> {
     checkRequest(kind, request);
+    checkFieldNames(kind, request);
     checkOperationFields({ [kind]: request });
     return this.write(request.key, options, async (session, context) => {
       const full = withFields(request, { session }) as unknown as RequestOf<K>;
@@ -519,6 +525,7 @@ export abstract class KvClient extends AdminClient {
   ): Promise<OperationResultMessage> {
     const key = findWrittenKey(operation);
     try {
+      checkOperationNames(operation);
       const result =
         key === undefined
           ? await this.submitOperation(operation, context)

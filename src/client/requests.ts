@@ -14,6 +14,7 @@ import {
 import { invalid, type KvError } from '../runtime/errors.js';
 import { slotOf } from '../slots/slot.js';
 import { unwrapOperation, isWrite } from '../wire/operations.js';
+import { checkFieldNames, checkOperationNames } from './field-names.js';
 import { SessionToken } from './session-token.js';
 import { withFields } from '../wire/own-fields.js';
 
@@ -60,7 +61,11 @@ export function checkTxn({
     if (value !== undefined && value !== null) checkBytes('value', value);
     checkInteger('revision', revision);
   }
-  for (const operation of operations) checkOperationFields(operation);
+  for (const comparison of compare) checkFieldNames('compare', comparison);
+  for (const operation of operations) {
+    checkOperationFields(operation);
+    checkOperationNames(operation);
+  }
   const key = compare[0]?.key ?? unwrapOperation(operations[0] ?? {})?.request.key;
   if (key !== undefined) return key;
   throw invalid('a transaction needs at least one compare or operation');

@@ -278,7 +278,7 @@ describe('client errors', () => {
       const failed = await errorOf(client.put(request));
       expect([failed.code, failed.outcome]).to.deep.equal(['KV_INVALID', 'notApplied']);
       expect(failed.message).to.contain('key must be a Uint8Array, got string');
-      expect((await errorOf(client.get(request))).code).to.equal('KV_INVALID');
+      expect((await errorOf(client.get({ key: request.key }))).code).to.equal('KV_INVALID');
       expect(store.applied).to.deep.equal([]);
       expect(node.unary).to.deep.equal([]);
     }));
