@@ -58,7 +58,7 @@ describe('a client of a three-node cluster', function () {
   it('is told by every node that nothing was written when it retries a put whose ifAbsent condition failed', async () => {
     const key = bytes('document');
     const { revision } = await client.put({ key, value: Buffer.alloc(5000) });
-    const session = { clientId: Buffer.alloc(16, 1), sequence: 1 };
+    const session = { clientId: Buffer.alloc(16, 1), sequence: 1, notAfterMs: Date.now() + 59_000 };
     const request = { session, key, value: bytes('mine'), ifAbsent: true };
     const first = await client.at(cluster.node(1).clientAddress, rpc.put, request, {});
     expect(first.applied).to.equal(false);

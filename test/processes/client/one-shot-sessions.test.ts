@@ -73,6 +73,20 @@ describe('writes that a gRPC library retries', function () {
     }
   });
 
+  it('D939: fail without an effect if their session has no deadline', async () => {
+    const [key, session] = [bytes('endless'), { ...createSession(), notAfterMs: 0 }];
+    for (const node of [1, 2, 3])
+      expect(await increment(node, 'endless', session)).to.match(/not_after_ms is missing/);
+    const then = [{ increment: { key, delta: 1 } }];
+    expect(await sendRetry(1, rpc.txn, { session, then }).catch(messageOf)).to.match(
+      /not_after_ms is missing/,
+    );
+    const operations = [{ increment: { key, delta: 1, session } }];
+    const { results } = await sendRetry(1, rpc.batch, { operations });
+    expect(results?.[0]?.error?.message).to.match(/not_after_ms is missing/);
+    expect(await increment(1, 'endless', createSession())).to.equal(1);
+  });
+
   it('fail if their session was used for another write in the slot, which keeps its result', async () => {
     const session = createSession();
     expect(await increment(1, '{a}1', session)).to.equal(1);

@@ -57,7 +57,7 @@ function testTransactions(): void {
     const keys = spread('once');
     expect(new Set(await Promise.all(keys.map(findShard))).size).to.equal(4);
     const request = {
-      session: { clientId: randomBytes(16), sequence: 1 },
+      session: { clientId: randomBytes(16), sequence: 1, notAfterMs: Date.now() + 59_000 },
       then: keys.map((key) => add(key)),
     };
     const { endpoints } = running.cluster;
@@ -154,7 +154,10 @@ function testTransactions(): void {
       const then = prefixes.flatMap((prefix) =>
         Array.from({ length: 300 }, (_, n) => add(prefix + n, n)),
       );
-      const request = { session: { clientId: randomBytes(16), sequence: 1 }, then };
+      const request = {
+        session: { clientId: randomBytes(16), sequence: 1, notAfterMs: Date.now() + 59_000 },
+        then,
+      };
       for (const endpoint of running.cluster.endpoints) {
         const { results = [] } = await callTxn(endpoint, request);
         expect(results.map(({ increment }) => increment?.value)).to.deep.equal(
