@@ -2,7 +2,9 @@ import { expect } from 'chai';
 import { rejects } from 'node:assert/strict';
 import {
   chmodSync,
+  closeSync,
   mkdtempSync,
+  openSync,
   readdirSync,
   readFileSync,
   realpathSync,
@@ -12,7 +14,7 @@ import {
 } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { DumpFile } from '../../src/cli/kv/dump-file.js';
+import { DumpFile, protectRedirectedOutput } from '../../src/cli/kv/dump-file.js';
 import { runWithoutRoot } from '../support/users.js';
 
 async function writeDump(path: string, text: string, resume = false): Promise<void> {
@@ -33,6 +35,26 @@ describe('a dump file', () => {
         await writeDump(join(directory, 'dump'), 'secret');
         expect(statSync(join(directory, 'dump')).mode & 0o777).to.equal(0o600);
       } finally {
+        rmSync(directory, { recursive: true });
+      }
+    });
+});
+
+describe('output that the shell has redirected to a public file', () => {
+  for (const [name, write] of Object.entries({
+    'standard output': protectRedirectedOutput,
+    'a path below /dev/fd': (descriptor: number) => writeDump(`/dev/fd/${descriptor}`, 'secret'),
+  }))
+    it(`D940: becomes private as ${name}`, async () => {
+      const directory = mkdtempSync(join(tmpdir(), 'quorate-test-'));
+      const path = join(directory, 'dump');
+      const descriptor = openSync(path, 'w');
+      try {
+        chmodSync(path, 0o644);
+        await write(descriptor);
+        expect(statSync(path).mode & 0o777).to.equal(0o600);
+      } finally {
+        closeSync(descriptor);
         rmSync(directory, { recursive: true });
       }
     });

@@ -14,6 +14,7 @@ import {
   UsageError,
   type OutputFormat,
 } from '../output.js';
+import { protectRedirectedOutput } from '../kv/dump-file.js';
 import { formatDumpLine } from '../kv/load-dump.js';
 import { withChosenState, type StateFlags } from './choose-state.js';
 import { listPoints } from './list-points.js';
@@ -233,6 +234,7 @@ export async function runCat(
   const attachedKeys = new AttachedKeys();
   const request = { name, at, point, skipsChecksums: skipChecksums };
   await withChosenState(await openRepository(path), request, async ({ repository, manifest }) => {
+    protectRedirectedOutput();
     const items = readDumpItems(repository, manifest, Buffer.from(prefix), attachedKeys);
     for await (const item of items)
       if (!process.stdout.write(`${formatDumpLine(item)}\n`)) await once(process.stdout, 'drain');

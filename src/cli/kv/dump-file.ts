@@ -3,13 +3,30 @@
  * the end, so FILE is always complete. Devices, named pipes, and files in a read-only directory are
  * written in place instead, and keep their modes. Any other file is readable only by its owner.
  */
-import { existsSync, realpathSync, statSync } from 'node:fs';
+import { existsSync, fchmodSync, fstatSync, realpathSync, statSync } from 'node:fs';
 import { chmod, open, rename, type FileHandle } from 'node:fs/promises';
+import { messageOf } from '../../runtime/errors.js';
 import { onInterrupt } from '../terminal.js';
 
 /** Error codes that mean that a file cannot be created or renamed in a directory. */
 const readOnlyErrorCodes = new Set(['EACCES', 'EPERM', 'EROFS']);
 const privateMode = 0o600;
+const stdoutDescriptor = 1;
+
+/**
+ * Makes a regular file that the shell has opened, as in `> FILE`, readable only by its owner. Pipes,
+ * terminals and devices keep their modes.
+ */
+export function protectRedirectedOutput(descriptor = stdoutDescriptor): void {
+  const stats = fstatSync(descriptor);
+  if (!stats.isFile() || (stats.mode & 0o077) === 0) return;
+  try {
+    fchmodSync(descriptor, stats.mode & 0o700);
+  } catch (error) {
+    // The file may belong to another user, as under sudo, or its file system may have no modes.
+    console.error(`warning: other users may be able to read the output file: ${messageOf(error)}`);
+  }
+}
 
 export interface DumpOptions {
   /** The file to append to, as `findInterruptedDump` has returned it. By default, the dump starts empty. */
@@ -83,7 +100,9 @@ export class DumpFile {
       // The mode of `open` does not apply to a file that exists.
       if (this.isResumable && existsSync(this.partialPath))
         await chmod(this.partialPath, privateMode);
-      return await open(this.partialPath, flags, privateMode);
+      const output = await open(this.partialPath, flags, privateMode);
+      if (!this.isResumable) protectRedirectedOutput(output.fd);
+      return output;
     } catch (error) {
       const isReadOnly = readOnlyErrorCodes.has((error as NodeJS.ErrnoException).code ?? '');
       // Do not fall back to writing FILE in place if FILE.partial exists, because a later
