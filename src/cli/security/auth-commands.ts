@@ -26,6 +26,8 @@ interface RoleFlags extends ClientFlags {
 
 interface UserFlags extends ClientFlags {
   readonly role: readonly string[];
+  /** If true, an existing user gets these roles in place of its own. */
+  readonly replace?: boolean;
 }
 
 interface TokenFlags extends ClientFlags {
@@ -133,17 +135,32 @@ function addRoleCommands(role: Command): void {
 }
 
 function addUserCommands(user: Command): void {
-  withClientFlags(user.command('add <name>').description('add a user, or replace its roles'))
+  withClientFlags(
+    user.command('add <name>').description('add a user, or with --replace change its roles'),
+  )
     .requiredOption('--role <name...>', 'roles of the user')
+    .option('--replace', 'replace all roles of an existing user')
     .action((name: string, flags: UserFlags) =>
-      withClient(flags, (client) =>
-        applyMetadataChange(client, flags, { kind: 'setUser', name, roles: flags.role }),
-      ),
+      withClient(flags, async (client) => {
+        if (flags.replace !== true) rejectOtherRoles(await client.rights(), name, flags.role);
+        await applyMetadataChange(client, flags, { kind: 'setUser', name, roles: flags.role });
+      }),
     );
   withClientFlags(
     user.command('remove <name>').description('remove a user with all its tokens'),
   ).action((name: string, flags: ClientFlags) =>
     withClient(flags, (client) => applyMetadataChange(client, flags, { kind: 'removeUser', name })),
+  );
+}
+
+/** Throws if the user exists with other roles, because its tokens and certificates would get the new ones. */
+function rejectOtherRoles({ users }: Permissions, name: string, roles: readonly string[]): void {
+  const held = users.find((user) => user.name === name)?.roles;
+  if (held === undefined) return;
+  if (held.every((role) => roles.includes(role)) && roles.every((role) => held.includes(role)))
+    return;
+  throw new UsageError(
+    `user '${name}' exists with other roles (${held.join(', ')}): choose another name, or add --replace to change them`,
   );
 }
 

@@ -165,6 +165,10 @@ describe('a cluster with access control', function () {
       await byAnn('role set shop --read shop/ --write shop/cart/', 0, /^ok, map version/);
       await byAnn('user add eve --role none', 1, /there is no role 'none'/);
       await byAnn('user add eve --role shop', 0, /^ok/);
+      await byAnn('user add eve --role shop', 0, /map version/);
+      await byAnn('user add ann --role shop', 2, /exists with other roles \(admin\).*--replace/);
+      await byAnn('user add eve --role admin --replace', 0, /^ok/);
+      await byAnn('user add eve --role shop --replace', 0, /^ok/);
       await byAnn('token add eve --days 9', 0, /^qt-\w{12}-\w{64}\n$/);
       await byAnn('test eve read shop/1', 0, /^user 'eve' may read shop\/1\n/);
       await byAnn('test eve write shop/1', 3, /may not write 'shop\/1'/);
