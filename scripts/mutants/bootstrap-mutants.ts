@@ -89,4 +89,12 @@ export const bootstrapMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: 'cluster.level >= closedByDefaultLevel - 1',
     checks: [tests('config/exposure', 'D902')],
   },
+  {
+    name: 'outdated-permissions-used',
+    breaks: 'A node that knows of newer permissions accepts a revoked token (D942)',
+    file: 'src/cluster/permission-cache.ts',
+    find: 'this.isOverdue = true;',
+    replace: '',
+    checks: [tests('cluster/permission-cache', 'D942')],
+  },
 ];

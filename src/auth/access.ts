@@ -20,7 +20,7 @@ import { adminRole, type Permissions, type StoredToken } from './permissions.js'
 export type Permission = 'read' | 'write' | 'backup' | 'operate' | 'node';
 
 export interface AccessControlOptions {
-  /** Returns the cluster's roles, users and tokens, or undefined if this node has not loaded them yet. */
+  /** Returns the cluster's roles, users and tokens, or undefined if this node has no usable copy. */
   readonly permissions: () => Permissions | undefined;
   /** Returns false while this node is fetching a newer version of the permissions. */
   readonly isCurrent: () => boolean;

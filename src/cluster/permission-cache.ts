@@ -2,19 +2,19 @@
  * Caches the cluster's permissions (users, roles and tokens) on this node. The topology carries
  * only the version at which they last changed. A node with a metadata replica reads the permissions
  * from that replica, and other nodes fetch them. A partitioned node keeps using its last copy,
- * which is also saved in its data directory.
+ * which is also saved in its data directory, until it hears of a newer version that it cannot get.
  */
 import { join } from 'node:path';
 import { emptyPermissions, type Permissions } from '../auth/permissions.js';
 import { readCheckedJson, writeCheckedJson } from '../config/durable-file.js';
 import { messageOf, unavailableError } from '../runtime/errors.js';
-import type { Clock } from '../runtime/clock.js';
+import type { Cancel, Clock } from '../runtime/clock.js';
 import type { Log } from '../observe/log.js';
 import { sleep } from '../runtime/waits.js';
 
 const fetchRetryMs = 300;
-/** The number of failed fetches, about 3 seconds' worth, after which a warning is logged. */
-const attemptsBeforeWarning = 10;
+/** An outdated copy is used for this long, so that an ordinary change fails no request. */
+const outdatedMsMax = 3000;
 const permissionsFileName = 'rights.json';
 
 export interface PermissionCacheOptions {
@@ -30,6 +30,8 @@ export interface PermissionCacheOptions {
   readonly requiredVersion: () => number;
   /** Returns the other nodes that host the metadata group. */
   readonly listSources: () => readonly number[];
+  /** Returns the other nodes that are connected to this one. Any of them may have the current copy. */
+  readonly listPeers: () => readonly number[];
   /** Fetches the permissions from another node. Rejects with KvError. */
   readonly fetchPermissions: (node: number) => Promise<Permissions>;
 }
@@ -45,6 +47,11 @@ export class PermissionCache {
    * none.
    */
   private hasCopy: boolean;
+  /** False until the copy has been current in this run. A restart must not renew the time limit. */
+  private wasCurrent = false;
+  private isOverdue = false;
+  private cancelTimeLimit: Cancel | undefined;
+  private fetchFailure = 'no node has answered';
   private isFetching = false;
   private closed = false;
 
@@ -63,6 +70,20 @@ export class PermissionCache {
     return (
       !this.hasCopy && (this.options.areExpected === true || this.options.requiredVersion() > 0)
     );
+  }
+
+  /**
+   * The permissions by which users are admitted. It is undefined if they are missing, or known to be
+   * outdated for too long, because the change may have revoked a token.
+   */
+  get usable(): Permissions | undefined {
+    const isExpired = this.isBehind && (this.isOverdue || !this.wasCurrent);
+    return this.areMissing || isExpired ? undefined : this.known;
+  }
+
+  /** After a restart, the saved copy may instead be ahead of the saved topology. */
+  private get isBehind(): boolean {
+    return this.known.version < this.options.requiredVersion();
   }
 
   get isCurrent(): boolean {
@@ -86,18 +107,53 @@ export class PermissionCache {
    */
   refresh(local?: Permissions): void {
     if (this.isCurrent) {
-      const wereMissing = this.areMissing;
-      this.hasCopy = true;
-      if (wereMissing) this.onChange();
+      const wereRefused = this.areMissing || this.isOverdue;
+      this.markCurrent();
+      if (wereRefused) this.onChange();
       return;
     }
     if (local !== undefined) this.adopt(local);
+    if (this.isBehind && !this.closed) this.startTimeLimit();
     if (!this.isCurrent && !this.isFetching) void this.fetchUntilCurrent();
     this.onChange();
   }
 
   close(): void {
     this.closed = true;
+    this.cancelTimeLimit?.();
+  }
+
+  private markCurrent(): void {
+    this.hasCopy = true;
+    this.wasCurrent = true;
+    this.isOverdue = false;
+    this.cancelTimeLimit?.();
+    this.cancelTimeLimit = undefined;
+  }
+
+  /** The limit has its own timer, because a fetch may hang. */
+  private startTimeLimit(): void {
+    const { clock, log } = this.options;
+    this.cancelTimeLimit ??= clock.after(outdatedMsMax, () => {
+      this.isOverdue = true;
+      log(
+        'warn',
+        { reason: this.fetchFailure },
+        'cannot fetch the changed permissions: refusing users until another node supplies them',
+      );
+      this.onChange();
+    });
+  }
+
+  /**
+   * Lists the nodes to ask, the connected ones first. Only the metadata group may take the copy back
+   * to a lower version, because another node may merely lag behind.
+   */
+  private listCandidates(): readonly number[] {
+    const members = this.options.listSources();
+    if (!this.isBehind) return members;
+    const peers = this.options.listPeers();
+    return [...new Set([...members.filter((node) => peers.includes(node)), ...peers, ...members])];
   }
 
   /**
@@ -107,16 +163,16 @@ export class PermissionCache {
   private adopt(rights: Permissions): void {
     if (rights.version !== this.options.requiredVersion()) return;
     this.known = rights;
-    this.hasCopy = true;
+    this.markCurrent();
     this.options.write(rights);
     this.onChange();
   }
 
   private async fetchUntilCurrent(): Promise<void> {
-    const { clock, log, listSources, fetchPermissions } = this.options;
+    const { clock, fetchPermissions } = this.options;
     this.isFetching = true;
     for (let attempt = 0; !this.isCurrent && !this.closed; attempt++) {
-      const all = listSources();
+      const all = this.listCandidates();
       const node = all[attempt % Math.max(1, all.length)];
       let reason = 'no node with the metadata group is known';
       try {
@@ -128,8 +184,7 @@ export class PermissionCache {
         reason = messageOf(error);
       }
       if (this.isCurrent) break;
-      if (attempt === attemptsBeforeWarning)
-        log('warn', { reason }, 'cannot fetch the changed permissions: using the last copy');
+      this.fetchFailure = reason;
       await sleep(clock, fetchRetryMs);
     }
     this.isFetching = false;

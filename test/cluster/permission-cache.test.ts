@@ -1,6 +1,9 @@
 import { expect } from 'chai';
 import { emptyPermissions, type Permissions } from '../../src/auth/permissions.js';
-import { PermissionCache } from '../../src/cluster/permission-cache.js';
+import {
+  PermissionCache,
+  type PermissionCacheOptions,
+} from '../../src/cluster/permission-cache.js';
 import { ManualClock } from '../support/manual-clock.js';
 
 const rightsAt = (version: number): Permissions => ({ ...emptyPermissions, version });
@@ -10,7 +13,11 @@ describe("a node's cache of access permissions", () => {
   const state = { wanted: 0, answer: emptyPermissions };
   const clock = new ManualClock();
 
-  const keeper = (kept?: Permissions, areExpected = false): PermissionCache =>
+  const keeper = (
+    kept?: Permissions,
+    areExpected = false,
+    options: Partial<PermissionCacheOptions> = {},
+  ): PermissionCache =>
     new PermissionCache({
       clock,
       stored: kept,
@@ -19,7 +26,9 @@ describe("a node's cache of access permissions", () => {
       write: () => undefined,
       requiredVersion: () => state.wanted,
       listSources: () => [2],
+      listPeers: () => [],
       fetchPermissions: () => Promise.resolve(state.answer),
+      ...options,
     });
 
   it('keeps the previous permissions after a change is announced, and sends clients to another node until it has fetched the change', async () => {
@@ -38,6 +47,56 @@ describe("a node's cache of access permissions", () => {
     await nextTurn();
     expect([node.areMissing, node.current.version]).to.deep.equal([false, 5]);
   });
+
+  it('D942: stops using an outdated copy after 3 s, even if the fetch hangs, until the change arrives', () => {
+    state.wanted = 4;
+    const node = keeper(rightsAt(4), false, {
+      fetchPermissions: () => new Promise(() => undefined),
+    });
+    node.refresh();
+    clock.jump(60_000);
+    const seen: (number | undefined)[] = [];
+    node.onChange = () => seen.push(node.usable?.version);
+    state.wanted = 5;
+    node.refresh();
+    clock.jump(2999);
+    expect(seen).to.deep.equal([4]);
+    clock.jump(1);
+    expect(seen).to.deep.equal([4, undefined]);
+    node.refresh(rightsAt(5));
+    expect(seen.at(-1)).to.equal(5);
+    state.wanted = 6;
+    node.refresh();
+    expect(seen.at(-1), 'the next change has its own time limit').to.equal(5);
+    node.close();
+  });
+
+  it('D942: does not use an outdated copy after a restart', () => {
+    Object.assign(state, { wanted: 5, answer: rightsAt(4) });
+    const node = keeper(rightsAt(4));
+    node.refresh();
+    expect(node.usable).to.equal(undefined);
+    node.close();
+  });
+
+  for (const [stored, what] of [
+    [4, 'gets a newer copy from any node'],
+    [6, 'keeps a copy that is ahead of its topology'],
+  ] as const)
+    it(`D942: ${what} while the metadata group is down`, async () => {
+      state.wanted = 5;
+      const node = keeper(rightsAt(stored), false, {
+        listPeers: () => [3],
+        fetchPermissions: (source) =>
+          source === 3 ? Promise.resolve(rightsAt(5)) : Promise.reject(new Error('down')),
+      });
+      node.refresh();
+      await nextTurn();
+      clock.jump(60_000);
+      await nextTurn();
+      expect(node.usable?.version).to.equal(Math.max(stored, 5));
+      node.close();
+    });
 
   it('D96: denies users before a bootstrap with permissions, and admits them if the cluster has none', () => {
     state.wanted = 0;
