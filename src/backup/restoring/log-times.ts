@@ -4,10 +4,16 @@
  */
 import type { TopologyReply } from '../../../proto/messages.js';
 import { formatDuration } from '../../overview/format.js';
+import { UsageError } from '../../runtime/command-errors.js';
 import { slotCount } from '../../slots/slot.js';
 
-/** Clocks that differ by less than this cause no warning. */
-const spreadMsMax = 60_000;
+/** Keys may expire this much earlier. It is the default limit of a migration. */
+const spreadMsMax = 2000;
+
+export interface ExpiryFlags {
+  /** The operator accepts that keys expire early, rather than wait. */
+  readonly acceptEarlyExpiry?: boolean;
+}
 
 /** Neighbouring hash slots with one log time, in Unix milliseconds. */
 export type LogTimeRange = readonly [first: number, last: number, logTimeMs: number];
@@ -30,6 +36,25 @@ export function expandLogTimes(ranges: readonly LogTimeRange[]): Float64Array {
   const times = new Float64Array(slotCount);
   for (const [first, last, logTimeMs] of ranges) times.fill(logTimeMs, first, last + 1);
   return times;
+}
+
+/**
+ * Throws UsageError if keys could expire early because some of these log times are in the future. It
+ * ignores which slots will share a shard, so that it can precede the creation of the cluster.
+ */
+export function rejectEarlyExpiry(
+  logTimesMs: readonly number[],
+  nowMs: number,
+  { acceptEarlyExpiry }: ExpiryFlags,
+): void {
+  const times = logTimesMs.filter((ms) => ms > 0).map((ms) => Math.max(ms, nowMs));
+  const highestMs = times.reduce((a, b) => Math.max(a, b), nowMs);
+  const spreadMs = highestMs - times.reduce((a, b) => Math.min(a, b), highestMs);
+  if (spreadMs <= spreadMsMax || acceptEarlyExpiry === true) return;
+  throw new UsageError(
+    `a clock of the source was ahead, so keys with a TTL may expire up to ${formatDuration(spreadMs)} early: ` +
+      `repeat this command after ${new Date(highestMs).toISOString()}, or add --accept-early-expiry`,
+  );
 }
 
 /** Returns a warning for each shard in which the log time of some slots would make the keys of others expire early. */

@@ -6,6 +6,7 @@ import { asError } from '../../runtime/errors.js';
 import { pollUntil } from '../../runtime/retry.js';
 import type { Choice } from '../points/choose-point.js';
 import { chooseState, type GivenTime, type StateRequest } from '../points/choose-state.js';
+import type { ExpiryFlags } from '../restoring/log-times.js';
 import { waitForFinalPoint, type PlannedMove } from './planned.js';
 import { OtherCluster, type StandbySource } from './source.js';
 import {
@@ -22,7 +23,7 @@ const beyondNewestIntervals = 6;
 const beyondNewestMs = 60_000;
 
 /** The options of `quorate standby promote`. */
-export interface PromotionRequest extends Omit<StateRequest, 'name'> {
+export interface PromotionRequest extends Omit<StateRequest, 'name'>, ExpiryFlags {
   readonly planned?: boolean;
   readonly force?: boolean;
   readonly rewind?: boolean;

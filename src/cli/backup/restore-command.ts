@@ -3,6 +3,7 @@
  * permissions on nodes with TLS, as `cluster init` does, and applies the backup's settings and users.
  */
 import { retryFirstCall, withCallRetries } from '../../backup/restoring/call-retries.js';
+import { rejectEarlyExpiry, type ExpiryFlags } from '../../backup/restoring/log-times.js';
 import type { Manifest } from '../../backup/format/manifest.js';
 import type { QuorateClient } from '../../client/index.js';
 import { slotCount } from '../../slots/slot.js';
@@ -28,7 +29,8 @@ import {
   type LayoutFlags,
 } from './new-cluster.js';
 
-export interface RestoreFlags extends LayoutFlags, ConfigurationFlags, StateFlags, ClockFlags {
+export interface RestoreFlags
+  extends LayoutFlags, ConfigurationFlags, StateFlags, ClockFlags, ExpiryFlags {
   readonly dryRun?: boolean;
 }
 
@@ -47,6 +49,8 @@ export async function runRestore(
   await withChosenState(await openRepository(path), request, async (state) => {
     const check = { ...flags, endpoints: options.endpoints, takenMs: state.manifest.takenMs };
     await withClient(flags, (client) => checkClock(client, check));
+    const logTimesMs = state.manifest.slots.map(({ logTimeMs }) => logTimeMs);
+    rejectEarlyExpiry(logTimesMs, state.repository.clock.wallMs(), flags);
     await (flags.dryRun === true ? previewState : restoreState)(state, options, flags);
   });
 }

@@ -4,7 +4,10 @@ import { packDirectory } from '../../../src/backup/format/packs.js';
 import { pointPath, type Point } from '../../../src/backup/format/point-file.js';
 import { damageMarkerPath } from '../../../src/backup/format/repository.js';
 import type { GivenTime } from '../../../src/backup/points/choose-state.js';
-import { describeLogTimeSpreads } from '../../../src/backup/restoring/log-times.js';
+import {
+  describeLogTimeSpreads,
+  rejectEarlyExpiry,
+} from '../../../src/backup/restoring/log-times.js';
 import { StandbyAgent } from '../../../src/backup/standby/agent.js';
 import type { StandbyClient } from '../../../src/backup/standby/standby-records.js';
 import { slotOf } from '../../../src/slots/slot.js';
@@ -338,6 +341,34 @@ describe('the state of a promotion', () => {
     expect(standby.configured[0]?.settings).to.deep.equal({ x: 1 });
   });
 
+  it('D944: is refused if keys would expire early, until the operator accepts that', async () => {
+    const nowMs = site.repository.clock.wallMs();
+    const shards = [nowMs, nowMs + hourMs].map((logTimeMs, n) => ({
+      shard: n + 1,
+      index: 9,
+      generation: 0,
+      logTimeMs,
+    }));
+    const { slots } = await site.put('{c}1', '2').put('{b}1', '2').point();
+    const moved = slots.map((each) => ({
+      ...each,
+      shard: each.slot === slotOf(Buffer.from('c')) ? 2 : 1,
+    }));
+    await site.point({ shards, slots: moved });
+    expect(await standby.refuse({ dryRun: true })).to.include('--accept-early-expiry');
+    expect(await readFailure(standby.promote({}))).to.include('--accept-early-expiry');
+    expect([cluster.record.state, cluster.servingSlots]).to.deep.equal(['following', 0]);
+    await standby.promote({ acceptEarlyExpiry: true });
+    expect(cluster.record.state).to.equal('promoted');
+  });
+
+  it('D944: tolerates log times that have passed, are equally far ahead, or differ by 2 s', () => {
+    const check = (times: readonly number[]) => (): void => rejectEarlyExpiry(times, hourMs, {});
+    expect(check([1, hourMs + 2000])).not.to.throw();
+    expect(check([0, 3 * hourMs, 3 * hourMs])).not.to.throw();
+    expect(check([1, hourMs + 2001])).to.throw('after 1970-01-01T01:00:02.001Z');
+  });
+
   it('warns of a shard whose slots have log times far apart, unless both have passed', async () => {
     const topology = await cluster.client.topology();
     const describe = (nowMs: number): readonly string[] =>
@@ -350,6 +381,6 @@ describe('the state of a promotion', () => {
         nowMs,
       );
     expect(describe(hourMs).join()).to.match(/^warning: shard 1 .* differ by 2 h[^,]*, [^,]*$/);
-    expect(describe(3 * hourMs - 60_000)).to.deep.equal([]);
+    expect(describe(3 * hourMs - 2000)).to.deep.equal([]);
   });
 });
