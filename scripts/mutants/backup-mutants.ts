@@ -394,4 +394,20 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: '',
     checks: [tests('processes/cli/owners', 'D789')],
   },
+  {
+    name: 'copied-damage-counts-as-good',
+    breaks: 'A backup of a shard without an intact replica displaces the sound ones (D943)',
+    file: 'src/backup/format/repository.ts',
+    find: 'fileDamage ?? describeCopiedDamage(manifest)',
+    replace: 'fileDamage ?? describeCopiedDamage({ ...manifest, damagedShards: [] })',
+    checks: [tests('backup/scheduler', 'D943')],
+  },
+  {
+    name: 'promotion-expires-keys-early',
+    breaks: 'A promotion expires live keys because a clock of the source was ahead (D944)',
+    file: 'src/backup/standby/promotion.ts',
+    find: 'await this.checkLogTimes(details);',
+    replace: '',
+    checks: [tests('backup/standby/choice', 'D944')],
+  },
 ];

@@ -137,7 +137,7 @@ export class BackupScheduler {
     // A backup is due at once if the last one is damaged, and a full one if its manifest is (D410).
     // It is also due after another cluster's, but `writeBackup` then refuses the repository (D220).
     const isLastIntact = intact?.name === lastName;
-    const isLastGood = isLastIntact && intact?.damage === undefined;
+    const isLastGood = isLastIntact && intact?.fileDamage === undefined;
     this.latest = isLastGood && newest?.identity === cluster.identity ? newest : undefined;
     await this.surveyPoints(repository);
     if (this.computeWaitMs() === 0 || points?.needsBackup === true) {
@@ -226,11 +226,12 @@ export class BackupScheduler {
       onBegun: (name) => (this.lastAttempt = name),
     });
     this.latest = manifest;
-    this.health = { ...this.health, lastGood: manifest };
+    if (manifest.damagedShards === undefined) this.health = { ...this.health, lastGood: manifest };
     this.scrub = undefined;
     this.mayHaveLeftovers = false;
     this.mayPrune = true;
-    if (unreadablePacks.length > 0) this.health = await repository.assessBackups();
+    if (unreadablePacks.length > 0 || manifest.damagedShards !== undefined)
+      this.health = await repository.assessBackups();
     if (manifest.point !== undefined) await this.crossCheck(repository, manifest);
   }
 

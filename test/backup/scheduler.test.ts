@@ -9,6 +9,7 @@ import {
   type ScheduledCluster,
   type SchedulerOptions,
 } from '../../src/backup/scheduler.js';
+import { chooseState } from '../../src/backup/points/choose-state.js';
 import { scrubPeriodMs } from '../../src/backup/retention/scrub.js';
 import { verifyBackup } from '../../src/backup/format/verify.js';
 import { writeBackup } from '../../src/backup/writing/write-backup.js';
@@ -32,10 +33,15 @@ class Site extends WithoutPoints implements ScheduledCluster {
   identity = 'made/1';
   nowMs = startMs;
   packsScrubbed = 0;
+  damagedShards: readonly number[] = [];
 
   takeBackup: ScheduledCluster['takeBackup'] = (repository, options) => {
     const cut = { ...createFakeCut(slots), identity: this.identity, takenMs: this.nowMs };
-    return writeBackup(repository, cut, { ...options, sizes: { packBytesMax: 1, blockBytes: 1 } });
+    return writeBackup(repository, cut, {
+      ...options,
+      sizes: { packBytesMax: 1, blockBytes: 1 },
+      listDamagedShards: () => Promise.resolve(this.damagedShards),
+    });
   };
 
   report(request: RecordBackupRequest): Promise<void> {
@@ -136,6 +142,25 @@ describe('the backup scheduler', () => {
     });
     await site.runAt([240, 241, 242], { keep: 1, keepDaily: 2 });
     expect(await site.listHours()).to.eql([0, 24, 242]);
+  });
+
+  it('D943: keeps its schedule, and the last good backup, while a shard has no intact replica', async () => {
+    await site.runAt([0]);
+    const good = await site.repository.read();
+    site.damagedShards = [2];
+    await site.runAt([1, 2, 2.5, 3], { keep: 2 });
+    expect(await site.listHours()).to.eql([0, 2, 3]);
+    expect(site.reports.at(-1)?.name).to.equal(good.id);
+    expect(site.reports.at(-1)?.failure).to.include('damaged backups: 2');
+    await rejects(chooseState(site.repository, {}), /shard 2 had no intact replica.*name it/);
+    const manifest = await site.repository.read();
+    expect(await chooseState(site.repository, { name: manifest.id })).to.eql({
+      kind: 'backup',
+      manifest,
+    });
+    const cut = { ...createFakeCut(slots), identity: site.identity };
+    const { copied } = await writeBackup(site.repository, cut, { since: 'latest' });
+    expect(copied, 'no damaged slot is inherited').to.have.length(slots.length);
   });
 
   it('D361: prunes nothing before it has taken a backup', async () => {

@@ -11,6 +11,7 @@ import { createHash } from 'node:crypto';
 import { gunzipSync, gzipSync } from 'node:zlib';
 import { z } from 'zod';
 import { slotOf } from '../../slots/slot.js';
+import { formatNames } from '../../overview/format.js';
 import { Unhealthy, UsageError } from '../../runtime/command-errors.js';
 import { configurationSchema } from './configuration.js';
 
@@ -74,6 +75,8 @@ const backupSchema = z.object({
   scrubbedUntilMs: nonNegativeInt.exactOptional(),
   /** The earlier backups that version 0.4.0 has found damaged. Later versions mark the packs. */
   damagedBackups: z.array(z.string()).readonly().exactOptional(),
+  /** The shards that had no intact replica, and were copied with their damage. Version 0.6.0 ignores this field. */
+  damagedShards: z.array(nonNegativeInt).readonly().exactOptional(),
   /** The settings and permissions. Versions before 0.4.0 stored none. */
   configuration: configurationSchema.exactOptional(),
   /**
@@ -149,6 +152,12 @@ export function listUnconfirmedSlots({ unconfirmedSlots, slots }: Manifest): rea
   return (
     unconfirmedSlots ?? slots.filter(({ sum, shardSum }) => sum !== shardSum).map(findHashSlot)
   );
+}
+
+/** Describes the damage that a backup has copied from its cluster, if any is known. */
+export function describeCopiedDamage({ damagedShards = [] }: Manifest): string | undefined {
+  if (damagedShards.length === 0) return undefined;
+  return `${formatNames('shard', damagedShards)} had no intact replica, so it may hold wrong records`;
 }
 
 export function encodeManifest(manifest: Manifest): string {

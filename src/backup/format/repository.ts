@@ -17,7 +17,7 @@ import { randomBytes } from 'node:crypto';
 import { messageOf } from '../../runtime/errors.js';
 import { Unhealthy, UsageError } from '../../runtime/command-errors.js';
 import { systemClock, type Clock } from '../../runtime/clock.js';
-import { decodeManifest, encodeManifest, type Manifest } from './manifest.js';
+import { decodeManifest, describeCopiedDamage, encodeManifest, type Manifest } from './manifest.js';
 import { hasPacks, isPackName, packDirectory } from './packs.js';
 import { formatPointMarker, parsePointMarker, type PointMarker } from './point-markers.js';
 import { logDirectory, parseLogFileName } from './point-file.js';
@@ -80,8 +80,10 @@ export interface ReadableBackup {
   readonly manifest: Manifest;
   /** False while the backup's writer may still find its lease revoked, and delete the manifest. */
   readonly isConfirmed: boolean;
-  /** Why the backup cannot be restored, if any damage is known. */
+  /** Why the backup is not a good one, if damage to its files or to its source is known. */
   readonly damage: string | undefined;
+  /** Why the backup cannot be read. Another backup would cure this, unlike the damage of its source. */
+  readonly fileDamage: string | undefined;
 }
 
 export type StoredBackup =
@@ -174,7 +176,9 @@ export class BackupRepository {
         for (const earlier of manifest.damagedBackups ?? []) reported.add(earlier);
         const kind = manifest.id === name ? 'original' : 'copy';
         const isConfirmed = !pending.includes(name);
-        yield { kind, name, manifest, isConfirmed, damage: describeDamage(manifest) };
+        const fileDamage = describeDamage(manifest);
+        const damage = fileDamage ?? describeCopiedDamage(manifest);
+        yield { kind, name, manifest, isConfirmed, damage, fileDamage };
       } catch (error) {
         if (!(error instanceof Unhealthy)) throw error;
         const isPruned = !(await this.list()).manifests.includes(name);

@@ -79,7 +79,7 @@ async function chooseWithoutPoints(
  * writes (D564).
  */
 async function chooseByName(repository: BackupRepository, name: string): Promise<Manifest> {
-  const { manifest, damage } = await repository.find(name);
+  const { manifest, damage, fileDamage } = await repository.find(name);
   if (damage === undefined) return manifest;
   if (name !== 'latest') {
     repository.warn(`warning: backup ${name} is damaged: ${damage}`);
@@ -87,9 +87,12 @@ async function chooseByName(repository: BackupRepository, name: string): Promise
   }
   const { lastGood } = await repository.assessBackups();
   const other = lastGood === undefined ? '' : `, or name the last good backup, ${lastGood.id}`;
+  const remedy =
+    fileDamage === undefined
+      ? 'name it to use it anyway'
+      : 'replace that file from a copy and run quorate backup verify';
   throw new Unhealthy(
-    `the latest backup, ${manifest.id}, is damaged, because ${damage}: replace that file from a copy and run ` +
-      `quorate backup verify${other}`,
+    `the latest backup, ${manifest.id}, is damaged, because ${damage}: ${remedy}${other}`,
   );
 }
 

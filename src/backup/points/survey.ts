@@ -15,6 +15,8 @@ export interface PointBackup extends PointId {
   readonly takenMs: number;
   readonly cutEndMs: number;
   readonly damage: string | undefined;
+  /** True if the backup has copied a shard without an intact replica. */
+  readonly isSuspect?: boolean;
   /** True for an older backup, such as a daily one, whose following points have been pruned. */
   readonly isDetached: boolean;
 }
@@ -45,11 +47,20 @@ export async function readCatalog(repository: BackupRepository): Promise<PointCa
   let latest: string | undefined;
   for await (const backup of repository.readBackups()) {
     if (backup.kind === 'unreadable') continue;
-    const { name, damage } = backup;
+    const { name, fileDamage: damage } = backup;
     latest ??= name;
-    const { point, takenMs, cutEndMs = takenMs } = backup.manifest;
+    const { point, takenMs, cutEndMs = takenMs, damagedShards } = backup.manifest;
+    const suspicion = damagedShards && { isSuspect: true };
     if (point !== undefined)
-      found.push({ name, damage, takenMs, cutEndMs, number: point.number, hash: point.sha256 });
+      found.push({
+        name,
+        damage,
+        takenMs,
+        cutEndMs,
+        number: point.number,
+        hash: point.sha256,
+        ...suspicion,
+      });
   }
   // The log is listed last, so that it has the points of all these backups.
   const listing = await new PointLog(repository.store).list();
@@ -167,7 +178,8 @@ function judgeByBackups(
 function markSuspects(points: readonly SurveyedPoint[]): readonly SurveyedPoint[] {
   let sinceMs = Infinity;
   const marked = points.toReversed().map((point) => {
-    const isSuspect = ((point.header ?? point.base)?.cutEndMs ?? 0) >= sinceMs;
+    const isSuspect =
+      point.base?.isSuspect === true || ((point.header ?? point.base)?.cutEndMs ?? 0) >= sinceMs;
     sinceMs = Math.min(sinceMs, point.header?.suspectSinceMs ?? Infinity);
     return { ...point, isSuspect };
   });

@@ -20,6 +20,8 @@ export interface ListedBackup {
   readonly isForeign: boolean;
   /** True if the backup is a consistent cut, and has no known damage. */
   readonly isSound: boolean;
+  /** True if the backup is a consistent cut with intact files, even if its source was damaged. */
+  readonly canCarryPoints: boolean;
   readonly packs: readonly Pack[];
 }
 
@@ -62,8 +64,8 @@ export function planRetention(
   return { old, bases, havePointsExpired: havePointsExpired && bases.length === 0 };
 }
 
-function isPointBase({ point, isSound, isConfirmed, isForeign }: ListedBackup): boolean {
-  return point !== undefined && isSound && isConfirmed && !isForeign;
+function isPointBase({ point, canCarryPoints, isConfirmed, isForeign }: ListedBackup): boolean {
+  return point !== undefined && canCarryPoints && isConfirmed && !isForeign;
 }
 
 /** Returns the numbers of the points that these backups name, in ascending order. */

@@ -198,7 +198,7 @@ async function readBackups(
   // The latest manifest is read first, so that the slots of the others need not stay in memory.
   for await (const backup of repository.readBackups(names)) {
     if (backup.kind === 'unreadable') throw new Unhealthy(backup.damage);
-    const { name, manifest, damage, isConfirmed } = backup;
+    const { name, manifest, damage, fileDamage, isConfirmed } = backup;
     const { id, identity, takenMs, packs } = manifest;
     const isCopy = backup.kind === 'copy';
     if (!isCopy) latest ??= manifest;
@@ -212,6 +212,7 @@ async function readBackups(
       isConfirmed,
       isCopy,
       isSound,
+      canCarryPoints: manifest.isConsistent && fileDamage === undefined,
       hasIdentity: identity !== undefined,
       isForeign,
       packs,

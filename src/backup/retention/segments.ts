@@ -29,7 +29,7 @@ export async function* readSegments(
   const latest = (await repository.listCompleteBackups()).at(-1);
   let next: number | undefined;
   for await (const backup of repository.readBackups()) {
-    if (backup.kind === 'unreadable' || backup.damage !== undefined) continue;
+    if (backup.kind === 'unreadable' || backup.fileDamage !== undefined) continue;
     const { point } = backup.manifest;
     if (point === undefined || point.number >= (next ?? Infinity)) continue;
     // Pruning never deletes the points after the latest backup, so their absence is damage.

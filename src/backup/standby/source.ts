@@ -171,7 +171,7 @@ export class StandbySource {
   /** Returns the newest undamaged backup within the limit (D732), from all backups or the named ones. */
   async findBackup(limit: Limit, names?: readonly string[]): Promise<BaseBackup | undefined> {
     for await (const backup of this.repository.readBackups(names)) {
-      if (backup.kind !== 'original' || backup.damage !== undefined) continue;
+      if (backup.kind !== 'original' || backup.fileDamage !== undefined) continue;
       const { manifest } = backup;
       const { id, point, identity, packs, cutEndMs = Infinity } = manifest;
       if (point === undefined || identity !== this.identity) continue;

@@ -74,6 +74,8 @@ export interface WriteOptions {
    * used, because it may hold damaged records in slots that look unchanged.
    */
   readonly lastDamageMs?: number;
+  /** Lists the shards without an intact replica. It is called after the copy, which may reveal them. */
+  readonly listDamagedShards?: () => Promise<readonly number[]>;
   /** Overrides the default sizes of pack files and of their blocks. */
   readonly sizes?: PackSizes;
   /**
@@ -254,6 +256,7 @@ class BackupWriter {
     const rewritten = await this.rewritePacks();
     await this.replaceDamagedSlots();
     const { packs, slots, runs } = this.omitPacks(rewritten);
+    const damagedShards = (await this.options.listDamagedShards?.()) ?? [];
     const manifest = {
       id: this.attempt.id,
       clusterId,
@@ -262,6 +265,7 @@ class BackupWriter {
       cutEndMs,
       ...(scrubbedUntilMs !== undefined && { scrubbedUntilMs }),
       ...(damagedBackups.length > 0 && { damagedBackups }),
+      ...(damagedShards.length > 0 && { damagedShards }),
       ...(configuration !== undefined && { configuration }),
       ...(point !== undefined && { point }),
       ...compareChecksums(this.clusterSnapshot, slots),
@@ -288,6 +292,7 @@ class BackupWriter {
     const files = await listPacks(this.repository.store, packs);
     const { damagedPacks, mismatched } = await this.repository.list();
     if (mismatched.includes(this.base.id)) return [];
+    if (this.base.damagedShards !== undefined) return [];
     for (const { sha256, bytes } of packs)
       if (files.get(sha256) !== bytes || damagedPacks.has(sha256)) this.unreadablePacks.add(sha256);
     return slots.filter((slot) => !this.usesUnreadablePack(slot, packs));

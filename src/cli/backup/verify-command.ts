@@ -1,5 +1,5 @@
 /** Implements `quorate backup verify`. */
-import type { Manifest } from '../../backup/format/manifest.js';
+import { describeCopiedDamage, type Manifest } from '../../backup/format/manifest.js';
 import type { BackupRepository } from '../../backup/format/repository.js';
 import { verifyPoints, type VerifiedPoints } from '../../backup/retention/verify-points.js';
 import { verifyAndMark } from '../../backup/retention/scrub.js';
@@ -32,8 +32,11 @@ export async function runVerify(
   const manifest = await repository.read(name);
   await verifyWithProgress(verifyAndMark, repository, manifest);
   const points = await verifyPoints(repository, manifest, name === undefined ? 'all' : 'backup');
-  printResult({ manifest }, points, output);
-  if (points.problems.length > 0) throw new Unhealthy(points.problems.join('\n'));
+  const damage = describeCopiedDamage(manifest);
+  const problems = [...points.problems];
+  if (damage !== undefined) problems.push(`backup ${manifest.id} is damaged, because ${damage}`);
+  printResult({ manifest }, { ...points, problems }, output);
+  if (problems.length > 0) throw new Unhealthy(problems.join('\n'));
 }
 
 async function verifyWithProgress(

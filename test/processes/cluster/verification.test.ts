@@ -315,7 +315,11 @@ describe('the scheduled verification of replicas', function () {
       );
       const backups = join(fixture.directory, 'damaged-backups');
       const { code, err } = await quorate.run(argv`backup create ${backups}`);
-      expect([code, /shard 2 has no intact replica/.test(err)], err).to.eql([0, true]);
+      expect([code, /shard 2 has no intact replica/.test(err)], err).to.eql([3, true]);
+      expect((await quorate.run(argv`backup list ${backups}`)).err).to.contain(
+        'all backups are damaged',
+      );
+      expect((await quorate.run(argv`backup verify ${backups}`)).code).to.equal(3);
       await quorate.expect(
         'cluster status',
         3,
