@@ -75,6 +75,11 @@ export class Login {
     return !this.isRequired || this.caller.isAuthenticated(this.token);
   }
 
+  /** Returns whether the node refuses all users for now, because it lacks the current permissions. */
+  get arePermissionsUnknown(): boolean {
+    return this.accessControl.options.permissions() === undefined;
+  }
+
   /** Returns whether the client may read a stored key now. It may not if its token was revoked. */
   mayRead(key: Uint8Array): boolean {
     return this.isAuthenticated && this.getPermissions()?.covers('read', key) !== false;

@@ -26,7 +26,10 @@ export interface Subscriber {
   readonly version: RespVersion;
   /** The database that the subscriber calls database 0 (`--redis-plain-database`). */
   readonly defaultDatabase: number;
-  readonly login: { mayRead(storedKey: Uint8Array): boolean };
+  readonly login: {
+    mayRead(storedKey: Uint8Array): boolean;
+    readonly arePermissionsUnknown?: boolean;
+  };
   /** Sends an encoded pub/sub message to the client. */
   pushMessage(bytes: Buffer): void;
   /** Called when messages were lost, of which the latest was published this long ago. */
@@ -141,7 +144,13 @@ export class PubSubBroker {
     const notification = parseNotification(message.channel, message.payload);
     if (notification === undefined) return this.deliverIf(message);
     // A keyspace notification names a key, which only its readers may learn (rule D167).
-    const mayRead: DeliveryFilter = ({ login }) => login.mayRead(notification.key);
+    const mayRead: DeliveryFilter = (subscriber) => {
+      const { login } = subscriber;
+      if (login.mayRead(notification.key)) return true;
+      // The subscriber may well be entitled to this notification, so it must learn of the gap.
+      if (login.arePermissionsUnknown === true) subscriber.onMessagesLost?.(0);
+      return false;
+    };
     const { database } = notification;
     if (database === undefined) return this.deliverIf(message, mayRead);
     if (database === 0)

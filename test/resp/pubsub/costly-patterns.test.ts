@@ -42,3 +42,21 @@ describe('a pipeline of messages whose pattern matching is costly', () => {
     }
   });
 });
+
+describe('a keyspace notification that a subscriber may not read', () => {
+  it('D942: counts as lost if the node lacks the current permissions', () => {
+    const broker = new PubSubBroker(() => undefined);
+    const events: string[] = [];
+    for (const name of ['denied', 'unknown'])
+      broker.subscribe('pattern', Buffer.from('*'), {
+        version: 2,
+        defaultDatabase: 0,
+        login: { mayRead: () => false, arePermissionsUnknown: name === 'unknown' },
+        pushMessage: () => events.push(`${name} receives`),
+        onMessagesLost: () => events.push(`${name} is dropped`),
+      });
+    const channel = Buffer.from('__keyspace@0__:a');
+    broker.publish({ channel, payload: Buffer.from('set'), isSharded: false });
+    expect(events).to.deep.equal(['unknown is dropped']);
+  });
+});
