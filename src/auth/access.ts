@@ -214,7 +214,8 @@ export class AccessControl {
     this.rules =
       permissions?.enabled === false ? undefined : new AccessRules(permissions, this.options);
     const { budget } = this.options;
-    if (budget !== undefined) budget.isLoginNeeded = this.isEnabled;
+    if (budget !== undefined)
+      budget.needsLogin = (socket) => this.isEnabled || !this.trustsAddress(socket);
   }
 }
 

@@ -34,11 +34,10 @@ export class ConnectionBudget {
   readonly connectionsMax: number;
   readonly clientsMax: number;
   /**
-   * True if access control is on, which also limits the number of anonymous connections. Without
-   * access control that limit must not apply, because a client's pool may open all its connections
-   * before it uses one.
+   * Tells whether a connection must log in, in which case the number of anonymous ones is limited. Otherwise
+   * that limit must not apply, because a client's pool may open all its connections before it uses one.
    */
-  isLoginNeeded = false;
+  needsLogin: (socket: Socket) => boolean = () => false;
   /** The accepted connections, keyed by both endpoints, because servers see wrappers such as TLS sockets. */
   private readonly accepted = new Map<string, AcceptedConnection>();
   /** The keys of anonymous connections by remote address, oldest first. */
@@ -101,7 +100,7 @@ export class ConnectionBudget {
       if (this.accepted.get(key) === connection) this.closeConnection(key);
     });
     const hasTooManyAnonymous =
-      this.isLoginNeeded && this.connectionCounts.anonymous > anonymousConnectionsMax;
+      this.connectionCounts.anonymous > anonymousConnectionsMax && this.needsLogin(socket);
     if (this.accepted.size > this.connectionsMax || hasTooManyAnonymous)
       this.evictAnonymousConnection();
   }

@@ -140,7 +140,7 @@ export abstract class KvClient extends AdminClient {
       this.topologyCache.open();
       return this.createContext(operationOptions);
     };
-    lockCallsByClient.set(this, new LockCalls({ calls: this.calls, clock, routes, createContext }));
+    lockCallsByClient.set(this, new LockCalls({ calls: this.calls, clock, createContext }));
     this.logTimeFetcher = new LogTimeFetcher(clock, this.sessions, (key, deadline) =>
       this.fetchLogTime(key, { deadline, signal: undefined }),
     );

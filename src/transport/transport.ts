@@ -73,6 +73,8 @@ export interface PeerState {
   readonly connected: boolean;
   /** Why the peer refused this node's latest handshake, if it did. */
   readonly rejection?: { readonly code: string; readonly message: string } | undefined;
+  /** True until the first attempt to connect has ended, and while a release below the serving level answers. */
+  readonly mayRunOldRelease?: boolean;
   /** The round-trip time of the last ping, in microseconds. */
   readonly roundTripUs: number;
   /** The round trip without any queueing (distance.ts). It is 0 or absent while that is unknown. */

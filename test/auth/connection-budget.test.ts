@@ -87,7 +87,7 @@ describe('the limit on the open connections of a node (D76)', () => {
     const pool = connect(3000);
     assert.equal(open(pool).length, 3000);
     for (const socket of pool) socket.destroy();
-    budget.isLoginNeeded = true;
+    budget.needsLogin = () => true;
     assert.equal(open(connect(3000)).length, 2048);
   });
 });

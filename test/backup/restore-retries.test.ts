@@ -35,7 +35,7 @@ const slot = slotOf(Buffer.from('a'));
 const layout = { endpoints: ['n1'], shards: 2, replicas: 3 };
 const emptyReply = buildOperatorReply(emptyTopology);
 const createdReply = buildOperatorReply(createTopology(3, 2));
-const status = { ...createStatus(createdReply, 1), clusterId: 'new', peers: [] };
+const status = { ...createStatus(createdReply, 1), clusterId: 'new', peers: [], level: 9 };
 
 /**
  * Makes each call meet an election, lose its reply, and reach a node that lags, before it succeeds.

@@ -45,7 +45,7 @@ describe('D927: a cluster below the serving level', () => {
     const { manifest } = await writeBackup(repository, cut);
     // A restore uses no other part of the client before it checks the level.
     const client = {
-      status: () => Promise.resolve({ clusterId: 'new' }),
+      status: () => Promise.resolve({ clusterId: 'new', level: 9 }),
       initCluster: () => Promise.resolve({ version: 1, level: 7 }),
     } as unknown as QuorateClient;
     const options = { endpoints: ['node'], shards: 1, replicas: 1 };

@@ -27,7 +27,7 @@ describe('the lock calls of the client', () => {
       for (const node of nodes)
         node.onUnary = () => ({ code: 'KV_OVERLOADED', outcome, message: 'scripted' });
       for (const method of ['lock', 'tryLock', 'getLeader'] as const)
-        expect(await getLockCalls(client)[method](key, request, {})).to.equal('unsupported');
+        expect(await getLockCalls(client)[method](key, request, {})).to.equal('overloaded');
       expect(nodes.map(({ unary }) => unary.length)).to.deep.equal([3]);
     }));
 
@@ -39,36 +39,13 @@ describe('the lock calls of the client', () => {
         call: (_method, _request, { longPollMs }) => {
           attemptMs = longPollMs;
           return Promise.reject(
-            new KvError('scripted', { code: 'KV_UNIMPLEMENTED', outcome: 'notApplied' }),
+            new KvError('scripted', { code: 'KV_OVERLOADED', outcome: 'notApplied' }),
           );
         },
       },
-      routes: { mapVersion: 1 },
       createContext: ({ timeoutMs = 10_000 }) => ({ deadline: clock.wallMs() + timeoutMs, signal }),
     });
     await calls.lock(key, request, { timeoutMs: 500 });
     expect(attemptMs).to.equal(500);
-  });
-
-  it('ask a cluster that lacks the RPCs again only after its topology has changed', async () => {
-    const routes = { mapVersion: 0 };
-    const askedAtVersions: number[] = [];
-    const call = (): Promise<never> => {
-      askedAtVersions.push(routes.mapVersion);
-      return Promise.reject(
-        new KvError('scripted', { code: 'KV_UNIMPLEMENTED', outcome: 'notApplied' }),
-      );
-    };
-    const calls = new LockCalls({
-      clock,
-      calls: { call },
-      routes,
-      createContext: () => ({ deadline: 0, signal }),
-    });
-    for (const version of [1, 1, 2, 2]) {
-      routes.mapVersion = version;
-      expect(await calls.tryLock(key, request, {})).to.equal('unsupported');
-    }
-    expect(askedAtVersions).to.deep.equal([1, 2]);
   });
 });

@@ -5,6 +5,8 @@ import { emptyTopology, type Topology } from '../../src/meta/topology/topology.j
 import type { PeriodicTask } from '../../src/runtime/tasks.js';
 import { withCluster } from '../group/cluster.js';
 import { after, clusterOf } from '../meta/clusters.js';
+import { nodeId } from '../../raft/index.js';
+import type { PeerState } from '../../src/transport/transport.js';
 import { ManualClock } from '../support/manual-clock.js';
 
 describe('D925: the level raiser', () => {
@@ -14,14 +16,16 @@ describe('D925: the level raiser', () => {
   let failure: string | undefined;
   let proposals: MetaCommand[];
   let lines: string[];
+  let peers: Pick<PeerState, 'node' | 'mayRunOldRelease'>[];
 
   beforeEach(() => {
     clock = new ManualClock();
-    [topology, failure, proposals, lines] = [emptyTopology, undefined, [], []];
+    [topology, failure, proposals, lines, peers] = [emptyTopology, undefined, [], [], []];
     raiser = startLevelRaiser({
       clock,
       log: (severity, fields) => lines.push(`${severity} ${JSON.stringify(fields)}`),
       topology: () => topology,
+      listPeers: () => peers,
       propose: (command) => {
         proposals.push(command);
         if (failure !== undefined) return Promise.reject(new Error(failure));
@@ -44,6 +48,17 @@ describe('D925: the level raiser', () => {
     await passIntervals(5);
     expect(proposals).to.deep.equal([{ kind: 'setLevel', level: 8 }]);
     expect(lines).to.deep.equal(['info {"from":3,"to":8}']);
+  });
+
+  it('D946: waits until no node may run an old release', async () => {
+    topology = clusterOf(3, { level: 7 });
+    peers = [{ node: nodeId(2), mayRunOldRelease: true }];
+    await passIntervals(3);
+    expect([proposals, lines.length]).to.deep.equal([[], 1]);
+    expect(lines[0]).to.include('node 2 may still run a release before 0.6.0: stop it');
+    peers = [{ node: nodeId(2), mayRunOldRelease: false }];
+    await passIntervals(1);
+    expect(topology.level).to.equal(8);
   });
 
   it('proposes nothing without a topology, or from level 8', async () => {

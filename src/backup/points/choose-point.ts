@@ -8,7 +8,7 @@ import { shellQuote } from '../../config/shell-quote.js';
 import { sumBy } from '../../runtime/collections.js';
 import { Unhealthy, UsageError } from '../../runtime/command-errors.js';
 import { slotCount } from '../../slots/slot.js';
-import type { Manifest, ManifestSlot } from '../format/manifest.js';
+import type { Manifest } from '../format/manifest.js';
 import { findBackupBefore } from './point-in-time.js';
 import type { BackupRepository } from '../format/repository.js';
 import { ignoreUnreadable } from '../format/point-file.js';
@@ -136,9 +136,9 @@ export class PointChooser {
   private async countChangesAhead(backup: Manifest, number: number): Promise<number> {
     const { slots } = await new PointLog(this.repository.store).readState(number);
     // Pins are left out, because removing a pin would lower the sum.
-    const count = (all: readonly Pick<ManifestSlot, 'slot' | 'change'>[]): number =>
-      sumBy(all, ({ slot, change }) => (slot < slotCount ? change : 0));
-    return count(backup.slots) - count([...slots.values()]);
+    // The slots are subtracted one by one, because each sum alone can exceed 2^53.
+    const hashSlots = backup.slots.filter(({ slot }) => slot < slotCount);
+    return sumBy(hashSlots, ({ slot, change }) => change - (slots.get(slot)?.change ?? 0));
   }
 
   private survey(base?: PointBackup): Promise<readonly SurveyedPoint[]> {

@@ -19,6 +19,8 @@ export class AttachedKeys {
   private readonly leaseIds = new Set<string>();
   private readonly leaseIdsByMember = new Map<string, string>();
   private readonly recognizedWrites = new Set<string>();
+  /** A write that has kept its lease has another revision than the one that the lease lists. */
+  private readonly keptKeys = new Set<string>();
 
   /** The number of keys for which `recognize` has returned true. */
   get count(): number {
@@ -31,7 +33,12 @@ export class AttachedKeys {
    */
   get hasUnrecognizedMembers(): boolean {
     for (const [write, leaseId] of this.leaseIdsByMember)
-      if (this.leaseIds.has(leaseId) && !this.recognizedWrites.has(write)) return true;
+      if (
+        this.leaseIds.has(leaseId) &&
+        !this.recognizedWrites.has(write) &&
+        !this.keptKeys.has(write.replace(/^\d+ \d+ /, ''))
+      )
+        return true;
     return false;
   }
 
@@ -47,12 +54,13 @@ export class AttachedKeys {
   }
 
   /** Returns whether a key is attached, according to its value or the leases added so far, and counts it if so. */
-  recognize(key: Uint8Array, { revision, ordinal, lease }: StoredValue): boolean {
+  recognize(key: Uint8Array, { revision, ordinal, lease, isLeaseKept }: StoredValue): boolean {
     if (lease === undefined && this.leaseIdsByMember.size === 0) return false;
     const write = nameWrite({ key, revision, ordinal });
     if (lease === undefined && !this.leaseIds.has(this.leaseIdsByMember.get(write) ?? ''))
       return false;
     this.recognizedWrites.add(write);
+    if (isLeaseKept === true) this.keptKeys.add(toMapKey(key));
     return true;
   }
 }

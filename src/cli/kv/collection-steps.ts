@@ -129,8 +129,7 @@ export function isTemporaryKey(key: Buffer): boolean {
 }
 
 /** Returns whether a row of a stream describes a consumer and includes its active time. */
-export const hasActiveTime = (row: Element): boolean =>
-  row.length === 5 && String(row[0]) === 'CONSUMER';
+const hasActiveTime = (row: Element): boolean => row.length === 5 && String(row[0]) === 'CONSUMER';
 
 /** Removes the active times of consumers from a stream's rows, because Quorate 0.3 rejects them. */
 export function removeActiveTimes(rows: Batch): Batch {

@@ -1,6 +1,6 @@
 /**
- * Turns the options of `list()` into a scan or a range. Sorting is never the default, because `after` must mean the
- * same position before and after a cluster upgrade.
+ * Turns the options of `list()` into a scan or a range. Sorting is never the default, because a scan is cheaper,
+ * and can read at every level.
  */
 import type { KeyValueMessage } from '../../../proto/messages.js';
 import { invalid } from '../../runtime/errors.js';

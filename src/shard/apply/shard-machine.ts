@@ -262,6 +262,11 @@ export class ShardMachine implements StateMachine<CommandResult> {
     return this.summary.closure;
   }
 
+  /** The change number to which the latest forced recovery has raised the slots, or 0; see apply-floor.ts. */
+  get revisionFloor(): number {
+    return this.summary.revisionFloor;
+  }
+
   get hasSlotJournal(): boolean {
     return this.summary.hasSlotJournal;
   }

@@ -215,8 +215,8 @@ export function replyFullError(bytes: number, bytesMax: number): KvError {
 export function sessionTokenAheadError(): KvError {
   return notAppliedError(
     'KV_TOKEN_MISMATCH',
-    'the session token is newer than the data of this cluster, which was restored or recovered ' +
-      'to an earlier state: start with a new token',
+    'the session token may have seen writes that this cluster has lost in a restore or a forced ' +
+      'recovery: start with a new token',
   );
 }
 

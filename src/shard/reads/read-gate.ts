@@ -236,8 +236,15 @@ export class ReadGate {
     if (wanted === undefined) return false;
     const state = this.machine.slotState(slot);
     const { epoch, change: revision } = state;
-    const { logTimeMs } = this.machine;
-    return isServing(state) && !hasReached({ epoch, revision, logTimeMs }, wanted);
+    const { logTimeMs, revisionFloor } = this.machine;
+    // A forced recovery has skipped the numbers below its floor, so they prove nothing. A slot that has migrated
+    // here since then has a higher epoch, and has lost no write.
+    const mayBeLost =
+      wanted.epoch === epoch &&
+      wanted.revision > 0 &&
+      wanted.revision < revisionFloor &&
+      revision >= revisionFloor;
+    return isServing(state) && (mayBeLost || !hasReached({ epoch, revision, logTimeMs }, wanted));
   }
 
   /**

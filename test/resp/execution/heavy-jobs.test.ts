@@ -32,7 +32,9 @@ describe('a heavy Redis job', () => {
 
   beforeEach(async () => {
     [published, jobsBefore] = [0, transactionCounts.jobs];
-    redis = await openForwardingRedis(() => void published++);
+    redis = await openForwardingRedis(({ isLost }) => {
+      if (isLost !== true) published++;
+    });
     [client, direct] = [redis.entry.client(), redis.leader.client()];
   });
   afterEach(() => Promise.all([redis.entry.close(), redis.leader.close()]));

@@ -261,7 +261,7 @@ describe('the topology reported to Redis Cluster clients', () => {
     expect(listRecentSlots()).to.deep.equal([]);
     stage.stepDownMs.set(1, stage.clock.monotonicMs());
     stage.clock.stall(30_000);
-    expect(listRecentSlots()).to.deep.equal([{ first: 0, last: 8191 }]);
+    expect(listRecentSlots()).to.deep.equal([{ first: 0, last: 4095 }]);
     stage.clock.stall(1);
     expect(listRecentSlots()).to.deep.equal([]);
   });

@@ -148,13 +148,6 @@ describe('Redis Lua scripts', () => {
     expect(await ask(redis, 'EXISTS', 'k')).to.equal(':0\r\n');
   });
 
-  it('can access only their declared keys', async () => {
-    const redis = new MemoryRedis();
-    expect(await run(redis, 'return redis.call("get", "other")')).to.match(
-      /^-ERR the undeclared key 'other' is not available through a node of an older version/,
-    );
-  });
-
   it('that call TIME get the time from the same clock that expires keys', async () => {
     const redis = new MemoryRedis();
     redis.nowMs = 1_700_000_000_123;

@@ -2,7 +2,16 @@
  * Executes Redis commands on in-memory values. Between commands, each value is encoded and decoded
  * as it would be on disk: a collection either as one record or as one record per element.
  */
-import { extractKeys, type SlotCommand } from '../../../src/resp/definition/command.js';
+import { allPermissions } from '../../../src/auth/access.js';
+import { defaultLimits } from '../../../src/config/limits.js';
+import { PendingSamples } from '../../../src/observe/key-sampler.js';
+import { Outbox } from '../../../src/resp/pubsub/outbox.js';
+import { createTestContext } from './command-context.js';
+import {
+  extractKeys,
+  type JobContext,
+  type SlotCommand,
+} from '../../../src/resp/definition/command.js';
 import { commands } from '../../../src/resp/commands/command-table.js';
 import { CommandError } from '../../../src/resp/protocol/errors.js';
 import {
@@ -76,7 +85,8 @@ export class MemoryRedis {
         // The golden-ratio sequence is evenly distributed and deterministic.
         random: () => (this.draws++ * 0.618_033_988_749) % 1,
       });
-      const reply = await command.execute(words.slice(1), keyspace);
+      const job = command.group === 'scripting' ? createScriptJob() : undefined;
+      const reply = await command.execute(words.slice(1), keyspace, job);
       await this.keep(keyspace);
       return reply;
     } catch (problem) {
@@ -127,4 +137,11 @@ function restored(value: Value): Value {
   if (value.type !== 'stream' && bytes.byteLength !== value.byteLength)
     throw new Error(`a ${value.type} of ${bytes.byteLength} bytes says ${value.byteLength}`);
   return decodeCollection(value.type, bytes);
+}
+
+function createScriptJob(): JobContext {
+  const { broker, notifier, info, keySampler } = createTestContext({});
+  const outbox = new Outbox(broker, notifier, defaultLimits.redisRequestBytesMax);
+  const samples = new PendingSamples(keySampler);
+  return { permissions: allPermissions, limits: defaultLimits, info, outbox, samples };
 }

@@ -7,6 +7,7 @@ import type { SlotPosition } from '../../../src/shard/reads/slot-position.js';
 import { SlotOwnership, type SlotState } from '../../../src/shard/migration/slot-state.js';
 import { bytes, ifAbsent, put, remove, session, write } from '../support/command-texts.js';
 import { HookedEngine } from '../support/hooked-engine.js';
+import { encodeFloorCommand } from '../../../src/shard/apply/codecs/command-codec.js';
 import { entryOf, Replica } from '../support/replica.js';
 import { ServedShard } from '../support/served-shard.js';
 
@@ -98,6 +99,19 @@ describe('reads with a session token (the slot revisions that the client has alr
       expect(error).to.include({ code: 'KV_TOKEN_MISMATCH', outcome: 'notApplied' });
       expect(error.message).to.include('start with a new token');
     }
+  });
+
+  it('D945: are rejected after a forced recovery, unless the token is from after it or from another shard', async () => {
+    const served = await alone();
+    await served.replica.apply([encodeFloorCommand(5000, 0)]);
+    const readAt = (fields: Partial<SlotPosition>) => served.read(['k'], atLeast(position(fields)));
+    const lost = readAt({ revision: 3 });
+    const accepted = [{ revision: 5000 }, { revision: 0 }, { revision: 3, epoch: 0 }].map(readAt);
+    await served.settle();
+    served.group.releaseReads();
+    await served.settle();
+    expect(lost.error).to.include({ code: 'KV_TOKEN_MISMATCH', outcome: 'notApplied' });
+    for (const { result } of accepted) expect(result.values[0]?.revision).to.equal(2);
   });
 
   it('D24, D23: are redirected to the new owner of a migrated slot, regardless of the token', async () => {

@@ -154,14 +154,13 @@ describe('the bulk pieces of a staged round', () => {
   }));
 
   function cutElements(records: number, hasBulkPieces: boolean, bytes = 999): Uint8Array[] {
-    const parts = [
-      { slot, change: 1, readSet: [], changes: [change(store('k', 'new'), ...elements)] },
-    ];
+    // Only elements that are known to be new travel in bulk.
+    const puts = elements.map((each) => ({ ...each, isNew: hasBulkPieces }));
+    const parts = [{ slot, change: 1, readSet: [], changes: [change(store('k', 'new'), ...puts)] }];
     const options = {
       size: { records, bytes },
       keys: { find: () => undefined },
       needsWholeChanges: false,
-      hasBulkPieces,
     };
     return Array.from(cutIntoPieces(parts, options), (each, n) =>
       stage(n + 1, { kind: 'piece', ...each }),

@@ -1,5 +1,7 @@
 import { expect } from 'chai';
-import { decodeValue } from '../../../src/shard/apply/codecs/value-codec.js';
+import { encodeCommitsCommand } from '../../../src/shard/apply/codecs/command-codec.js';
+import { encodeCommit } from '../../../src/shard/apply/commands/optimistic-commit.js';
+import { decodeValue, type StoredValue } from '../../../src/shard/apply/codecs/value-codec.js';
 import { encodeBound } from '../../../src/shard/values/score-order.js';
 import { KeyKind, kindRange, MemoryEngine, type KeyRange } from '../../../storage/index.js';
 import { slotOf } from '../../../src/slots/slot.js';
@@ -22,17 +24,32 @@ describe('a sorted set that serves as a queue', () => {
     expect(await run(served, 'zrange z -1 -1')).to.equal('last');
   });
 
-  it('stores its first and last member in its metadata', async () => {
+  it('is read without its first and last member in its metadata, as 0.2.0 stored it, and then gains them', async () => {
     const engine = new MemoryEngine();
     const served = new ServedShard(Replica.fresh(engine));
     served.group.lead();
-    const headBytes = async (): Promise<number> => {
+    const readMetadata = async (): Promise<StoredValue> => {
       const [stored = bytes('')] = await engine.getMany([
         served.replica.machine.valueKey(slot, key),
       ]);
-      return decodeValue(stored).bytes.length;
+      return decodeValue(stored);
     };
+    const headBytes = async (): Promise<number> => (await readMetadata()).bytes.length;
     await run(served, `zadd z ${Array.from({ length: 200 }, (_, n) => `${n} m${n}`).join(' ')}`);
+    const { bytes: metadata, revision } = await readMetadata();
+    const value = metadata.subarray(0, collectionIdBytes + 24);
+    const store = {
+      kind: 'store',
+      key,
+      type: 'zset',
+      value,
+      expiresAtMs: 0,
+      isExpanded: true,
+    } as const;
+    const commit = encodeCommit({ readSet: [{ key, revision }], writeSet: [store] });
+    await served.replica.apply([encodeCommitsCommand([commit], 1000)]);
+    expect(await headBytes()).to.equal(collectionIdBytes + 24);
+    expect(await run(served, 'zrange z -1 -1')).to.equal('m199');
     await run(served, 'zpopmin z');
     expect(await headBytes()).to.be.above(collectionIdBytes + 24);
     expect(await run(served, 'zrange z 0 0')).to.equal('m1');

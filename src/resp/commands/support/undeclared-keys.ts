@@ -56,6 +56,6 @@ function hasPermissions(job: JobContext | undefined): job is ReturnType<typeof r
   return job?.permissions !== undefined;
 }
 
-export function abbreviate(name: Uint8Array): string {
+function abbreviate(name: Uint8Array): string {
   return Buffer.from(name.subarray(0, 128)).toString();
 }
