@@ -48,7 +48,10 @@ export interface SlotJob {
    * position in the slot's change history.
    */
   readonly wantPosition?: boolean;
-  /** True if a job that has run all its commands appends a change report, for client-side caching. */
+  /**
+   * True if a job that has run all its commands appends a change report, for client-side caching. A job
+   * with a script then also appends the undeclared keys that it has read.
+   */
   readonly wantChanges?: boolean;
   readonly version: RespVersion;
   /** The wait parameters, if the job consists of one blocking command. */

@@ -116,6 +116,34 @@ describe('client-side caching', () => {
     }
   });
 
+  for (const command of ['EVAL', 'EVAL_RO'])
+    it(`D947: invalidates the undeclared keys that ${command} has read, after its reply`, async () => {
+      await client.askAll(['SELECT 1', 'CLIENT TRACKING ON']);
+      const script = `${command} return(#redis.call('mget','a','b','c','b')) 1 a`;
+      expect([await client.ask(script), await client.collect()]).to.deep.equal([
+        4,
+        [invalidation('b', 'c')],
+      ]);
+      const inMulti = [
+        ...(await client.askAll(['MULTI', script, 'EXEC'])),
+        ...(await client.collect()),
+      ];
+      expect(inMulti).to.deep.equal(['OK', 'QUEUED', [4], invalidation('b', 'c')]);
+      expect([await client.ask(`${command} return(1) 0`), await client.collect()]).to.deep.equal([
+        1,
+        [],
+      ]);
+    });
+
+  it('D947: invalidates everything after a script that has read very many undeclared keys', async () => {
+    await client.askAll(['SELECT 1', 'CLIENT TRACKING ON']);
+    const script = "for--[[]]n=1,100--[[]]do--[[]]redis.call('get',('k'):rep(900)..n)end";
+    expect([await client.ask(`EVAL ${script} 0`), await client.collect()]).to.deep.equal([
+      null,
+      [flush],
+    ]);
+  });
+
   it('D168: starts no read before the watch is established', async () => {
     watch.startsAtOnce = false;
     const replies = client.collect('CLIENT TRACKING ON', 'GET a');

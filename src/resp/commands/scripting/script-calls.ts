@@ -64,6 +64,7 @@ export function callCommand(argv: Argv, scope: CallScope): Awaitable<Reply> {
     rethrowForClient(cause);
   }
   if (job !== undefined) sampleKeys(job.samples, command, keys, keyspace.database);
+  if (command.flags.includes('readonly')) job?.scriptReads?.add(keys, keyspace.database);
   const args = argv.slice(1);
   const run = (): Awaitable<Reply> => {
     keyspace.useTimeOf?.(keys[0], command.group === 'stream');
