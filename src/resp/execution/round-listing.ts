@@ -13,7 +13,13 @@ import type { KeyLister } from '../../shard/transactions/redis/round-source.js';
 import type { ScanPage } from '../../shard/shard.js';
 import type { ScannedKey } from '../../shard/values/key-source.js';
 import { findGiveUpMs } from '../../wire/give-up-time.js';
-import { allSlots, buildKeyScan, readKeyPage, type KeyPageRequest } from '../store/key-scan.js';
+import {
+  allSlots,
+  buildKeyScan,
+  confineToSlot,
+  readKeyPage,
+  type KeyPageRequest,
+} from '../store/key-scan.js';
 
 /** How long to wait for a page, and for how much of that time to retry after an error. */
 interface Patience {
@@ -66,8 +72,8 @@ export function createKeyLister(
     });
   };
 
-  return async ({ prefix, after, lengthMax }, call) => {
-    const store = { scan: (request: KeyPageRequest) => scanInRound(request, call) };
+  return async ({ prefix, after, lengthMax, slot }, call) => {
+    const store = confineToSlot({ scan: (request) => scanInRound(request, call) }, slot);
     const keys: ScannedKey[] = [];
     let cursor = after;
     // The page is filled across shards, because scripts often assume that a large COUNT finds all keys.

@@ -78,6 +78,14 @@ export function listSlotsToScan({ cluster }: ScanContext): readonly SlotSpan[] {
   return cluster?.listHeldSlots() ?? allSlots;
 }
 
+/** Returns a store whose scans end with the slot, or the same store if there is no slot. */
+export function confineToSlot(
+  store: ScanContext['store'],
+  slot: Slot | undefined,
+): ScanContext['store'] {
+  return slot === undefined ? store : { scan: (request) => store.scan({ ...request, slot }) };
+}
+
 type KeyPage = Pick<ScanPage, 'kvs' | 'cursor' | 'done'>;
 
 export async function readKeyPage(context: ScanContext, scan: KeyScan): Promise<KeyPage> {

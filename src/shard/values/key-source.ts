@@ -1,4 +1,5 @@
 /** The interface through which a keyspace reads the keys that its jobs did not declare. */
+import type { Slot } from '../../slots/slot.js';
 import type { Awaitable } from '../../runtime/awaitable.js';
 import type { Value, ValueType } from './value.js';
 
@@ -43,6 +44,8 @@ export interface KeyPage {
 }
 
 export interface KeyPageRange {
+  /** Confines a listing of database 0 to this hash slot, in which `after` must lie. */
+  readonly slot?: Slot | undefined;
   readonly prefix: Uint8Array;
   /** The `last` of the previous page, or undefined for the first page. */
   readonly after: Uint8Array | undefined;

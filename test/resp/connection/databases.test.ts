@@ -27,6 +27,21 @@ describe('numbered Redis databases', () => {
     expect(keys.map((key) => findDatabase(Buffer.from(key)))).to.deep.equal([1, 15, 0, 0, 0]);
   });
 
+  for (const [database, command] of [
+    [0, 'RANDOMKEY'],
+    [1, 'RANDOMKEY'],
+    [1, "EVAL return(redis.call('randomkey')) 0"],
+  ] as const)
+    it(`let ${command} pick keys far into a slot of database ${database}`, async () => {
+      const keys = Array.from({ length: 1000 }, (_, n) => [`{t}a${n}`, `{t}z${n}`]).flat();
+      await client.ask(`SELECT ${database}`);
+      for (let at = 0; at < keys.length; at += 200)
+        expect(await client.ask(`MSET ${keys.slice(at, at + 200).join(' 1 ')} 1`)).to.equal('OK');
+      const picked = await client.askAll(Array.from({ length: 20 }, () => command));
+      expect(keys).to.include.members([...picked]);
+      expect(picked.some((key) => String(key).startsWith('{t}z'))).to.equal(true);
+    });
+
   it('are counted by CONFIG GET', async () => {
     expect(await client.ask('CONFIG GET databases')).to.deep.equal(['databases', '16']);
   });

@@ -50,6 +50,17 @@ describe('jobs that list or visit many keys of three shards', function () {
     ]);
   });
 
+  it('let RANDOMKEY pick keys far into a slot', async () => {
+    const keys = numbers(1000).flatMap((n) => [`{t}a${n}`, `{t}z${n}`]);
+    await redis.run(['MSET', ...keys.flatMap((key) => [key, 1])]);
+    const picked = await evaluate(`
+      local keys = {}
+      for n = 1, 12 do keys[n] = redis.call('randomkey') end
+      return keys`);
+    expect(keys).to.include.members(picked as string[]);
+    expect((picked as string[]).some((key) => key.startsWith('{t}z'))).to.equal(true);
+  });
+
   it('D185: wait for the lock of a committed round', async () => {
     const trap = world.link.hold('finish', 3);
     await redis.run(`MSET ${b} 1 ${c} 1`);

@@ -6,11 +6,16 @@
 import { MiB, noBytes, startsWith } from '../../../runtime/bytes.js';
 import { crossSlotError } from '../../../shard/base/shard-errors.js';
 import { decodeCursor, encodeCursor, type ScanPosition } from '../../../shard/reads/scan-cursor.js';
-import { SlotNeededError, type ScannedKey } from '../../../shard/values/key-source.js';
+import {
+  SlotNeededError,
+  type KeyPageRange,
+  type ScannedKey,
+} from '../../../shard/values/key-source.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { entryOverheadBytes } from '../../../shard/values/stored-elements.js';
 import { getDatabasePrefix, getDatabaseSlot, toStoredKey } from '../../../slots/databases.js';
 import { keySuccessor } from '../../../slots/pins.js';
+import { slot as toSlot, slotCount, type Slot } from '../../../slots/slot.js';
 import type { JobContext, SlotHandler } from '../../definition/command.js';
 import { CommandError } from '../../protocol/errors.js';
 import { array, bulk, integer, nil } from '../../protocol/reply.js';
@@ -18,10 +23,15 @@ import { parseCursorNumber } from '../../store/cursor-numbers.js';
 import { allSlots } from '../../store/key-scan.js';
 import { bulksReply, arrayReply } from '../support/array-replies.js';
 import { compileGlob, parseScanOptions } from '../support/scan-options.js';
+import {
+  candidatesMax,
+  highestSuffix,
+  pickKeyOfPage,
+  pickKeyOfSlot,
+  type SlotNames,
+} from './random-key.js';
 
 const keysPerPage = 1000;
-/** These bytes end a name that sorts just before a given one. */
-const highestSuffix = Buffer.alloc(64, 0xff);
 /** KEYS returns all matches in one reply, so their size is limited. */
 export const keysReplyBytesMax = 40 * MiB;
 
@@ -51,11 +61,12 @@ function requireListing(
 
 async function* scanPages(
   keyspace: TransactionKeyspace,
-  prefix: Uint8Array = noBytes,
+  range: Partial<KeyPageRange> = {},
 ): AsyncGenerator<readonly ScannedKey[]> {
-  let after: Uint8Array | undefined;
+  const { prefix = noBytes, lengthMax = keysPerPage, slot } = range;
+  let { after } = range;
   do {
-    const { keys, last } = await keyspace.scan({ prefix, after, lengthMax: keysPerPage });
+    const { keys, last } = await keyspace.scan({ prefix, after, lengthMax, slot });
     await keyspace.work.yieldIfDue();
     yield keys;
     after = last;
@@ -67,7 +78,7 @@ export const keysInJob: SlotHandler = async ([pattern = noBytes], keyspace, job)
   const glob = compileGlob(pattern);
   const found: Uint8Array[] = [];
   let bytes = 0;
-  for await (const page of scanPages(keyspace, glob.prefix))
+  for await (const page of scanPages(keyspace, { prefix: glob.prefix }))
     for (const { key } of await glob.filter(page, (each) => each.key, keyspace.work)) {
       found.push(key);
       bytes += key.length + entryOverheadBytes;
@@ -83,15 +94,31 @@ export const dbsizeInJob: SlotHandler = async (_, keyspace, job) => {
   return integer(count);
 };
 
-/** Picks a key of the first page, because a fair choice would have to read the whole database. */
 export const randomkeyInJob: SlotHandler = async (_, keyspace, job) => {
   requireListing('randomkey', keyspace, job);
-  for await (const page of scanPages(keyspace)) {
-    const chosen = page[Math.floor(keyspace.random() * page.length)];
-    if (chosen !== undefined) return bulk(chosen.key);
-  }
-  return nil;
+  const key = await pickKey(keyspace);
+  return key === undefined ? nil : bulk(key);
 };
+
+/** In database 0, the search starts at a random slot, and starts again at slot 0 if it finds no key. */
+async function pickKey(keyspace: TransactionKeyspace): Promise<Uint8Array | undefined> {
+  const random = (): number => keyspace.random();
+  if (keyspace.database !== 0)
+    return pickKeyOfSlot({ scan: (range) => scanPages(keyspace, range), random });
+  const scanSlot =
+    (slot: Slot): SlotNames['scan'] =>
+    ({ prefix, after, lengthMax }) => {
+      const cursor = encodeCursor({ slot, from: after ? keySuccessor(after) : noBytes });
+      return scanPages(keyspace, { prefix, after: cursor, lengthMax, slot });
+    };
+  const start = encodeCursor({ slot: toSlot(Math.floor(random() * slotCount)), from: noBytes });
+  for (const after of [start, undefined])
+    for await (const page of scanPages(keyspace, { after, lengthMax: candidatesMax })) {
+      const key = await pickKeyOfPage(page, random, scanSlot);
+      if (key !== undefined) return key;
+    }
+  return undefined;
+}
 
 /** Converts a position to the `after` of `TransactionKeyspace.scan`. */
 function toPageStart(position: ScanPosition, database: number): Uint8Array | undefined {

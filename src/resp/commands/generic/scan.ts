@@ -5,17 +5,25 @@ import { KvError } from '../../../runtime/errors.js';
 import type { KeyValue } from '../../../shard/apply/command.js';
 import { decodeCursor, encodeCursor, type ScanPosition } from '../../../shard/reads/scan-cursor.js';
 import { WorkMeter } from '../../../shard/values/work-meter.js';
-import { toStoredKey } from '../../../slots/databases.js';
+import { getDatabaseSlot, toStoredKey } from '../../../slots/databases.js';
 import { keySuccessor } from '../../../slots/pins.js';
-import { slot as toSlot, slotCount, slotOf } from '../../../slots/slot.js';
+import { slot as toSlot, slotCount, slotOf, type Slot } from '../../../slots/slot.js';
 import type { CommandContext, NodeCommand } from '../../definition/command.js';
 import { CommandError } from '../../protocol/errors.js';
 import { findLiteralPrefix } from '../../protocol/glob.js';
 import { array, bulk, encodeReply, nil, type Reply } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
-import { readKeyPage, scanKeyPages, listSlotsToScan, type KeyScan } from '../../store/key-scan.js';
+import {
+  allSlots,
+  confineToSlot,
+  readKeyPage,
+  scanKeyPages,
+  listSlotsToScan,
+  type KeyScan,
+} from '../../store/key-scan.js';
 import { compileGlob, parseScanOptions } from '../support/scan-options.js';
 import { parseCursorNumber } from '../../store/cursor-numbers.js';
+import { pickKeyOfPage, pickKeyOfSlot, type SlotNames } from './random-key.js';
 import { checkKeysReplySize, keysInJob, randomkeyInJob, scanInJob } from './scan-in-job.js';
 
 const define = createCommandBuilder('generic');
@@ -27,7 +35,6 @@ const scanMsMax = 500;
 const scanBytesMax = MiB;
 /** RANDOMKEY reads this many consecutive keys, and picks one of them at random. */
 const randomKeyCandidates = 32;
-const numberedDatabaseCandidates = 1000;
 
 const createMeter = ({ store }: CommandContext): WorkMeter =>
   new WorkMeter(() => store.waitForTurn());
@@ -121,18 +128,33 @@ async function keys([pattern]: readonly Buffer[], context: CommandContext): Prom
 
 /**
  * Handles RANDOMKEY: scans a few keys, starting at a random slot, and picks one. If that scan finds
- * no key, starts again at slot 0. A numbered database has only one slot, so more keys are read.
+ * no key, starts again at slot 0. A numbered database has only one slot, which is searched instead.
  */
 async function randomkey(_: readonly Buffer[], context: CommandContext): Promise<Reply> {
   const randomStart = encodeCursor({ slot: toSlot(randomInt(slotCount)), from: new Uint8Array() });
   const { database } = context.client;
-  const lengthMax = database === 0 ? randomKeyCandidates : numberedDatabaseCandidates;
+  const { random } = Math;
+  const scanSlot = (slot: Slot): SlotNames['scan'] => createSlotScan(context, slot);
+  if (database !== 0) {
+    const key = await pickKeyOfSlot({ scan: scanSlot(getDatabaseSlot(database)), random });
+    return key === undefined ? nil : bulk(key);
+  }
+  const lengthMax = randomKeyCandidates;
   for (const cursor of [randomStart, undefined])
     for await (const keys of scanKeyPages(context, { database, cursor, lengthMax })) {
-      const randomKey = keys[randomInt(Math.max(1, keys.length))];
-      if (randomKey !== undefined) return bulk(randomKey.key);
+      const key = await pickKeyOfPage(keys, random, scanSlot);
+      if (key !== undefined) return bulk(key);
     }
   return nil;
+}
+
+function createSlotScan({ store, client }: CommandContext, slot: Slot): SlotNames['scan'] {
+  const { database } = client;
+  return ({ prefix, after, lengthMax }) => {
+    const from = after ? keySuccessor(toStoredKey(database, after)) : new Uint8Array();
+    const range = { database, prefix, lengthMax, cursor: encodeCursor({ slot, from }) };
+    return scanKeyPages({ store: confineToSlot(store, slot) }, range, allSlots);
+  };
 }
 
 /** Returns the literal prefix of SCAN's MATCH pattern, for the permission check. */

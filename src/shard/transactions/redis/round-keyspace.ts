@@ -57,6 +57,7 @@ export class RoundKeyspace extends TransactionKeyspace {
     const isInPage = (name: string, key: Uint8Array): boolean =>
       name.startsWith(prefix) &&
       findDatabase(key) === database &&
+      (range.slot === undefined || slotOf(key) === range.slot) &&
       (start === undefined || !isBefore(key, start)) &&
       (end === undefined || isBefore(key, end));
     return { keys: this.mergeOwnKeys(keys, isInPage), last };
