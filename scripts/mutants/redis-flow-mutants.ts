@@ -11,6 +11,22 @@ export const redisFlowMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('resp/connection/buffer-budget', 'D250')],
   },
   {
+    name: 'script-reads-not-reported',
+    breaks: 'A cache stays outdated after a script has read an undeclared key (D947)',
+    file: 'src/resp/commands/scripting/script-calls.ts',
+    find: "if (command.flags.includes('readonly')) job?.scriptReads",
+    replace: "if (!command.flags.includes('readonly')) job?.scriptReads",
+    checks: [tests('resp/tracking/tracking', 'D947')],
+  },
+  {
+    name: 'relay-stream-never-open',
+    breaks: 'Subscribers stay connected although a crashed node has lost their messages (D948)',
+    file: 'src/resp/pubsub/relay.ts',
+    find: 'queue.isOpen = isActive || queue',
+    replace: 'queue.isOpen = isActive && queue',
+    checks: [tests('resp/pubsub/relay', 'D948')],
+  },
+  {
     name: 'reads-fill-the-window',
     breaks: 'A connection reads thousands of large values at once (D826)',
     file: 'src/resp/connection/pipeline.ts',

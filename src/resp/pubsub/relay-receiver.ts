@@ -5,24 +5,29 @@
  */
 import type { RelayPosition } from '../../../proto/messages.js';
 import type { Message, PubSubBroker } from './broker.js';
+import type { RelayWatchdog } from './relay-watchdog.js';
 
 /** Each restart of a node begins a stream. Beyond this many, the least recently used is forgotten. */
 const streamsMax = 10_000;
 
 export class RelayReceiver {
   private readonly broker: PubSubBroker;
+  private readonly watchdog: RelayWatchdog | undefined;
   private readonly nextSequenceByStream = new Map<string, number>();
 
-  constructor(broker: PubSubBroker) {
+  constructor(broker: PubSubBroker, watchdog?: RelayWatchdog) {
+    this.watchdog = watchdog;
     this.broker = broker;
   }
 
   receive(
-    { stream = '', sequence = 0, lostAgoMs = 0, lostIndexes = [] }: RelayPosition,
+    { stream = '', sequence = 0, lostAgoMs = 0, lostIndexes = [], isOpen = false }: RelayPosition,
     messages: readonly Message[],
   ): void {
     const { broker, nextSequenceByStream: streams } = this;
     const expected = streams.get(stream) ?? 0;
+    // A delayed copy of an earlier batch says nothing about the stream's present state.
+    if (sequence + messages.length >= expected) this.watchdog?.onBatch(stream, isOpen);
     streams.delete(stream);
     streams.set(stream, Math.max(expected, sequence + messages.length));
     const [oldest = ''] = streams.keys();

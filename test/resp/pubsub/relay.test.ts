@@ -6,11 +6,18 @@ import { redisFlowCounts } from '../../../src/observe/keyspace-counts.js';
 import { createCommandMethod } from '../../../src/resp/execution/command-service.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import {
+  heartbeatIntervalMs,
   lateAfterMs,
   probeIntervalMs,
   PubSubRelay,
+  quietAfterMs,
   relayTimeoutMs,
 } from '../../../src/resp/pubsub/relay.js';
+import {
+  RelayWatchdog,
+  silenceCheckIntervalMs,
+  silentChecksMax,
+} from '../../../src/resp/pubsub/relay-watchdog.js';
 import {
   connectionLostError,
   type ForwardRequest,
@@ -30,6 +37,7 @@ describe('pub/sub messages to another node', () => {
   let there: ShardRedis;
   let relay: PubSubRelay;
   let serve: UnaryMethod;
+  let lossCount: number;
   let held: (ForwardRequest & { readonly done: UnaryDone })[];
   let isReader: boolean;
   let isIdle: boolean;
@@ -41,7 +49,9 @@ describe('pub/sub messages to another node', () => {
     there = await ShardRedis.open({ broker });
     const { router, jobs } = there;
     const host = { ...createTestContext({ broker }), onDenied: () => undefined };
-    serve = createCommandMethod({ ...host, router, jobs, limits: defaultLimits });
+    lossCount = 0;
+    const relayWatchdog = new RelayWatchdog(there.served.clock, () => lossCount++);
+    serve = createCommandMethod({ ...host, relayWatchdog, router, jobs, limits: defaultLimits });
     relay = new PubSubRelay({
       calls: { forward: (request, done) => void held.push({ ...request, done }) },
       clock: there.served.clock,
@@ -292,6 +302,44 @@ describe('pub/sub messages to another node', () => {
     send(...Array.from({ length: 1000 }, () => ''));
     await carry('deliver');
     await waitUntil('the disconnect', () => subscriber.socket.readableEnded);
+  });
+
+  /** Lets time pass without a batch, and returns how often the receiver has reported a loss. */
+  async function countLossesAfterSilence(): Promise<number> {
+    for (let n = 0; n < 2 * silentChecksMax; n++) await pass(silenceCheckIntervalMs);
+    return lossCount;
+  }
+
+  it('D948: count as lost if their sender falls silent', async () => {
+    send('1');
+    await carry('deliver');
+    expect(await countLossesAfterSilence()).to.equal(1);
+  });
+
+  it('D948: do not count as lost if their sender has stopped in order', async () => {
+    send('1');
+    await carry('deliver');
+    const closed = relay.close();
+    await carry('deliver');
+    await closed;
+    expect([await countLossesAfterSilence(), held.length]).to.deep.equal([0, 0]);
+  });
+
+  it('D948: do not count as lost if their sender had been quiet', async () => {
+    send('1');
+    await carry('deliver');
+    for (let ms = 0; ms < quietAfterMs; ms += heartbeatIntervalMs) {
+      await pass(heartbeatIntervalMs);
+      await carry('deliver');
+    }
+    expect([await countLossesAfterSilence(), held.length]).to.deep.equal([0, 0]);
+  });
+
+  it('D948: do not count as lost because their receiver has paused', async () => {
+    send('1');
+    await carry('deliver');
+    await pass(10 * silentChecksMax * silenceCheckIntervalMs);
+    expect(lossCount).to.equal(0);
   });
 
   it('are sent before the node stops', async () => {
