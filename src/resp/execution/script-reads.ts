@@ -9,7 +9,7 @@ import { extractKeys, type Command } from '../definition/command.js';
 import type { Argv } from '../protocol/arguments.js';
 import { decodeReply } from '../protocol/reply-reader.js';
 import { array, bulk, nil, type Reply } from '../protocol/reply.js';
-import type { Invalidation } from './client-tracking.js';
+import type { Invalidation } from '../tracking/client-tracking.js';
 
 /** If the names take more than this, the client's whole cache is invalidated instead. */
 const namesBytesMax = 64 * KiB;
