@@ -37,7 +37,7 @@ export class RaftCore {
   role: CurrentRole;
   /**
    * No vote is granted before this tick, because the leader's read lease may rely on a heartbeat reply
-   * that this replica sent before it restarted (D03).
+   * that this replica sent before it restarted.
    */
   private readonly noVoteUntilTick: number;
   /** True while the local disk or state machine hangs. The replica then neither leads nor campaigns. */
@@ -104,7 +104,7 @@ export class RaftCore {
   /**
    * Wakes a quiet leader that this reader has lost, for example through a restart. A voter does that
    * with its pre-vote. A reader sends a heartbeat reply of round 0 instead, which confirms nothing,
-   * and which quiet followers ignore, so that it cannot cause an election (D666).
+   * and which quiet followers ignore, so that it cannot cause an election.
    */
   private requestHeartbeats(): void {
     const { id: from, term, membership, outdatedBy } = this.replica;
@@ -153,7 +153,7 @@ export class RaftCore {
       else replica.send(request);
     }
     if (kind === 'candidate') {
-      // Our own vote counts only once it is durable, when the driver passes it back to step() (D02).
+      // Our own vote counts only once it is durable, when the driver passes it back to step().
       replica.sendAfterPersist(
         createVoteReply(replica, { type, to: replica.id, term, granted: true }),
       );
@@ -194,7 +194,7 @@ export class RaftCore {
 
   /**
    * Processes a message, and never throws on remote input. The recipient id is checked before the term, so
-   * that a message for a removed replica cannot raise the term of its replacement (D01).
+   * that a message for a removed replica cannot raise the term of its replacement.
    */
   step(message: Message, generation: Generation): void {
     const { replica } = this;
@@ -209,7 +209,7 @@ export class RaftCore {
   }
 
   /**
-   * Returns true if the message belongs to this replica's generation and may be processed (D07).
+   * Returns true if the message belongs to this replica's generation and may be processed.
    * Each forced recovery after a quorum loss starts a new generation. This check comes before the
    * term check, because terms, votes and logs are not comparable between generations.
    *
@@ -243,7 +243,7 @@ export class RaftCore {
 
   /**
    * Returns true if a non-member requests a vote while the group is quiet, that is, idle without
-   * heartbeats (R22). Such a request comes from a replica that missed its own removal and does not
+   * heartbeats. Such a request comes from a replica that missed its own removal and does not
    * know the current leader. Its requests would wake only followers, and one of them would then
    * depose the quiet leader. A quiet follower can recognise non-members, because any membership
    * change would have woken it.
@@ -255,7 +255,7 @@ export class RaftCore {
   }
 
   /**
-   * Wakes a quiet (idle) group on any message except heartbeats and their replies (D05). This runs
+   * Wakes a quiet (idle) group on any message except heartbeats and their replies. This runs
    * before the term check, so that a woken follower ignores candidates for another election
    * timeout, which gives the leader time to resume heartbeats.
    */
@@ -311,7 +311,7 @@ export class RaftCore {
   /**
    * Returns true if this replica must ignore a vote request because it heard from a leader within an election
    * timeout (paper §6, thesis §4.2.3). Leases rely on this (thesis §6.4.1), and it keeps removed members from
-   * disrupting the group (R22). A restarted replica ignores candidates for the same period (D03).
+   * disrupting the group. A restarted replica ignores candidates for the same period.
    */
   private ignoresCandidates(message: VoteRequest): boolean {
     if (message.transfer) return false;
@@ -555,7 +555,7 @@ export class RaftCore {
 
   /**
    * Called when a snapshot restore has finished. The snapshot is acknowledged only after the log
-   * reset is durable (D15). The acknowledgement goes to the current leader even if an earlier
+   * reset is durable. The acknowledgement goes to the current leader even if an earlier
    * leader sent the snapshot, because all leaders agree on committed entries.
    */
   onRestored(snapshot: SnapshotMeta, ok: boolean): void {

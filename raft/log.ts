@@ -7,7 +7,7 @@
  * - firstIndex - 1 <= persistedIndex <= lastIndex
  *
  * The commit index may exceed the persisted index, because other members can commit an entry before the local
- * sync. Entries are applied only up to the lower of the two (D12).
+ * sync. Entries are applied only up to the lower of the two.
  *
  * Log matching (paper §5.3, figure 3): if two logs have the same term at an index, they are identical up to
  * that index. So the core compares only (index, term) pairs and never entry contents.
@@ -323,7 +323,7 @@ export class CoreLog {
     this.commitIndex = Math.max(this.commitIndex, index);
     this.appliedIndex = Math.max(this.appliedIndex, index);
     this.applyingIndex = this.appliedIndex;
-    // The snapshot makes these entries durable, regardless of the persist batch in flight (D15).
+    // The snapshot makes these entries durable, regardless of the persist batch in flight.
     this.persistedIndex = Math.max(this.persistedIndex, index);
   }
 

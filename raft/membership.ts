@@ -13,7 +13,7 @@
 import { assert } from './assert.js';
 import { nodeId, replicaId, type Member, type Membership, type ReplicaId } from './types.js';
 
-/** The format version of an encoded membership. The decoder rejects unknown versions (D16). */
+/** The format version of an encoded membership. The decoder rejects unknown versions. */
 const membershipFormatVersion = 1;
 /** The bits of the flags byte. */
 const membershipFlags = { autoLeave: 1, hasReaders: 2 } as const;
@@ -92,13 +92,13 @@ export interface MemberChanges {
 /**
  * Returns the membership that starts a change: a joint configuration, or a simple one if only learners
  * change. A learner in `addVoters` is promoted. Returns undefined if the membership is already joint, or if
- * the change names an unknown replica, promotes a reader (D665), leaves no voter or changes nothing.
+ * the change names an unknown replica, promotes a reader, leaves no voter or changes nothing.
  */
 export function enterChange(membership: Membership, change: MemberChanges): Membership | undefined {
   if (isJoint(membership)) return undefined;
   const { addVoters, addLearners, remove } = change;
   const isKnown = (id: ReplicaId): boolean => isMember(membership, id);
-  // A replica id is bound to one node; a replica on another node needs a new id (D01).
+  // A replica id is bound to one node; a replica on another node needs a new id.
   const changesNode = ({ id, node }: Member): boolean =>
     membership.members.some((member) => member.id === id && member.node !== node);
   if (addVoters.some(changesNode)) return undefined;

@@ -35,7 +35,7 @@ function isValidEntryId(entryId: { readonly index: LogIndex; readonly term: Term
 /** Returns true if a correct member could have sent this message. The cost is linear in its size. */
 export function isWellFormed(message: Message): boolean {
   if (!isNonNegativeInteger(message.term) || !isValidId(message.from)) return false;
-  // The only message that a replica sends to itself is its own vote, once that is durable (D02).
+  // The only message that a replica sends to itself is its own vote, once that is durable.
   if (message.from === message.to && message.type !== 'voteReply') return false;
   switch (message.type) {
     case 'vote':

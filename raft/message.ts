@@ -49,7 +49,7 @@ export interface AppendRequest extends MessageHeader<'append'> {
  * is the follower's estimate of where the logs agree (paper §5.3, last paragraphs).
  *
  * A rejection with `index` 0 requests a snapshot; no real conflict can occur at index 0. A follower sends it
- * when its state machine is damaged or partly restored, which log entries cannot repair (D13, D15).
+ * when its state machine is damaged or partly restored, which log entries cannot repair.
  */
 export interface AppendReply extends MessageHeader<'appendReply'> {
   readonly index: LogIndex;
@@ -69,14 +69,12 @@ export interface Heartbeat extends MessageHeader<'heartbeat'> {
   readonly commit: LogIndex;
   /** The sequence number of this round of heartbeats within the leader's term, from 1. */
   readonly round: number;
-  /**
-   * True if this is the last heartbeat before the leader stops heartbeats in an idle group (D05).
-   */
+  /** True if this is the last heartbeat before the leader stops heartbeats in an idle group. */
   readonly quiet: boolean;
 }
 
 /**
- * The state of a member whose state machine is damaged while its log is intact (D641).
+ * The state of a member whose state machine is damaged while its log is intact.
  *
  * - `held`: the member keeps its state.
  * - `rebuild`: the member asks for a snapshot that replaces its state, and accepts appends until then.
@@ -109,7 +107,7 @@ export interface SnapshotRequest extends MessageHeader<'snapshot'> {
 
 /**
  * Tells an up-to-date follower to campaign immediately, for a leadership transfer (thesis §3.10). The
- * leader's read lease ends when it sends this message, whatever the result of the campaign (D03).
+ * leader's read lease ends when it sends this message, whatever the result of the campaign.
  */
 export interface TimeoutNow extends MessageHeader<'timeoutNow'> {
   /** An unused field, which is always 0. */

@@ -42,13 +42,13 @@ export interface RaftOptions {
   /** A leader steps down if its log write or state machine makes no progress for this many ticks. */
   readonly stalledTicksMax: number;
   /**
-   * For this many ticks after a restart, the replica grants no vote (D03); 0 for a first start. If any member
+   * For this many ticks after a restart, the replica grants no vote; 0 for a first start. If any member
    * uses leases, this must be `electionTicks`, the time for which a follower promises not to vote.
    */
   readonly silentTicks: number;
   /**
    * After this many idle ticks, the leader makes the group quiet: heartbeats and elections stop until there
-   * is activity or `wake` is called (D05). 0 disables this.
+   * is activity or `wake` is called. 0 disables this.
    */
   readonly quietTicks: number;
   /** A learner is promoted if it lags by at most this many entries after a catch-up round. -1 disables this. */
@@ -72,7 +72,7 @@ export interface RaftOptions {
 export interface RestoredState {
   /**
    * Identifies the latest forced recovery of the group, or is 0 if there was none. The value is
-   * constant while the replica runs (D07).
+   * constant while the replica runs.
    */
   readonly generation: Generation;
   readonly hardState: HardState;
@@ -88,15 +88,13 @@ export interface RestoredState {
   readonly tail: readonly Entry[];
   /** Last index that the state machine has applied; committed entries after it are applied again. */
   readonly appliedIndex: LogIndex;
-  /** True if a snapshot restore was interrupted. The replica does not campaign until it installs one (D15). */
+  /** True if a snapshot restore was interrupted. The replica does not campaign until it installs one. */
   readonly restoring: boolean;
 }
 
 /** A request to add voters or learners and to remove members. */
 export interface MembershipChange {
-  /**
-   * The index of the membership that this change is based on. The change is rejected if that is stale (D06).
-   */
+  /** The index of the membership that this change is based on. The change is rejected if that is stale. */
   readonly basedOn: LogIndex;
   readonly addVoters: readonly Member[];
   /** Learners to add. The leader promotes all but readers once they have caught up (`promoteLagMax`). */
@@ -113,7 +111,7 @@ export interface MembershipChange {
  * - `notLeader`: nothing was appended. `leader` is the replica to try, or `noReplica`.
  *
  * - `refused`: nothing was appended. `overloaded`, `transferring` and `membershipPending` are
- *   temporary. `staleMembership` needs a recomputed change (D06). `tooLarge` and
+ *   temporary. `staleMembership` needs a recomputed change. `tooLarge` and
  *   `invalidMembership` are permanent.
  */
 export type ProposeResult =

@@ -1,5 +1,5 @@
 /**
- * Forced recovery of a group that has permanently lost its quorum (D07). One survivor becomes the only voter,
+ * Forced recovery of a group that has permanently lost its quorum. One survivor becomes the only voter,
  * in a higher generation. Entries that only the lost majority had are gone, and the survivor's uncommitted
  * entries become committed.
  *

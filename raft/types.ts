@@ -14,7 +14,7 @@ export type LogIndex = number;
 
 /**
  * Identifies the latest forced recovery of a group, or is 0 if there was none. Each recovery raises it.
- * Replicas of different generations act as separate groups with a shared history (D07), so two recoveries
+ * Replicas of different generations act as separate groups with a shared history, so two recoveries
  * must never get the same generation.
  */
 export type Generation = number;
@@ -97,7 +97,7 @@ export interface HardState {
 export interface Member {
   readonly id: ReplicaId;
   readonly node: NodeId;
-  /** A reader is a learner that is never promoted (D665). The field is absent for other members. */
+  /** A reader is a learner that is never promoted. The field is absent for other members. */
   readonly isReader?: true;
 }
 

@@ -3,7 +3,7 @@
  * --puts 30000`.
  *
  * Like a busy node, it writes random 256-byte values under random keys in unsynced batches of 100,
- * with a small synced batch every 8 MiB (D14). `--busy` also loads the other core.
+ * with a small synced batch every 8 MiB. `--busy` also loads the other core.
  */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';

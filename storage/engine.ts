@@ -3,11 +3,11 @@
  * has two implementations, RocksDB and memory, which share one contract test suite.
  *
  * After a crash, the engine holds a prefix of its batches, which includes all that were written up to the
- * last `sync` (R84; RocksDB needs wal-gaps.ts for that). The Raft log can replay the rest, because data and
+ * last `sync` (RocksDB needs wal-gaps.ts for that). The Raft log can replay the rest, because data and
  * applied index are written in one batch, and the log keeps all entries after the durably applied index.
  *
  * A failed write breaks the engine: every later call rejects with `EngineFailure`, and the node must stop.
- * A damaged file does not stop the node, and is reported as `StateDamaged` instead (D634).
+ * A damaged file does not stop the node, and is reported as `StateDamaged` instead.
  */
 
 /** Keys from `start` (inclusive) to `end` (exclusive), in byte order. */
@@ -80,14 +80,14 @@ export const fullPageBytesMin = 256 * 1024;
  * about 10 us plus 1 us per pair. The caller must close it.
  */
 export interface EngineSnapshot {
-  /** A page may end before `lengthMax` pairs only if the keys and values that it returns are larger than this (D540). */
+  /** A page may end before `lengthMax` pairs only if the keys and values that it returns are larger than this. */
   readonly fullPageBytesMin: number;
   /** Returns undefined if the key does not exist, or lies outside the range. */
   get(key: Uint8Array): Uint8Array | undefined;
   /** Returns the first pairs of a range, or the last ones with `reverse`. See `isLastPage` for its end. */
   page(options: SnapshotPageOptions): readonly Pair[];
   /**
-   * Works like `page`, but yields to the event loop while it skips many tombstones (R83). It returns a
+   * Works like `page`, but yields to the event loop while it skips many tombstones. It returns a
    * promise only if it yields. An engine that never yields may omit this method.
    */
   pageInSteps?(options: SnapshotPageOptions): readonly Pair[] | Promise<readonly Pair[]>;
@@ -196,7 +196,7 @@ export const heldBytesMax = 16 * 1024 * 1024;
 
 export interface Engine {
   /**
-   * True once a compaction has met a bad block, after which nothing becomes durable (D764). The engine still
+   * True once a compaction has met a bad block, after which nothing becomes durable. The engine still
    * serves reads, and keeps up to `heldBytesMax` of unsynced writes in memory. It may fail a range read that
    * would need one of those, and fails all other writes, with `StateDamaged`.
    */
@@ -210,7 +210,7 @@ export interface Engine {
    * not read and may or may not exist. At least one key is read, but that need not be the first.
    *
    * On a slow disk this call waits for worker threads, and writes can happen meanwhile. The values are
-   * those of the moment at which the promise resolves, so check preconditions after the call (D80).
+   * those of the moment at which the promise resolves, so check preconditions after the call.
    * An urgent read overtakes those that are waiting.
    */
   getManyWithinBytes(
@@ -232,11 +232,11 @@ export interface Engine {
   openSnapshot(range: KeyRange, options?: SnapshotOptions): EngineSnapshot;
   /**
    * Opens a scan of `range`. The scan's point in time lies between this call and its result, so the caller
-   * must keep the range unchanged until then (D82).
+   * must keep the range unchanged until then.
    */
   openScan(range: KeyRange, options?: ScanOptions): Promise<EngineScan>;
   /**
-   * Runs a task, and resolves once its writes are visible to all reads (D83). Until then, the caller must
+   * Runs a task, and resolves once its writes are visible to all reads. Until then, the caller must
    * neither read nor change the keys that the task writes. An exception of the task does not break the engine.
    */
   runTask<I, O>(task: EngineTask<I, O>, input: I, options: TaskOptions): Promise<O>;
@@ -246,7 +246,7 @@ export interface Engine {
   write(batch: EngineBatch, options: { readonly sync: boolean }): Promise<void>;
   /**
    * Deletes all keys in the range. A range delete is not part of any batch, so the caller must keep
-   * it in order with the writes before and after it (D26).
+   * it in order with the writes before and after it.
    */
   clear(range: KeyRange): Promise<void>;
   /**

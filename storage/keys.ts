@@ -1,5 +1,5 @@
 /**
- * The key layout of the state engine (D25). Numbers are big-endian, so keys sort by their fields in this
+ * The key layout of the state engine. Numbers are big-endian, so keys sort by their fields in this
  * order:
  *
  * [group u32][replica u32][slot u16][instance u64][kind u8][escaped user key][subkey]

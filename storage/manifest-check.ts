@@ -1,7 +1,7 @@
 /**
  * Finds the damage to RocksDB's list of files (the MANIFEST) that RocksDB itself would accept.
  *
- * Invariant: a database opens only if its WAL continues where its tables end (R86). RocksDB takes a
+ * Invariant: a database opens only if its WAL continues where its tables end. RocksDB takes a
  * truncated MANIFEST for an interrupted write. It then deletes the newest table as an orphan, and replays
  * the WAL that follows it. That leaves a hole in the state, below an applied index that is up to date:
  *

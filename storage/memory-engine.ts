@@ -3,7 +3,7 @@
  * can nodes whose state may be rebuilt from the Raft log.
  *
  * Except in those nodes, it uses all the freedom of the engine's contract (engine-variation.ts), and
- * throws at every read whose result the contract leaves undefined (D541).
+ * throws at every read whose result the contract leaves undefined.
  */
 import { asBuffer, noBytes } from './buffers.js';
 import {

@@ -5,7 +5,7 @@
  * opens RocksDB iterators before the write, and holds them until it is closed. That is simpler, but
  * such iterators span the whole snapshot. A read may then have to skip the tombstones of a neighbouring
  * deleted collection, which takes seconds in reverse. So a wide snapshot also uses its undo log if it
- * has many tombstones and is long-lived, which limits the size of that log (D578).
+ * has many tombstones and is long-lived, which limits the size of that log.
  */
 import { getSlotOrder, isWithinOneSlot } from './keys.js';
 import type { EngineOperation } from './operation-list.js';

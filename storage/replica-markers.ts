@@ -21,7 +21,7 @@ const quarantineMarkerName = 'quarantine';
 const quarantineHeaderBytes = 1 + 1 + 1 + 8;
 const appliedMarkerBytes = 1 + 8 + 8;
 
-/** The last applied entry. It is written in the same batch as the effects of that entry (R40). */
+/** The last applied entry. It is written in the same batch as the effects of that entry. */
 export interface AppliedMarker {
   readonly index: LogIndex;
   readonly term: Term;
@@ -99,7 +99,7 @@ async function readSnapshotMarker(
   };
 }
 
-/** Marks the start of a snapshot installation. The state must not be used while this marker exists (D15). */
+/** Marks the start of a snapshot installation. The state must not be used while this marker exists. */
 export function putRestoringMarker(
   batch: EngineBatch,
   prefix: Uint8Array,
@@ -118,7 +118,7 @@ export function readRestoringMarker(
 
 /**
  * Marks a snapshot installation as finished: sets the applied marker, removes the restoring marker, and
- * stores the snapshot metadata, from which a restart can finish resetting the Raft log (D15). The batch must
+ * stores the snapshot metadata, from which a restart can finish resetting the Raft log. The batch must
  * be synced.
  */
 export function putInstalledMarker(
@@ -139,7 +139,7 @@ export function readInstalledMarker(
   return readSnapshotMarker(engine, prefix, installedMarkerName);
 }
 
-/** A replica has this marker while it is out of service because its state is damaged (D640). */
+/** A replica has this marker while it is out of service because its state is damaged. */
 export interface QuarantineMarker {
   readonly reason: string;
   /** The wall-clock time at which the quarantine began. */

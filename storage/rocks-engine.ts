@@ -306,7 +306,7 @@ export class RocksEngine implements Engine {
   /**
    * Opens a native iterator for a caller that seeks into `range` before each read. The binding moves a
    * new iterator to its first key, across any number of tombstones. If there may be many, the iterator
-   * therefore begins at a sentinel key, which is deleted again at once (D578). A sentinel that a
+   * therefore begins at a sentinel key, which is deleted again at once. A sentinel that a
    * crash leaves behind is harmless, because it belongs to no replica.
    */
   openSeekingIterator(range: KeyRange, reverse: boolean, fillCache: boolean): RocksIterator {
@@ -377,7 +377,7 @@ export class RocksEngine implements Engine {
 
   /**
    * Passes the buffered writes to RocksDB. Iterators, tasks and range deletes bypass the buffer, so
-   * they call this first (D97).
+   * they call this first.
    */
   flushBuffer(): void {
     if (this.buffer.isEmpty) return;
@@ -385,7 +385,7 @@ export class RocksEngine implements Engine {
     if (!this.isReadOnly) this.writer.flush();
   }
 
-  /** Flushes the buffer for a read of `range`, and fails that read if it would miss a refused write (D764). */
+  /** Flushes the buffer for a read of `range`, and fails that read if it would miss a refused write. */
   private flushRange(range: KeyRange): void {
     this.flushBuffer();
     if (this.buffer.hasKeyIn(range))

@@ -23,7 +23,7 @@ export const fileLimitRemedy =
 
 /**
  * These errors show that a file is damaged: a wrong checksum or size, a missing table, and a read that the
- * disk has failed. Errors that pass, such as a lack of memory or of file descriptors, do not match (D755).
+ * disk has failed. Errors that pass, such as a lack of memory or of file descriptors, do not match.
  */
 const damagePatterns = [
   /\bCorruption\b/,

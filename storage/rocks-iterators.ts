@@ -351,7 +351,7 @@ function readHeldPage(iterator: RocksIterator, page: SnapshotPageOptions): reado
   let pairs = rowsToPairs(rows);
   if (reverse && pairs[0] !== undefined && Buffer.compare(pairs[0].key, end) === 0) {
     pairs = pairs.slice(1);
-    // The pair at the end key is no part of the page, so its bytes must not end the page (D540).
+    // The pair at the end key is no part of the page, so its bytes must not end the page.
     if (!finished && !isFullPage(pairs, page))
       pairs = pairs.concat(rowsToPairs(readRows(iterator, lengthMax - pairs.length).rows));
   }

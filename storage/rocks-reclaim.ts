@@ -2,7 +2,7 @@
  * Frees the disk space of deleted data on an idle database. The binding has no call to flush or to
  * compact, so this module causes both with *dummy deletes*, which are deletes of absent keys.
  *
- * Invariant: a dummy delete changes no data (rule D230). Its key either lies beyond all replicas, or
+ * Invariant: a dummy delete changes no data. Its key either lies beyond all replicas, or
  * contains 16 random bytes that no client sees.
  *
  * Space returns when compaction brings a tombstone to the level of its value. RocksDB compacts a

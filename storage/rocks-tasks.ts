@@ -1,7 +1,7 @@
 /**
  * The tasks and scans of the RocksDB engine. Large ones run in worker threads, and small ones on the
  * calling thread, because starting a thread costs more than they do. A range with many tombstones
- * counts as large, however few keys it has (D578).
+ * counts as large, however few keys it has.
  */
 import { availableParallelism } from 'node:os';
 import type { RocksLevel } from 'rocksdb';

@@ -1,6 +1,6 @@
 /**
  * Makes RocksDB's point-in-time recovery stop at every gap in its write-ahead log (WAL), so that the
- * engine holds a prefix of its batches after a power failure (R84).
+ * engine holds a prefix of its batches after a power failure.
  *
  * The kernel writes unsynced data in any order. RocksDB stops at an invalid record, and goes on with
  * the next file only if that file continues the sequence numbers. But it accepts two kinds of gap,
@@ -34,7 +34,7 @@ const wholeBatchType = 1;
  * is open there.
  *
  * The files are listed before that check, and RocksDB begins a new file whenever it opens. So even a
- * node that starts just after the check never appends to a file that this function changes (R85).
+ * node that starts just after the check never appends to a file that this function changes.
  */
 export async function markWalGaps(
   directory: string,

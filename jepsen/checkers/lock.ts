@@ -95,7 +95,7 @@ function checkFencedCounter(operations: readonly Operation[], findings: Findings
 }
 
 /**
- * Checks that a lease lasts for its TTL after each acknowledged grant or renewal was sent (L1), and
+ * Checks that a lease lasts for its TTL after each acknowledged grant or renewal was sent, and
  * that it ends. `renew` also stands for the grant, and has the TTL as its `value`. The `output` of
  * `renew` and `probe` says whether the lease existed.
  */

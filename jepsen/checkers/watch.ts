@@ -1,5 +1,5 @@
 /**
- * Checks the watch workload (W1, W2). Each watcher must walk along the timeline of each of its keys
+ * Checks the watch workload. Each watcher must walk along the timeline of each of its keys
  * one change at a time, may jump ahead only after `reset`, and must end at the final state. The
  * check takes O(n log n) time for n events, and keeps one entry for each change.
  */
@@ -87,7 +87,7 @@ export function keepsWatchHistory(faults: readonly string[]): boolean {
 }
 
 /**
- * Checks that no watcher was reset in a run that keeps the whole history (H1). A listing is exempt,
+ * Checks that no watcher was reset in a run that keeps the whole history. A listing is exempt,
  * because the client starts it again if the connection breaks before its first token.
  */
 export function checkNoResets(operations: readonly Operation[]): Verdict {

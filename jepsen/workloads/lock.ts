@@ -119,7 +119,7 @@ export class LockWorkload implements Workload {
   }
 }
 
-/** Runs a transaction across slots, whose outcome does not matter. A renewal that meets it is not logged (L2). */
+/** Runs a transaction across slots, whose outcome does not matter. A renewal that meets it is not logged. */
 async function holdSlot({ kv, client }: Actor, name: string): Promise<void> {
   const keys = [`{${name}}/held`, ...lockNames.map((each) => `held/${client}/${each}`)];
   const then = keys.map((key) => ({ put: { key: encodeUtf8(key), value: encodeUtf8('') } }));

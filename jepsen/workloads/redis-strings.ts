@@ -1,6 +1,6 @@
 /**
  * Writes strings with MSET and pipelines on the plain port, which use a one-phase commit if the node
- * leads all their keys (T10). The keys of a group are always written together, so the group must
+ * leads all their keys. The keys of a group are always written together, so the group must
  * behave like one register.
  */
 import type { Random } from '../random.js';

@@ -16,7 +16,7 @@ export class Candidate {
   electionElapsed = 0;
   /** The randomized election timeout in ticks. When it expires, a new campaign starts. */
   readonly electionTimeout: number;
-  /** The votes received so far. A candidate's own vote is added only once it is durable (D02). */
+  /** The votes received so far. A candidate's own vote is added only once it is durable. */
   private readonly votes = new Map<ReplicaId, boolean>();
   private readonly replica: Replica;
 

@@ -4,7 +4,7 @@
  *
  * Each append is checked against the preceding entry, so by induction the follower's log equals the leader's
  * up to that point (log matching, §5.3). Entries are acknowledged only after they are synced, because all
- * nodes can lose power at once (R02).
+ * nodes can lose power at once.
  *
  * A leader has all committed entries, unless a voter has lost durable data. So every append, snapshot and read
  * index is first compared with them. For example, a follower that has committed entry 100 of term 2 stops
@@ -38,7 +38,7 @@ export class Follower {
   private backlog = { after: 0, last: 0, bytes: 0 };
   /** The ticks since the follower last heard from the leader or granted a vote. */
   electionElapsed = 0;
-  /** True if the leader has announced that it stops its heartbeats while the group is idle (D05). */
+  /** True if the leader has announced that it stops its heartbeats while the group is idle. */
   quiet = false;
   /**
    * The election timeout, random in [electionTicks, 2 * electionTicks) and redrawn after each campaign. Equal
@@ -97,7 +97,7 @@ export class Follower {
       return;
     }
     // Committed entries match the leader's log (leader completeness), so reply with the commit index and
-    // never truncate them (R05).
+    // never truncate them.
     if (message.prevIndex < log.commitIndex) {
       replica.acknowledge(message.from, log.commitIndex);
       return;
@@ -108,7 +108,7 @@ export class Follower {
       this.rejectAppend(message, hint);
       return;
     }
-    // Only entries up to this index are known to match the leader's log; later local entries may not (R07).
+    // Only entries up to this index are known to match the leader's log; later local entries may not.
     const lastVerifiedIndex = message.prevIndex + message.entries.length;
     this.appendNewEntries(message.entries);
     // Paper, figure 2, step 5: commit only up to the last new entry, not to the end of the local log.
@@ -131,7 +131,7 @@ export class Follower {
 
   /**
    * Appends the entries that the log lacks, and truncates only at a conflict (paper, figure 2, steps 3 and
-   * 4). A delayed, shorter append must not remove entries that were already acknowledged (R06).
+   * 4). A delayed, shorter append must not remove entries that were already acknowledged.
    */
   private appendNewEntries(entries: readonly Entry[]): void {
     const { replica } = this;
@@ -229,7 +229,7 @@ export class Follower {
       replica.contradictedIndex = Math.min(snapshot.index, replica.log.commitIndex);
       return;
     }
-    // Restore one snapshot at a time. The leader will send another later if needed (R10).
+    // Restore one snapshot at a time. The leader will send another later if needed.
     if (replica.restoring !== undefined) {
       replica.countDropped('snapshotWhileRestoring');
       return;
@@ -262,7 +262,7 @@ export class Follower {
 
   /**
    * Requests a read index from the leader for a follower read (thesis §6.4). A lost request is not resent,
-   * because the same context could then be answered twice (D08).
+   * because the same context could then be answered twice.
    */
   requestReadIndex(context: string): void {
     const { id: from, leader: to, term, ticks, log } = this.replica;

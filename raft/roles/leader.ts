@@ -52,7 +52,7 @@ export class Leader {
   private ticksSinceQuorumCheck = 0;
   /** The ticks since the last request or message that woke this group. */
   private idleTicks = 0;
-  /** True while the idle group is quiet, so that followers expect no heartbeats (D05). */
+  /** True while the idle group is quiet, so that followers expect no heartbeats. */
   quiet = false;
   /** The highest heartbeat round that a quorum has acknowledged. It never exceeds `replication.round`. */
   private confirmedRound = 0;
@@ -60,7 +60,7 @@ export class Leader {
   private readonly reads = new ReadIndexQueue();
   /**
    * Reads are served only once this index is committed. It is initially the index of this term's
-   * no-op entry, because until that commits, the commit index may be stale (R04). `serveReadsFrom`
+   * no-op entry, because until that commits, the commit index may be stale. `serveReadsFrom`
    * can raise the index.
    */
   private readIndexMin: LogIndex;
@@ -125,8 +125,8 @@ export class Leader {
 
   /**
    * True if the idle group may stop its heartbeats: nothing is in flight, and every member has the
-   * whole log and replied recently. A lagging or unreachable member needs continued heartbeats
-   * (D05), unless it is a reader that does not reply (D666).
+   * whole log and replied recently. A lagging or unreachable member needs continued heartbeats,
+   * unless it is a reader that does not reply.
    */
   private get canBecomeQuiet(): boolean {
     const { options, log, membership } = this.replica;
@@ -144,7 +144,7 @@ export class Leader {
   }
 
   /**
-   * Sends a final heartbeat with the quiet flag and gives up the read lease (D03). A member that misses this
+   * Sends a final heartbeat with the quiet flag and gives up the read lease. A member that misses this
    * heartbeat will time out and request votes, which wakes the leader.
    */
   private becomeQuiet(): void {
@@ -181,7 +181,7 @@ export class Leader {
   /**
    * Sends a round of heartbeats and assigns the queued reads to that round. Their read index is the
    * current commit index, and any reply to this round is sent after the reads arrived (thesis §6.4,
-   * steps 2 and 3). The read lease is counted from now and not from the replies (R32).
+   * steps 2 and 3). The read lease is counted from now and not from the replies.
    */
   private sendHeartbeatRound(selectedPeers?: readonly Progress[]): void {
     const { log, now } = this.replica;
@@ -196,9 +196,7 @@ export class Leader {
 
   // ---- proposals
 
-  /**
-   * Appends a command to the leader's log. Until it is committed, a later leader may still truncate it (D04).
-   */
+  /** Appends a command to the leader's log. Until it is committed, a later leader may still truncate it. */
   propose(payload: Uint8Array): ProposeResult {
     const { options, term } = this.replica;
     const bytes = payload.length + 24;
@@ -243,7 +241,7 @@ export class Leader {
 
   private findRejectionReason(change: MembershipChange): RejectionReason | undefined {
     const { index } = this.replica.membershipAt;
-    // Compare-and-swap: reject a change that was computed from an outdated membership (D06).
+    // Compare-and-swap: reject a change that was computed from an outdated membership.
     if (change.basedOn !== index) return 'staleMembership';
     if (this.transferTo !== noReplica) return 'transferring';
     return this.canChangeMembership ? undefined : 'membershipPending';
@@ -252,7 +250,7 @@ export class Leader {
   /**
    * True if a membership change may start. Only one change may be in progress, and none may start before an
    * entry of this term is committed. Otherwise an earlier leader's uncommitted change could create two
-   * disjoint majorities (R20; Ongaro's 2015 correction to thesis §4.1).
+   * disjoint majorities (Ongaro's 2015 correction to thesis §4.1).
    *
    * Example with single-server changes and voters 1 to 4: leader 1 appends "remove 4" and is partitioned.
    * Leader 2 of the next term commits "add 5" with 2, 4 and 5, three of five. Then 1 returns and wins with 1
@@ -278,7 +276,7 @@ export class Leader {
   /**
    * Appends C-new once the joint configuration is committed (paper §6). From then on, every future leader
    * knows the joint configuration. This is checked on every commit, so a new leader finishes a change that
-   * its predecessor started (R23).
+   * its predecessor started.
    */
   private maybeLeaveJoint(): void {
     const { membership, membershipAt, log } = this.replica;
@@ -396,7 +394,7 @@ export class Leader {
 
   /**
    * True once the no-op of this term is committed. Before that, the commit index may lag behind writes that
-   * the previous leader acknowledged (thesis §6.4, step 1; R04). A quarantined leader serves none.
+   * the previous leader acknowledged (thesis §6.4, step 1). A quarantined leader serves none.
    */
   get canServeReads(): boolean {
     if (this.replica.quarantine !== undefined) return false;
@@ -533,7 +531,7 @@ export class Leader {
 
   /**
    * True if this leader cannot apply entries, and only a quarantined voter could follow it. That voter
-   * accepts no transfer, but may still be able to serve most keys once it is elected (D757).
+   * accepts no transfer, but may still be able to serve most keys once it is elected.
    */
   private get shouldYieldToDamagedVoter(): boolean {
     const { isApplyHalted, log } = this.replica;
@@ -576,8 +574,7 @@ export class Leader {
 
   /**
    * Sends TimeoutNow once the transfer target has the whole log (thesis §3.10, step 3). Voters grant its
-   * requests even though they still hear from this leader, so the read lease ends here, even if the target loses
-   * (D03).
+   * requests even though they still hear from this leader, so the read lease ends here, even if the target loses.
    */
   private maybeSendTimeoutNow(): void {
     if (!this.isTransferReady) return;

@@ -98,7 +98,7 @@ export class Progress {
 
   /**
    * Records an acknowledgement up to `index`, and returns true if it advanced `match`. Late or duplicate
-   * replies never lower `match`, because a replica does not lose durable entries under the same id (D01).
+   * replies never lower `match`, because a replica does not lose durable entries under the same id.
    */
   recordAcknowledged(index: LogIndex): boolean {
     while (this.inflights.length > 0 && (this.inflights[0]?.last ?? 0) <= index) {

@@ -3,7 +3,7 @@
  *
  * All reads that arrive between two `ready()` calls share one numbered round of heartbeats. The round is
  * confirmed when a quorum of each active configuration has acknowledged it or a later round. The read index
- * is the commit index at the start of that round (R34). Replies to earlier rounds do not count.
+ * is the commit index at the start of that round. Replies to earlier rounds do not count.
  *
  * This is linearizable: every write acknowledged before the read arrived was committed either by this leader
  * or by an earlier one, and so lies at or below the read index. No newer leader existed at that time, or the
@@ -84,14 +84,14 @@ export class ReadIndexQueue {
 
 /**
  * The leader lease: a period during which no other leader can be elected (thesis §6.4.1). It is counted from
- * when a confirmed heartbeat round was sent (R32), and is shorter than an election timeout by the allowed
- * clock drift (R31).
+ * when a confirmed heartbeat round was sent, and is shorter than an election timeout by the allowed
+ * clock drift.
  *
  * Each follower that acknowledged the round refuses to vote for an election timeout, and a new leader would
  * need one of those votes. So while the read lease lasts, the local commit index is the highest in the group, and
  * reads need no messages.
  *
- * A restarted follower also refuses to vote for that long (D03). Only TimeoutNow overrides the promise, and
+ * A restarted follower also refuses to vote for that long. Only TimeoutNow overrides the promise, and
  * the leader sends that itself.
  */
 export class Lease {
@@ -103,7 +103,7 @@ export class Lease {
   private readonly unconfirmedRounds: { readonly round: number; readonly tick: number }[] = [];
   /** The tick at which the read lease expires. A late reply to an older round never lowers it. */
   private expiresAtTick = 0;
-  /** True once TimeoutNow was sent in this term, because its receiver may be elected during the read lease (D03). */
+  /** True once TimeoutNow was sent in this term, because its receiver may be elected during the read lease. */
   private isRevoked = false;
 
   /** A `leaseTicks` of 0 disables the read lease. */
@@ -119,7 +119,7 @@ export class Lease {
     if (this.leaseTicks > 0) this.unconfirmedRounds.push({ round, tick });
   }
 
-  /** Extends the read lease after a quorum of each active configuration has acknowledged `round` (D03). */
+  /** Extends the read lease after a quorum of each active configuration has acknowledged `round`. */
   onRoundConfirmed(round: number): void {
     let last: number | undefined;
     while (
@@ -131,7 +131,7 @@ export class Lease {
       this.expiresAtTick = Math.max(this.expiresAtTick, last + this.leaseTicks);
   }
 
-  /** Expires the read lease when the group becomes quiet (D03). The next confirmed round starts a new lease. */
+  /** Expires the read lease when the group becomes quiet. The next confirmed round starts a new lease. */
   expire(): void {
     this.unconfirmedRounds.length = 0;
     this.expiresAtTick = 0;

@@ -2,7 +2,7 @@
  * The leader's side of a rebuild, which replaces the damaged state of a quarantined member with a snapshot
  * although its log is complete.
  *
- * Invariant: a voter gets that snapshot only when all other voters have every entry that it has (D642). A
+ * Invariant: a voter gets that snapshot only when all other voters have every entry that it has. A
  * member that installs a snapshot accepts no append and cannot campaign, so the others must be able to commit
  * and to elect a leader without it. For example, of two damaged voters the second waits for the first.
  *

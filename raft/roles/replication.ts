@@ -36,7 +36,7 @@ export class Replication {
     this.syncPeersWithMembership({ newPeersActive: false });
   }
 
-  /** Returns the progress of `id`, or undefined for this replica and for non-members (D01). */
+  /** Returns the progress of `id`, or undefined for this replica and for non-members. */
   peer(id: ReplicaId): Progress | undefined {
     for (const peer of this.peers) if (peer.id === id) return peer;
     return undefined;
@@ -69,7 +69,7 @@ export class Replication {
   /**
    * Sends a heartbeat to `peers` and returns the new round number. The commit index is capped at each
    * follower's match index: heartbeats have no consistency check, so a follower could otherwise commit a
-   * conflicting entry (R07). `quiet` marks the last heartbeat of an idle group (D05).
+   * conflicting entry. `quiet` marks the last heartbeat of an idle group.
    */
   sendHeartbeatRound({ quiet }: { readonly quiet: boolean }, peers = this.peers): number {
     this.round++;
@@ -365,7 +365,7 @@ export class Replication {
   private requestSnapshot(peer: Progress): void {
     if (peer.state === 'snapshot') return;
     if (this.replica.quarantine !== undefined) {
-      // A snapshot would spread the damage (D641), so the leader only probes again after the next heartbeat.
+      // A snapshot would spread the damage, so the leader only probes again after the next heartbeat.
       peer.becomeProbe(this.replica.log.lastIndex + 1);
       peer.probeInFlight = true;
       return;

@@ -53,7 +53,7 @@ const handshakeTimeoutMs = 10_000;
 /** Rate-limits rejection log lines, so that connections to the peer port cannot fill the disk. */
 const rejectionLogRate = { perSecond: 10, burst: 10 };
 const expiryCheckEveryMs = 1000;
-/** Disables TLS session resumption, which would skip verifying the client's certificate indefinitely (D78). */
+/** Disables TLS session resumption, which would skip verifying the client's certificate indefinitely. */
 const noSessionResumptionOptions = { secureOptions: constants.SSL_OP_NO_TICKET } as const;
 const tlsHandshakeFirstByte = 0x16;
 
@@ -210,9 +210,7 @@ class TlsListener extends Server {
     this.passToProtocolServer(socket);
   }
 
-  /**
-   * Closes a peer connection when its certificate expires. The peer then reconnects with a renewed one (D78).
-   */
+  /** Closes a peer connection when its certificate expires. The peer then reconnects with a renewed one. */
   private closeAtExpiry(socket: TLSSocket, expiresAtMs: number): void {
     const { clock, log } = this.ports.options;
     const stop = clock.every(expiryCheckEveryMs, () => {

@@ -1,5 +1,5 @@
 /**
- * Admission control for the connections that a node accepts, across all its ports (D76). Each connection uses
+ * Admission control for the connections that a node accepts, across all its ports. Each connection uses
  * a file descriptor, and a node stops when its storage cannot open a file, so connections get only half of
  * the process's limit.
  *

@@ -9,7 +9,7 @@ import { TLSSocket } from 'node:tls';
 type Principal = { readonly kind: 'node' } | { readonly kind: 'user'; readonly name: string };
 
 export type Identity =
-  /** A connection can outlive its certificate, so each request checks `expiresAtMs`, if it is set (D78). */
+  /** A connection can outlive its certificate, so each request checks `expiresAtMs`, if it is set. */
   | (Principal & { readonly expiresAtMs?: number })
   /** The other end presented a certificate that is invalid or names no identity. */
   | { readonly kind: 'rejected'; readonly reason: string };

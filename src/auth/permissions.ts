@@ -15,7 +15,7 @@ export interface Role {
   readonly operate: boolean;
 }
 
-/** The role of a cluster's first user. The `init` command stores it, so it must not change (D16). */
+/** The role of a cluster's first user. The `init` command stores it, so it must not change. */
 export const adminRole: Role = {
   name: 'admin',
   read: [''],

@@ -134,8 +134,8 @@ export class BackupScheduler {
     const intact = await repository.findNewestIntact();
     const newest = intact?.manifest;
     this.health = await repository.assessBackups();
-    // A backup is due at once if the last one is damaged, and a full one if its manifest is (D410).
-    // It is also due after another cluster's, but `writeBackup` then refuses the repository (D220).
+    // A backup is due at once if the last one is damaged, and a full one if its manifest is.
+    // It is also due after another cluster's, but `writeBackup` then refuses the repository.
     const isLastIntact = intact?.name === lastName;
     const isLastGood = isLastIntact && intact?.fileDamage === undefined;
     this.latest = isLastGood && newest?.identity === cluster.identity ? newest : undefined;
@@ -145,8 +145,8 @@ export class BackupScheduler {
       if (this.mayHaveLeftovers && !isForeign) await this.sweep(repository);
       await this.backUp(cluster, repository, newest, isLastIntact);
     }
-    // Only a new, verified backup permits deleting older ones (D361). While any manifest is damaged,
-    // the prune fails without deleting anything (D60), and its error reports the damage.
+    // Only a new, verified backup permits deleting older ones. While any manifest is damaged,
+    // the prune fails without deleting anything, and its error reports the damage.
     if (!this.mayPrune) return;
     try {
       onPruned(await pruneBackups(repository, keep, keepDaily));
@@ -180,7 +180,7 @@ export class BackupScheduler {
 
   /**
    * Deletes the files of failed attempts. Rejects if another attempt's lease still protects them.
-   * That delays the next backup, so a process in a crash loop cannot fill the repository (D562).
+   * That delays the next backup, so a process in a crash loop cannot fill the repository.
    */
   private async sweep(repository: BackupRepository): Promise<void> {
     const { onPruned } = this.options;
@@ -257,7 +257,7 @@ export class BackupScheduler {
   ): Promise<WrittenBackup> {
     const { points } = this.options;
     const point = await points?.beginBackup(cluster, repository).catch((error: unknown) => {
-      // A backup that is due by the schedule is taken even if its point cannot be stored (D706).
+      // A backup that is due by the schedule is taken even if its point cannot be stored.
       if (this.computeWaitMs() > 0) throw error;
       this.warnOrRethrow('this backup gets no restore point', error);
       return undefined;

@@ -3,7 +3,7 @@ import { createLogOutput, LogWriter } from '../runtime/log-writer.js';
 
 /**
  * Makes standard output and standard error drop the lines that they cannot write, so that a full disk
- * or a closed pipe does not end the command (D792).
+ * or a closed pipe does not end the command.
  */
 export function treatOutputAsLog(): void {
   for (const stream of [process.stdout, process.stderr]) {

@@ -1,7 +1,7 @@
 /**
  * The retry policy of one request: decides which errors are retried and after what delay, and
  * builds the final error. If any attempt of a write has an unknown outcome, so does the write,
- * unless a later reply reveals the outcome (D04).
+ * unless a later reply reveals the outcome.
  */
 import {
   isRedirect,
@@ -104,7 +104,7 @@ export class Attempts {
   /**
    * Records a failed attempt. Returns the delay before the next one, or undefined if a retry is
    * pointless or would miss the deadline. The server deduplicates the attempts of a write, so a
-   * retry can reveal the outcome of an earlier attempt (D04).
+   * retry can reveal the outcome of an earlier attempt.
    */
   recordFailure(endpoint: string, error: KvError, deadline: number): number | undefined {
     this.failedAttemptCount += 1;

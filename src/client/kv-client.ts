@@ -488,7 +488,7 @@ export abstract class KvClient extends AdminClient {
   /**
    * Calls `send` with a new session, which holds the write's sequence number and its deadline
    * `notAfterMs`. A shard rejects that deadline as too far ahead if its clock lags behind the others,
-   * and as expired if this client has missed some time. If no attempt can have applied the write (D244),
+   * and as expired if this client has missed some time. If no attempt can have applied the write,
    * it is sent again with a new session and a corrected deadline, once for each of these `rejections`.
    */
   private async sendWithSession<R>(

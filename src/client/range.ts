@@ -1,6 +1,6 @@
 /**
  * Reads a range of keys in key order. A broken stream continues on another node, after the last key
- * that it has returned or reported as passed (D815).
+ * that it has returned or reported as passed.
  */
 import type { RangeReply, RangeRequest } from '../../proto/messages.js';
 import {

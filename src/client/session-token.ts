@@ -1,5 +1,5 @@
 /**
- * Session tokens provide read-your-writes and monotonic reads (D24). For each slot that a session
+ * Session tokens provide read-your-writes and monotonic reads. For each slot that a session
  * has used, the token holds the epoch, the revision and, after an expiry, the log time. kv.proto
  * defines the encoding, and `docs/concepts/guarantees.md` the guarantees.
  */

@@ -1,5 +1,5 @@
 /**
- * Finds the repairs and drains that only an operator can unblock (D586), and reports one warning for
+ * Finds the repairs and drains that only an operator can unblock, and reports one warning for
  * each cause. For example: 'the repair of shards 1 and 4 waits for 12.0 MiB more free disk space on
  * node 4'. The functions are pure.
  */

@@ -109,7 +109,7 @@ export class CommandPlan {
 }
 
 /**
- * Returns true if a command could discard or outvote the only right copy of a shard (D633). The actions of
+ * Returns true if a command could discard or outvote the only right copy of a shard. The actions of
  * the autopilot are optional, so all of them wait.
  */
 function mayMoveDisputedData(

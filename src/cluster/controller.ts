@@ -173,7 +173,7 @@ export class Controller {
 
   /**
    * Restarts failure detection after this node has stalled, so that the missed time does not count
-   * as downtime of other nodes (D06).
+   * as downtime of other nodes.
    */
   private handleStall(ms: number): void {
     const { log } = this.options;

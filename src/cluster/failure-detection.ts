@@ -28,7 +28,7 @@ export interface ClusterFacts {
   readonly metadataNodes: readonly NodeId[];
   /**
    * The monotonic time since which this node has led without a stall. Disconnections before that
-   * time are not counted (D06).
+   * time are not counted.
    */
   readonly leadingSinceMs: number;
   /** What this node has seen of the nodes that are marked as down, also before it became leader. */

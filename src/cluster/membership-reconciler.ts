@@ -9,7 +9,7 @@
  * group, so an old replica is removed first if a desired replica needs its node.
  *
  * The learners on read replicas are added and removed whenever the voters need no step. No step
- * waits for them (D666).
+ * waits for them.
  */
 import {
   isJoint,

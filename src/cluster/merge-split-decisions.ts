@@ -44,7 +44,7 @@ function decideMergeOrSplit(
 
 function finishMerge(plan: CommandPlan, { id, shard }: OperationRecord): void {
   if (shard === undefined) return;
-  // The removal may have to wait for transactions (T6), so a later pass marks the operation as done.
+  // The removal may have to wait for transactions, so a later pass marks the operation as done.
   if (plan.tryCommand({ kind: 'removeShard', shard })) return;
   if (findShard(plan.topology, shard) === undefined)
     plan.updateOperation(id, 'done', `all slots have moved, and shard ${shard} is removed`);

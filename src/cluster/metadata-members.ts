@@ -39,7 +39,7 @@ export interface MetadataFacts {
 
 /**
  * Returns true if the node is down, and the metadata group survives one more failure only without
- * it (D101). Five voters of which two are down survive none, while the other three alone survive
+ * it. Five voters of which two are down survive none, while the other three alone survive
  * one. Such a node leaves at once: the metadata is small, so a node that returns is soon added again.
  */
 export function isCostingTolerance(

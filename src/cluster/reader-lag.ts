@@ -1,5 +1,5 @@
 /**
- * Measures how far the learners of a read replica are behind their leaders (D669).
+ * Measures how far the learners of a read replica are behind their leaders.
  *
  * A follower cannot see its lag in its own log, because the commit index arrives as late as the
  * entries do. So each learner sends a ReadIndex request as a *probe*. When the probe completes, the

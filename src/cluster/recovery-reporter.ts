@@ -1,5 +1,5 @@
 /**
- * Reports forced recoveries (D07) to the metadata group. A group's leader detects an unrecorded
+ * Reports forced recoveries to the metadata group. A group's leader detects an unrecorded
  * recovery when its own generation is higher than the topology's, and repeats the report until it
  * is recorded. The group's membership does not change until then. After a recovery of the metadata
  * group itself, every shard reports its members, because recent changes may have been lost.

@@ -76,7 +76,7 @@ export function toListenOptions({ host, port }: Address): { host?: string; port:
 
 /**
  * Returns the IP address of one end of a connection. A socket that listens on all interfaces reports
- * an IPv4 address as "::ffff:10.0.0.1", for which this returns "10.0.0.1" (D793).
+ * an IPv4 address as "::ffff:10.0.0.1", for which this returns "10.0.0.1".
  */
 export function readSocketHost(
   socket: Pick<Socket, 'remoteAddress' | 'localAddress'>,

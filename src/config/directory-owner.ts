@@ -2,7 +2,7 @@
  * Drops root's privileges to those of a directory's owner. Only commands call this module, because
  * a library must not change the user of its process.
  *
- * Invariant: a directory that its owner could use before a command is still usable after it (D788).
+ * Invariant: a directory that its owner could use before a command is still usable after it.
  * Root never calls `chown`, which could follow a link that the owner has planted.
  *
  * Example: `sudo quorate backup create /backups` finds that user 10001 owns the backups there. It
@@ -51,7 +51,7 @@ const stickyBit = 0o1000;
 const setGroupIdBit = 0o2000;
 
 /**
- * If the process runs as root and the directory is another user's, makes it run as that user (D788).
+ * If the process runs as root and the directory is another user's, makes it run as that user.
  * Returns the path by which the process must reach the directory from now on. Throws UsageError,
  * before anything is written, if the process cannot work as that user.
  */
@@ -79,7 +79,7 @@ export function becomeOwner(request: OwnerRequest): string {
       return directory;
     return refuse(`and this process may not become that user (${messageOf(error)})`);
   }
-  // Root keeps working where it has worked before, because the owner could not read its files (D789).
+  // Root keeps working where it has worked before, because the owner could not read its files.
   const unusable = findUnusableEntry(place, owner);
   if (unusable !== undefined) {
     warn(
@@ -139,7 +139,7 @@ export function shareWithOwner({ directory, ownNames, warn }: OwnerRequest): boo
 
 /**
  * If `error` comes from a file of another user in the directory, returns an error that names the file
- * and the remedy (D790). RocksDB's own message names neither. Any other error is returned unchanged.
+ * and the remedy. RocksDB's own message names neither. Any other error is returned unchanged.
  */
 export function explainForeignFile(error: unknown, directory: string, ownNames: RegExp): unknown {
   if (!/permission denied/i.test(messageOf(error))) return error;

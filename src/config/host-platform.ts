@@ -93,7 +93,7 @@ export function readRocksDbVersion(): string {
 
 /**
  * Returns an error message for an untested version of RocksDB, which may write files that the
- * tested ones cannot read (D357).
+ * tested ones cannot read.
  */
 export function findVersionProblem(version: string): string | undefined {
   if (testedReleases.some((release) => version.startsWith(`${release}.`))) return undefined;

@@ -2,9 +2,9 @@
  * Manages identity.json, which binds a data directory to one cluster and one node.
  *
  * The file holds the cluster id, the node id and a random directory id, and is synced before the
- * node sends its first message (rule D40). It also records the directory id of each peer. If node 2
+ * node sends its first message. It also records the directory id of each peer. If node 2
  * returns with a wiped disk, its directory id has changed and its peers reject it, so it cannot
- * vote twice in one term (R24).
+ * vote twice in one term.
  */
 import { randomBytes } from 'node:crypto';
 import { existsSync, readdirSync, rmSync } from 'node:fs';
@@ -85,7 +85,7 @@ export class Identity {
   /**
    * Opens or creates the identity of a joining node, whose id is 0 until the cluster assigns one.
    * The directory id is durable before the join request is sent, so the request can be retried
-   * after a lost reply (rule D40). Throws IdentityMismatch if the directory belongs to another
+   * after a lost reply. Throws IdentityMismatch if the directory belongs to another
    * cluster.
    */
   static openToJoin(options: IdentityOptions): Identity {
@@ -155,7 +155,7 @@ export class Identity {
 
   /**
    * Renames the identity file, so that no node can start from this directory again. Called when the
-   * node has lost data that it had acknowledged (R24).
+   * node has lost data that it had acknowledged.
    */
   retire(): void {
     renameDurably(this.path, `${this.path}${retiredFileSuffix}`);

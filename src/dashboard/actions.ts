@@ -1,6 +1,6 @@
 /**
  * Previews and executes the operator's actions with optimistic concurrency control. An action runs
- * only if the cluster's layout and the action's effect are still those of its preview (D106).
+ * only if the cluster's layout and the action's effect are still those of its preview.
  *
  * The map version alone cannot tell, because a running migration raises it many times a second. So
  * a confirmation repeats the preview, compares the digests, and makes the command conditional on the

@@ -52,7 +52,7 @@ export class ClusterStatus {
   readonly snapshot: SharedResult<StatusSnapshot>;
   private readonly source: ClusterSource;
   private readonly clock: Clock;
-  /** False if the problems must not name damaged keys, because the viewers may see no keys (D635). */
+  /** False if the problems must not name damaged keys, because the viewers may see no keys. */
   private readonly namesKeys: boolean;
   /** The last answer of each node, which is still shown while the node is unreachable. */
   private readonly processes = new Map<number, NodeProcess>();

@@ -40,7 +40,7 @@ export interface HostNames {
 
 /**
  * Prevents DNS rebinding: a site that points its own name at this node is same-origin for the
- * browser, but its requests still carry that name in `Host` (D103).
+ * browser, but its requests still carry that name in `Host`.
  */
 export function checkHost({ host = '' }: IncomingHttpHeaders, { own, listed }: HostNames): void {
   const [, bracketed, plain] = /^(?:\[(.+)\]|([^:]+))(?::\d+)?$/.exec(host.toLowerCase()) ?? [];
@@ -54,7 +54,7 @@ export function checkHost({ host = '' }: IncomingHttpHeaders, { own, listed }: H
 }
 
 /**
- * Prevents cross-site request forgery (D104). A page of another origin can send a custom header or a
+ * Prevents cross-site request forgery. A page of another origin can send a custom header or a
  * JSON content type only after a CORS preflight, which this server never grants.
  */
 export function checkSameOrigin(
@@ -83,7 +83,7 @@ export interface Viewer extends Pick<Session, 'mode' | 'login'> {
 
 /**
  * Identifies the sender. It is called for each request and keeps no session, so a revoked token
- * stops working at once (D105). Throws for an invalid token, but not for a missing one.
+ * stops working at once. Throws for an invalid token, but not for a missing one.
  */
 export function identifyViewer(
   { headers, socket }: Pick<IncomingMessage, 'headers' | 'socket'>,

@@ -1,12 +1,12 @@
 /**
  * The apply loop: passes committed entries to the state machine, one batch at a time.
  *
- * Invariant: the data and the applied index are written in one engine batch (R40). The applied
+ * Invariant: the data and the applied index are written in one engine batch. The applied
  * index is synced only at periodic checkpoints, and the Raft log is never compacted past the last
  * one. For example, with a checkpoint at index 900 and 950 applied, a crash costs at most a
  * replay of entries 901 to 950.
  *
- * A batch that cannot read its records halts the loop, and not the node (D756).
+ * A batch that cannot read its records halts the loop, and not the node.
  */
 import {
   EntryKind,
@@ -83,7 +83,7 @@ export class Applier<R> {
 
   /**
    * Runs `work` after the current batch, and holds back the next one until it has finished. The
-   * engine matches `appliedIndex` all that time, which a worker thread needs to open a scan (D82).
+   * engine matches `appliedIndex` all that time, which a worker thread needs to open a scan.
    */
   runBetweenBatches<T>(work: () => Promise<T>): Promise<T> {
     const previous = this.idle();
@@ -188,8 +188,8 @@ export class Applier<R> {
   }
 
   /**
-   * Returns true if the entries of a failed batch, and all later ones, can count as never committed
-   * (D758). That holds if this replica has been the only member since it proposed them, because nobody
+   * Returns true if the entries of a failed batch, and all later ones, can count as never committed.
+   * That holds if this replica has been the only member since it proposed them, because nobody
    * else has a copy, and no client has their results. A halt would stop that shard for good.
    */
   private canDiscard([first]: readonly Entry[]): boolean {
@@ -240,7 +240,7 @@ export class Applier<R> {
     this.resolveIndexWaiters(last.index);
     this.driver.onApplied(entries, results);
     await this.maybeCheckpoint(last);
-    // The next batch must not change the state before the hash has its scan (D82).
+    // The next batch must not change the state before the hash has its scan.
     if (scanOpened !== undefined) await this.reportProgressUntil(scanOpened);
   }
 
@@ -321,8 +321,8 @@ export class Applier<R> {
   }
 
   /**
-   * Writes a checkpoint if one is due. One small synced batch makes all earlier writes durable
-   * (rule D14). The next batch waits for the sync, so it happens only every few MB.
+   * Writes a checkpoint if one is due. One small synced batch makes all earlier writes durable.
+   * The next batch waits for the sync, so it happens only every few MB.
    */
   private async maybeCheckpoint(last: Entry): Promise<void> {
     const { dependencies, prefix } = this.driver;
@@ -334,7 +334,7 @@ export class Applier<R> {
     try {
       await dependencies.engine.write(mark, { sync: true });
     } catch (error) {
-      // A read-only engine has the entries only in memory, so the log must keep them (D764).
+      // A read-only engine has the entries only in memory, so the log must keep them.
       if (isStateDamaged(error) && dependencies.engine.isReadOnly === true) return;
       throw error;
     }

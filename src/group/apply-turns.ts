@@ -1,5 +1,5 @@
 /**
- * Spreads the large apply batches of all groups of a node over event-loop ticks (R81). A state machine
+ * Spreads the large apply batches of all groups of a node over event-loop ticks. A state machine
  * yields within a long batch, but 64 groups that each take one step would still block the loop.
  * Groups get their turns in order of arrival, and small batches never wait.
  */

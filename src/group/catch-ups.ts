@@ -2,12 +2,12 @@
  * Log retention for followers that are being rebuilt from a snapshot.
  *
  * Invariant: the leader keeps every entry after the snapshot's index until the follower has caught
- * up (R47). For example, while a snapshot at index 500 is being sent, entry 501 is not compacted.
+ * up. For example, while a snapshot at index 500 is being sent, entry 501 is not compacted.
  * Otherwise a slow transfer would outlast the retained log, and the follower would need one
  * snapshot after another.
  *
  * The leader gives up when the follower makes no progress, or when the disk is nearly full. For a
- * read replica, the retained log also has a size limit (D666).
+ * read replica, the retained log also has a size limit.
  */
 import {
   isReader,

@@ -50,7 +50,7 @@ export interface DriverDependencies {
   readonly refusesBulkData: (node: NodeId, group: GroupId) => boolean;
   /**
    * The prefix of ReadIndex contexts. It differs at each start of the node, so no context is ever
-   * reused (D08).
+   * reused.
    */
   readonly readContextPrefix: string;
   /** Returns true if `node` is this node or has a live connection to it. */

@@ -44,7 +44,7 @@ export class GroupTicker {
 
   /**
    * While the leader reports stalls, a follower skips every second Raft tick, which doubles its
-   * election timeout (R82).
+   * election timeout.
    */
   tick(isLeaderStalling: boolean): void {
     const isMissed = isLeaderStalling && this.ticks % 2 === 1;
@@ -56,7 +56,7 @@ export class GroupTicker {
 
   /**
    * Reports to the Raft core the ticks that a stalled event loop missed. Missed ticks are not
-   * replayed, but count towards lease expiry (R30).
+   * replayed, but count towards lease expiry.
    */
   accountElapsedTime(ticks = 0): void {
     const { clock, tickMs } = this.dependencies;
@@ -76,7 +76,7 @@ export class GroupTicker {
 
   /**
    * Wakes a quiescent (idle) group if one of its members is disconnected, because the group sends
-   * no heartbeats that would detect that (D05). Call this after each tick.
+   * no heartbeats that would detect that. Call this after each tick.
    */
   checkQuiescence(): void {
     if (this.node.isQuiet) this.wakeIfPeerLost();
@@ -105,7 +105,7 @@ export class GroupTicker {
 
   private wakeIfPeerLost(): void {
     const { membership } = this.node.membership;
-    // A reader depends only on its leader, and no other follower depends on a reader (D666).
+    // A reader depends only on its leader, and no other follower depends on a reader.
     const needed = isReader(membership, this.raftOptions.id)
       ? membership.members.filter(({ id }) => id === this.node.leader)
       : membership.members.filter((member) => !member.isReader);

@@ -15,7 +15,7 @@ import type { WriteBarrier } from './write-barrier.js';
 import type { ResultBudget } from './state-machine.js';
 
 /**
- * The outcome of a proposal (rule D04).
+ * The outcome of a proposal.
  *
  * - `applied`: the entry was committed and applied here; `result` comes from the state machine.
  * - `notApplied`: the entry was never appended, or an entry of another term was committed at its
@@ -66,14 +66,14 @@ export interface Group<R> {
   readonly replica: ReplicaId;
   /**
    * Identifies the group's latest forced recovery, or is 0 if there was none. The value never
-   * changes for this replica (D07).
+   * changes for this replica.
    */
   readonly generation: Generation;
   /** A quarantined replica never counts as the leader, even while it has that role in Raft. */
   readonly isLeader: boolean;
   /**
    * True if pending proposals have nearly reached a limit. New writes of clients must then be refused,
-   * which leaves the rest to lease renewals and to the entries that end transactions (D304).
+   * which leaves the rest to lease renewals and to the entries that end transactions.
    */
   readonly isBacklogged: boolean;
   readonly term: Term;
@@ -89,15 +89,15 @@ export interface Group<R> {
   readonly membership: MembershipAt;
   /**
    * True if the replica cannot serve requests: it is quarantined or being rebuilt from a snapshot,
-   * or its generation is outdated and it must be replaced (rule D07).
+   * or its generation is outdated and it must be replaced.
    */
   readonly isRestoring: boolean;
-  /** True while the replica is out of service because its state is damaged (D640). */
+  /** True while the replica is out of service because its state is damaged. */
   readonly isQuarantined: boolean;
   readonly quarantineMarker: QuarantineMarker | undefined;
   /** Describes the first read of this replica that a damaged file has failed; see read-failures.ts. */
   readonly readFailure: string | undefined;
-  /** True while the replica applies no entries, because its state is unreadable or awaits a rebuild (D756). */
+  /** True while the replica applies no entries, because its state is unreadable or awaits a rebuild. */
   readonly isApplyHalted: boolean;
   /** Counts the quarantines that have begun. A long read must fail if this number changes. */
   readonly quarantineCount: number;
@@ -106,7 +106,7 @@ export interface Group<R> {
    * checked the cluster level. Rejects with KvError if the replica is closed.
    */
   quarantine(reason: string): Promise<void>;
-  /** Makes a quarantined replica ask for a snapshot, whose install ends the quarantine (D642). */
+  /** Makes a quarantined replica ask for a snapshot, whose install ends the quarantine. */
   requestRebuild(): Promise<void>;
   /** Returns a quarantined replica to service with the state that it has. */
   endQuarantine(): Promise<void>;
@@ -150,7 +150,7 @@ export interface Group<R> {
    */
   learnGeneration(generation: Generation): void;
   /**
-   * Resumes heartbeats and election timers in an idle group (rule D05). Called when a member,
+   * Resumes heartbeats and election timers in an idle group. Called when a member,
    * possibly this one, may have been lost.
    */
   wakeUp(): void;

@@ -1,5 +1,5 @@
 /**
- * Bounds the memory of log entries for all Raft groups of a node together (D260).
+ * Bounds the memory of log entries for all Raft groups of a node together.
  *
  * A group may use whatever the others leave of a pool, and always its equal share. One busy group
  * among 256 can therefore use the whole pool, and a group without a quorum cannot starve the others.
@@ -62,7 +62,7 @@ export class LogMemory {
   readonly pending: Pool;
   /** Entries that were sent to followers and are not yet acknowledged. */
   readonly inflight: Pool;
-  /** Unacknowledged entries for read replicas have their own pool, so that they never hold back a voter (D666). */
+  /** Unacknowledged entries for read replicas have their own pool, so that they never hold back a voter. */
   readonly readerInflight: Pool;
   private readonly reads = new Semaphore(concurrentReadsMax);
 

@@ -30,7 +30,7 @@ export interface GroupOptions<R> {
   readonly firstMembers: readonly Member[];
   /**
    * The generation of the group's latest forced recovery, 0 by default. Used only when the replica
-   * is created (D07).
+   * is created.
    */
   readonly generation?: Generation;
   /**
@@ -62,7 +62,7 @@ export interface OpenedReplica<R> {
   readonly isNew: boolean;
   /** The marker, if the replica was quarantined before the node started, or awaits its rebuild. */
   readonly quarantineMarker: QuarantineMarker | undefined;
-  /** False if the replica has only its log, and so cannot apply entries (D756). */
+  /** False if the replica has only its log, and so cannot apply entries. */
   readonly hasState: boolean;
   /** The damage that has kept the state from loading. */
   readonly damage: StateDamaged | undefined;
@@ -153,7 +153,7 @@ async function restoreReplica(
   const { state, reset, reason, isEmpty } = await recoverReplica(recovered, engine, prefix);
   const common = { isNew: false, damage: undefined };
   // A replica that waits for an ordinary snapshot stops acknowledging at once. After a renewal it goes on,
-  // until the other voters can do without it (D642).
+  // until the other voters can do without it.
   if (isEmpty === true && renewedMs !== undefined) {
     const quarantineMarker = {
       reason: 'its node has set its files aside',
@@ -166,7 +166,7 @@ async function restoreReplica(
   if (reason !== undefined)
     logLine('warn', { group, reason }, 'this replica needs a snapshot from its leader');
   const quarantineMarker = await readQuarantineMarker(engine, prefix);
-  // The node has crashed between installing this snapshot and resetting the log (rule D15).
+  // The node has crashed between installing this snapshot and resetting the log.
   if (reset !== undefined)
     await new Promise<void>((resolve) => log.append({ group, reset }, resolve));
   return { ...common, state, quarantineMarker, hasState: true };

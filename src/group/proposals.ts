@@ -1,5 +1,5 @@
 /**
- * Tracks pending proposals by term and index until their outcome is known (rule D04).
+ * Tracks pending proposals by term and index until their outcome is known.
  *
  * Invariant: an appended proposal is reported as `notApplied` only if an entry of another term was
  * committed at its index, or one of a later term before it. For example, a proposal at index 7 in

@@ -1,7 +1,7 @@
 /**
  * The quarantine of a replica whose state is damaged, while its Raft log is intact.
  *
- * Invariant: no data leaves a quarantined replica (D640). For example, a leader that is quarantined fails
+ * Invariant: no data leaves a quarantined replica. For example, a leader that is quarantined fails
  * its waiting reads, cuts off the snapshot that it is sending, and transfers its leadership. It still
  * votes and stores entries, and applies them as far as it can.
  *

@@ -71,7 +71,7 @@ export class RaftIo {
     if (this.group.closed) return;
     try {
       for (const message of messages) {
-        // A candidate counts its own vote only once that vote is durable (D02).
+        // A candidate counts its own vote only once that vote is durable.
         if (message.to === this.group.replica)
           this.group.node.step(message, this.group.node.generation);
         else this.send(message);
@@ -98,15 +98,15 @@ export class RaftIo {
     );
   }
 
-  /** A replica that applies nothing cannot compact its log, which must not use the disk's reserve (D756). */
+  /** A replica that applies nothing cannot compact its log, which must not use the disk's reserve. */
   private get isLogFull(): boolean {
     const { dependencies, id } = this.group;
     return this.group.node.isApplyHalted && dependencies.refusesBulkData(dependencies.ownNode, id);
   }
 
   /**
-   * Returns true for a learner whose node reports a nearly full disk. It gets only heartbeats (rule
-   * D232). The learner cannot drop the entries itself, because only the leader knows whether it has
+   * Returns true for a learner whose node reports a nearly full disk. It gets only heartbeats.
+   * The learner cannot drop the entries itself, because only the leader knows whether it has
    * been promoted, and is needed for a quorum.
    */
   private isPausedLearner(replica: ReplicaId, node: NodeId): boolean {

@@ -1,7 +1,7 @@
 /**
  * What one replica does once a read of its state has failed, because a file is damaged.
  *
- * Invariant (D757): a failed read stops no shard that can still serve. The replica leaves service, unless
+ * Invariant: a failed read stops no shard that can still serve. The replica leaves service, unless
  * no intact voter could take over. As the *last resort* it serves its readable keys, which is safe,
  * because a bad block gives an error and never a wrong value. For example, the only replica of a shard
  * answers `KV_DAMAGED` for the keys of one block, and serves all others.
@@ -68,7 +68,7 @@ export class ReadFailures {
       // Just after an election, an intact voter may not have answered yet. `tick` gives it time to do so.
       this.setLastResort(this.isNeeded({ countsSilentVoters: true }));
     }
-    // A read-only engine can still apply entries in memory, which the last resort needs (D764).
+    // A read-only engine can still apply entries in memory, which the last resort needs.
     const isUsable = damage.key !== undefined || dependencies.engine.isReadOnly === true;
     if (!isUsable && !node.isApplyHalted) this.haltApply();
     return this.isLastResort ? unreadableError(damage) : leftServiceError(damage);
@@ -82,7 +82,7 @@ export class ReadFailures {
 
   /**
    * Forgets the failure, for an operator who knows that the disk works again. Throws KV_INVALID if the engine
-   * is read-only, because the replica would then accept writes until the buffer is full, and halt (D764).
+   * is read-only, because the replica would then accept writes until the buffer is full, and halt.
    */
   clear(): void {
     if (this.group.dependencies.engine.isReadOnly === true)

@@ -1,7 +1,7 @@
 /**
  * ReadIndex batching: a read waits for its read index, and then for the state machine to reach it.
  *
- * Invariant: a request context is never reused, not even for a retry (rule D08, R30). Each context
+ * Invariant: a request context is never reused, not even for a retry. Each context
  * starts with 8 random bytes that are drawn when the node starts. For example, 100 linearizable
  * reads in one event-loop tick share one context and one heartbeat round.
  */

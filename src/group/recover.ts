@@ -24,10 +24,7 @@ export class ReplicaDamaged extends Error {
   override readonly name = 'ReplicaDamaged';
 }
 
-/**
- * Reports that the disk was rolled back to an older copy, so that acknowledged entries are missing
- * (R24).
- */
+/** Reports that the disk was rolled back to an older copy, so that acknowledged entries are missing. */
 export class DiskOutdated extends Error {
   override readonly name = 'DiskOutdated';
 
@@ -70,7 +67,7 @@ export async function recoverReplica(
   const applied = await readAppliedMarker(engine, prefix);
   const restoring = await readRestoringMarker(engine, prefix);
   if (restoring !== undefined) {
-    // The engine holds a partial snapshot. Keep the log, and wait for another snapshot (rule D15).
+    // The engine holds a partial snapshot. Keep the log, and wait for another snapshot.
     return buildRecoveryNeedingSnapshot(
       recovered,
       `the install of a snapshot at ${restoring.index} was interrupted`,

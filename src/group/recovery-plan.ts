@@ -1,5 +1,5 @@
 /**
- * Plans a forced recovery after a loss of quorum (rule D07): a pure function that chooses the
+ * Plans a forced recovery after a loss of quorum: a pure function that chooses the
  * surviving replica from which each group restarts.
  *
  * Invariant: the survivor with the most up-to-date log, by Raft's election rule, has every

@@ -1,7 +1,4 @@
-/**
- * Deletes the orphaned engine keys that remain if a crash interrupts the removal of a replica (rule
- * D01).
- */
+/** Deletes the orphaned engine keys that remain if a crash interrupts the removal of a replica. */
 import { groupId, type GroupId, type ReplicaId } from '../../raft/index.js';
 import {
   isStateDamaged,

@@ -2,7 +2,7 @@
  * Raft snapshot transfer (InstallSnapshot): sends the state machine's data to other replicas, and
  * installs theirs.
  *
- * Invariant: a partly installed snapshot is never mistaken for a valid state (rule D15). An install
+ * Invariant: a partly installed snapshot is never mistaken for a valid state. An install
  * syncs a restoring marker, writes the data, and replaces the marker with the applied index in one
  * synced batch. The core's next `Ready` then resets the Raft log, and only after that sync
  * acknowledges the snapshot. For example, a crash halfway through the data leaves the marker, so
@@ -179,7 +179,7 @@ export class Snapshots<R> {
   }
 }
 
-/** A node below its disk reserve neither accepts nor continues a snapshot (rule D231). */
+/** A node below its disk reserve neither accepts nor continues a snapshot. */
 function isOwnDiskFull<R>({ id, dependencies }: GroupContext<R>): boolean {
   return dependencies.refusesBulkData(dependencies.ownNode, id);
 }
@@ -242,7 +242,7 @@ async function sendSnapshot<R>(
   const { header, chunks, progress } = outgoing;
   const { index } = header.snapshot;
   let failure: SendResult | undefined;
-  // The receiver discards a snapshot that lacks its end. A quarantine cuts the stream off too (D640).
+  // The receiver discards a snapshot that lacks its end. A quarantine cuts the stream off too.
   async function* streamWhileIntact(): AsyncGenerator<Uint8Array> {
     const onChunk = (bytes: number): void => progress.onBytesSent(bytes);
     try {
@@ -271,7 +271,7 @@ async function sendSnapshot<R>(
 
 /**
  * Yields the chunks within the node's rate limit, and pauses before a chunk if the current time
- * slice is used up (R48). Otherwise a fast receiver would starve the event loop whenever the engine
+ * slice is used up. Otherwise a fast receiver would starve the event loop whenever the engine
  * runs its tasks on this thread.
  */
 async function* streamChunksWithPauses(

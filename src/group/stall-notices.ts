@@ -1,5 +1,5 @@
 /**
- * An adaptive failure detector for leaders under heavy work (R82). A job can yield, but the garbage
+ * An adaptive failure detector for leaders under heavy work. A job can yield, but the garbage
  * collection of its objects cannot, and on a shared core that pause can exceed the election timeout.
  * Shorter stalls precede it, so a node reports those to its peers, whose followers then wait twice
  * as long before they campaign.

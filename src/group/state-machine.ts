@@ -3,7 +3,7 @@
  * nothing else about them.
  *
  * Invariant: `apply` is deterministic. It depends only on the entries and the previous state, never
- * on a clock, the configuration or the node (R41). For example, expiry uses the time stored in the
+ * on a clock, the configuration or the node. For example, expiry uses the time stored in the
  * entry. A rejected command is a normal result; an exception from `apply` is a bug and stops the
  * node.
  */
@@ -15,10 +15,7 @@ import type { ClockRange } from './clock-range.js';
 export interface Applied<R> {
   /** One result per entry, in order. */
   readonly results: readonly R[];
-  /**
-   * Key ranges to delete after the batch is written. Range deletions are not part of a batch (rule
-   * D26).
-   */
+  /** Key ranges to delete after the batch is written. Range deletions are not part of a batch. */
   readonly clears: readonly KeyRange[];
 }
 
@@ -37,7 +34,7 @@ export interface StateMachine<R> {
    * The range that contains all engine keys of this replica. A snapshot covers exactly this range.
    */
   readonly range: KeyRange;
-  /** Rebuilds all caches from the engine. Called at startup and after a snapshot install (D15). */
+  /** Rebuilds all caches from the engine. Called at startup and after a snapshot install. */
   load(): Promise<void>;
   /**
    * Called when a snapshot install begins, because data outside `range` that was derived from the old
@@ -87,7 +84,7 @@ export interface StateMachine<R> {
   handleHashRequest?(request: Entry): Promise<void> | undefined;
   /**
    * Returns true if the command must be the only one of its batch, because `apply` changes the
-   * engine directly. Such changes must be idempotent, since a crash replays the command (D87).
+   * engine directly. Such changes must be idempotent, since a crash replays the command.
    */
   needsOwnBatch?(command: Uint8Array): boolean;
   /** The number of user-visible keys as of the last `onWritten`, or 0 if the machine has none. */
@@ -105,7 +102,7 @@ export interface StateMachine<R> {
 export interface Leadership {
   /** True if this replica has become leader, and false if it has lost leadership. */
   readonly leading: boolean;
-  /** Reads the wall clocks of the group's current voters (rule D70). */
+  /** Reads the wall clocks of the group's current voters. */
   readonly readClocks: () => ClockRange;
   /**
    * Proposes a new leader's first command. The leader serves no reads until that command is

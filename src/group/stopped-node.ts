@@ -1,6 +1,6 @@
 /**
  * Offline access to the data directory of a stopped node, to list its replicas and to force their
- * recovery (rule D07).
+ * recovery.
  */
 import assert from 'node:assert/strict';
 import { existsSync } from 'node:fs';
@@ -197,7 +197,7 @@ export class StoppedNode {
     return recoverReplica(recovered, this.engine, replicaPrefix(group, replica));
   }
 
-  /** Explains why forced recovery must not use a quarantined replica (D643). Returns '' for others. */
+  /** Explains why forced recovery must not use a quarantined replica. Returns '' for others. */
   private async describeQuarantine({ group, replica }: RecoveredGroup): Promise<string> {
     const marker = await readQuarantineMarker(this.engine, replicaPrefix(group, replica));
     if (marker === undefined) return '';

@@ -79,7 +79,7 @@ export class WriteThrottle {
 
 /**
  * Throttles one leader's proposals while compaction lags. Each appended command adds a delay, and
- * later proposals queue in order until that delay has passed (R49).
+ * later proposals queue in order until that delay has passed.
  */
 export class ProposalThrottle {
   /** Queues the delayed proposals. The driver ends this barrier early when leadership changes. */

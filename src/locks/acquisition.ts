@@ -3,7 +3,7 @@
  * its ticket is its key in the lock's queue. All its state is in that ticket and its lease, so a
  * retry with the same id can run on any node, even concurrently with an earlier attempt.
  *
- * Invariant (K2): an attempt never undoes the success of another. For example, a call that is
+ * Invariant: an attempt never undoes the success of another. For example, a call that is
  * cancelled leaves its ticket in the queue, because its retry may already hold the lock through
  * another node.
  */
@@ -166,7 +166,7 @@ export class Acquisition {
 
   /**
    * Called once the ticket is first in the mirror. Renews its lease unless the caller does that,
-   * and checks with a linearizable read that the ticket still exists (K1).
+   * and checks with a linearizable read that the ticket still exists.
    */
   private async confirmLock({ ticket, lease }: Place): Promise<HeldLock> {
     const ttlMs = this.request.callersLease === undefined ? await this.renewLease(lease) : 0;

@@ -1,6 +1,6 @@
 /**
  * Detects a lock whose holder has no lease, and so will never release it. Any key below a lock's prefix
- * joins its queue: for example, a put of `lock/{report}/note` holds the lock `report` for ever (D571).
+ * joins its queue: for example, a put of `lock/{report}/note` holds the lock `report` for ever.
  */
 import { asBuffer } from '../runtime/bytes.js';
 import type { KeyValue } from '../shard/apply/command.js';

@@ -1,7 +1,7 @@
 /**
  * Limits the joins that a node runs at once. A join adds a contender to a lock's queue, by granting
  * its lease and writing its ticket. Lock calls bypass the admission queue, so a burst of them could
- * otherwise delay the renewals of other clients until their leases expire (D384). The queues are
+ * otherwise delay the renewals of other clients until their leases expire. The queues are
  * served round-robin, and each may use half of the node's limit.
  */
 import { MiB, toMapKey } from '../runtime/bytes.js';

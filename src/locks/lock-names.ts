@@ -60,7 +60,7 @@ export function parseContenderKeys(
 
 /**
  * Throws KV_INVALID if a pin holds only a part of a queue, because the revisions of different slots
- * are not comparable (K3). The cluster rejects such a pin, but release 0.3.0 accepted it in a namespace.
+ * are not comparable. The cluster rejects such a pin, but release 0.3.0 accepted it in a namespace.
  */
 export function checkQueueIsWhole(prefix: Uint8Array, pins: readonly PinRule[]): void {
   const queue = prefixInterval(prefix);

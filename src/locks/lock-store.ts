@@ -77,7 +77,7 @@ export class LockStore {
     }
   }
 
-  /** Appends a ticket to its queue. A ticket that exists keeps its place and its value (K2). */
+  /** Appends a ticket to its queue. A ticket that exists keeps its place and its value. */
   async putTicket(key: Uint8Array, value: Uint8Array, lease: LeaseId): Promise<Ticket> {
     const condition = { kind: 'absent' } as const;
     const put = {
@@ -94,7 +94,7 @@ export class LockStore {
 
   /**
    * Deletes a ticket if an earlier one still exists, and returns false if the earlier one is gone.
-   * The condition proves that no other attempt can have acquired the lock with this ticket (K2).
+   * The condition proves that no other attempt can have acquired the lock with this ticket.
    */
   async withdrawTicket({ key, revision }: Ticket, earlier: Ticket): Promise<boolean> {
     const outcome = await this.write(earlier.key, {

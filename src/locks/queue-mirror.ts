@@ -4,7 +4,7 @@
  * mirror. Releasing the lock wakes only the next contender, so its cost does not grow with the
  * queue.
  *
- * Invariant (K1): the mirror may lag, but it receives tickets in the order of their revisions. So
+ * Invariant: the mirror may lag, but it receives tickets in the order of their revisions. So
  * if it shows a ticket as the first, all earlier ones are gone for good. That ticket holds the lock
  * if a linearizable read still finds it.
  */

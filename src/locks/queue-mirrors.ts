@@ -1,8 +1,7 @@
 /**
  * Opens a mirror (an in-memory copy of the queue) for each lock that has callers on this node. The
  * mirrors and the waiting calls count toward the memory budget of gRPC calls. Both can be
- * long-lived, so each may use only a fraction of that budget, which leaves room for other requests
- * (D380).
+ * long-lived, so each may use only a fraction of that budget, which leaves room for other requests.
  */
 import { KiB, toMapKey } from '../runtime/bytes.js';
 import { KvError, overloadedError } from '../runtime/errors.js';
@@ -33,7 +32,7 @@ const mirrorMemoryShare = 1 / 8;
 /**
  * Each kind of call is admitted until this fraction of the limits is in use. New waiters thus leave
  * room for the retries of contenders that are already queued, and both leave room for calls that do
- * not wait (D383).
+ * not wait.
  */
 export const admissionShares = { newWaiter: 3 / 4, queuedWaiter: 7 / 8, immediate: 1 } as const;
 /** The calls for one lock may use this share of what the node admits. */

@@ -35,7 +35,7 @@ export class Waiter {
     this.endSleep?.();
   }
 
-  /** Ends the call with an error. Its ticket stays in the queue, where a retry finds it (K2). */
+  /** Ends the call with an error. Its ticket stays in the queue, where a retry finds it. */
   fail(error: KvError): void {
     this.error ??= error;
     this.reportFailure?.(error);

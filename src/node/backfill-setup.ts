@@ -28,7 +28,7 @@ export function startHistoryBackfill(components: NodeComponents): HistoryBackfil
       const group = shards.get(groupId(shard))?.group;
       const record = findShard(view.topology, shard);
       if (group === undefined || group.isRestoring || record === undefined) return undefined;
-      // Never backfill from a read replica: it may be slow, and membership changes wait for backfill (D666).
+      // Never backfill from a read replica: it may be slow, and membership changes wait for backfill.
       const members = group.membership.membership.members.filter(({ isReader }) => !isReader);
       // Only the Raft membership has a replica that is leaving, and only the topology may have a new one.
       const replicas = [...members, ...record.replicas];

@@ -1,7 +1,7 @@
 /**
  * Tracks the identity of this node's cluster, which tells it from another cluster with the same
  * name. Such a cluster appears if all seeds lose their disks and bootstrap again. The peer
- * handshake refuses its nodes, and this class reports them to the operator (D95).
+ * handshake refuses its nodes, and this class reports them to the operator.
  */
 import type { Config } from '../config/config.js';
 import { IdentityMismatch } from '../config/identity.js';
@@ -37,7 +37,7 @@ export class ClusterIdentity implements ClusterCheck {
     return this.clock.monotonicMs() < untilMs ? text : '';
   }
 
-  /** Takes the identity from a topology. Returns an error if another one was expected (D94). */
+  /** Takes the identity from a topology. Returns an error if another one was expected. */
   adopt(topology: Topology): IdentityMismatch | undefined {
     const found = formatClusterIdentity(topology);
     if (this.identity === '') this.identity = found;

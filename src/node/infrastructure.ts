@@ -88,7 +88,7 @@ interface Storage extends Membership {
  * Opens the node's persistent state, starting with the engine, which locks the data directory. A
  * node writes its identity before its Raft log, and its Raft log before it saves a topology, meets
  * a peer or writes to the engine. This order distinguishes an interrupted first start from a
- * directory that has lost its identity, or the log with the node's votes (R24).
+ * directory that has lost its identity, or the log with the node's votes.
  */
 async function openStorage(
   options: InfrastructureOptions,
@@ -288,7 +288,7 @@ export function buildRaftSettings(config: Config): RaftSettings {
     electionTicks,
     heartbeatTicks,
     // The read lease is shorter than the election timeout, and the difference is the allowance for clock
-    // drift (R31, R33).
+    // drift.
     leaseTicks: config.leases ? Math.floor((electionTicks * config.leasePercent) / 100) : 0,
     preVote: true,
     checkQuorum: true,

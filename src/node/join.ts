@@ -92,8 +92,8 @@ export async function resolveMembership(
 }
 
 /**
- * Binds each founder's id to its data directory, instead of trusting the first one that connects
- * (D93). Called once the Raft log exists, because a node with known peers must have one (R24).
+ * Binds each founder's id to its data directory, instead of trusting the first one that connects.
+ * Called once the Raft log exists, because a node with known peers must have one.
  */
 export function rememberFounders(identity: NodeIdentity, { founders }: SeedRecord): void {
   for (const [at, { directoryId }] of founders.entries())

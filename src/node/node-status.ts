@@ -124,7 +124,7 @@ export class NodeStatus {
     return rebuild;
   }
 
-  /** Describes a shard in which this read replica is too far behind to be ready (D669). */
+  /** Describes a shard in which this read replica is too far behind to be ready. */
   describeLag(): string | undefined {
     const { readerLag } = this.components.shards;
     const id = this.listReaderShards().find((each) => readerLag.isFallingBehind(each));

@@ -1,4 +1,4 @@
-/** Names the peers whose address does not resolve, or leads to another node (rule D797). */
+/** Names the peers whose address does not resolve, or leads to another node. */
 import { formatAddress, type Address } from '../config/address.js';
 import type { PeerState } from '../transport/transport.js';
 

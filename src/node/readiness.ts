@@ -6,9 +6,9 @@
  * So each replica that the node starts with must first complete a ReadIndex request, which proves
  * that it has applied everything that was committed before the start. Later lag does not count,
  * because a node under load would otherwise drop out of its load balancer. The exception is a read
- * replica, which no commit waits for, and which can therefore fall behind without limit (D669).
+ * replica, which no commit waits for, and which can therefore fall behind without limit.
  *
- * Once a node has been ready, only a cause on the node itself makes it unready (D221). A shard
+ * Once a node has been ready, only a cause on the node itself makes it unready. A shard
  * without a quorum affects all nodes alike, and would leave the other shards without an endpoint.
  */
 import { findLevelRefusal } from '../cluster/level-raiser.js';
@@ -96,7 +96,7 @@ export class Readiness {
   /**
    * Returns the reason why gRPC clients should avoid the node, or undefined if they can use it. A
    * node that starts while one of its shards has no quorum is not ready, but it serves the other
-   * shards (D386).
+   * shards.
    */
   notServingReason(): string | undefined {
     let reason = this.notReadyReason();
@@ -140,7 +140,7 @@ export class Readiness {
 
   /**
    * A rolling restart must not stop another voter during a rebuild. A quarantine alone never counts,
-   * because several nodes can have one, while only one is repaired at a time (D763).
+   * because several nodes can have one, while only one is repaired at a time.
    */
   private describeRepair(): string | undefined {
     const replica = this.sources.infrastructure.host
@@ -175,7 +175,7 @@ export class Readiness {
     return undefined;
   }
 
-  /** The next node of a rolling replacement may have the only copy of the events that this one lacks (D574). */
+  /** The next node of a rolling replacement may have the only copy of the events that this one lacks. */
   private describeBackfill(): string | undefined {
     if (this.hasBeenReady || !this.sources.retention.isBackfilling) return undefined;
     return 'it is copying the watch history from other replicas';

@@ -129,7 +129,7 @@ export async function gatherOverview(
 }
 
 /**
- * Compares the slots that the shards serve with the slot map (D222). The map lags behind
+ * Compares the slots that the shards serve with the slot map. The map lags behind
  * migrations, so a shard's deficit counts only if the cluster as a whole lacks more slots than may
  * be moving. A shard without a leader is left out, because it is reported anyway.
  */

@@ -1,6 +1,6 @@
 /**
  * Read replicas in the overview of a cluster. They add no redundancy, so their problems are only
- * warnings, and the checks of placement and fault tolerance leave them out (D667).
+ * warnings, and the checks of placement and fault tolerance leave them out.
  */
 import type { NodeInfo, ShardInfo } from '../../proto/messages.js';
 import { findSetting } from './autopilot.js';

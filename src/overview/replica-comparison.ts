@@ -28,7 +28,7 @@ export const parentsMax = 16;
 
 /** The reason that a check gives for an unreadable replica. Stored findings have this text too. */
 export const badBlockReason = 'a file has a bad block';
-/** Describes a checksum mismatch, which snapshots and backups also detect while they read (D759). */
+/** Describes a checksum mismatch, which snapshots and backups also detect while they read. */
 export const checksumReason = 'the records do not match their checksum';
 
 /** The first polls are frequent, because the hash of a small group is ready soon. */

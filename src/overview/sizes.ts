@@ -51,7 +51,7 @@ export function getReplicaDiskBytes({ bytes = 0, diskBytes = 0 }: GroupStatusMes
 }
 
 /**
- * Estimates the disk space that a new replica of a shard needs (D585). That is the space of the
+ * Estimates the disk space that a new replica of a shard needs. That is the space of the
  * smallest complete replica, because the others are larger only by data that awaits compaction.
  */
 export function estimateCopyBytes(replicas: readonly GroupStatusMessage[]): number {

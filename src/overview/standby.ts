@@ -44,7 +44,7 @@ export function measureStandby(record: StandbyInfo, nowMs: number): StandbySumma
   const { source, state, target, applied, intervalMs, delayMs, failure, divergence } = record;
   const measureAge = (timeMs: number): number => Math.max(0, Math.floor(nowMs - timeMs));
   // A point was taken before it was applied. That bound keeps a source whose clock is ahead from
-  // hiding a stalled standby (D742).
+  // hiding a stalled standby.
   const lagMs = applied ? measureAge(Math.min(applied.takenMs, record.sinceMs)) : null;
   return {
     source,

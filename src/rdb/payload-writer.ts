@@ -1,6 +1,6 @@
 /**
  * Encodes a value as the reply of Redis' DUMP command. The payload gets the lowest version that holds the
- * whole value, because RESTORE refuses any version above that of its own server (D610).
+ * whole value, because RESTORE refuses any version above that of its own server.
  */
 import { ByteWriter, KiB } from '../runtime/bytes.js';
 import { Crc64 } from './crc64.js';

@@ -63,7 +63,7 @@ const listpackBytesMax = 4 * KiB;
  * Writes a stream's entries as they arrive. Consumer groups are buffered, because the file stores them
  * after the stream's metadata, which arrives last, in the HEAD row.
  *
- * A consumer or pending entry belongs to the group that its row names (D747). That need not be the latest
+ * A consumer or pending entry belongs to the group that its row names. That need not be the latest
  * group, because a snapshot lists all groups before the members of the first.
  */
 export class StreamWriter {

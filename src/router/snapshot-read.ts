@@ -1,7 +1,7 @@
 /**
  * Reads keys of any shards atomically from this node's replicas, with one ReadIndex round per shard.
  *
- * Invariant (D191): all returned values were current at one moment during the read.
+ * Invariant: all returned values were current at one moment during the read.
  * - Usually that is the start: the replicas had applied each value before it, and a linearizable
  *   read still found it afterwards. If a put overwrites a key meanwhile, the read returns nothing.
  * - If all keys are in one shard that this node leads, it is the moment of one storage read of all keys.
@@ -25,7 +25,7 @@ interface ShardRead {
 
 /**
  * Calls `done` once, with the strings in the order of the keys. It gets undefined if a key has
- * changed, has no local replica or cannot be read. The caller must then use a transaction (T8),
+ * changed, has no local replica or cannot be read. The caller must then use a transaction,
  * which waits, retries and reports errors.
  */
 export function readSnapshot(

@@ -1,7 +1,7 @@
 /**
  * A lossy, synchronous writer of log lines.
  *
- * Invariant: a log that cannot be written never ends the process (D792). For example, while the disk
+ * Invariant: a log that cannot be written never ends the process. For example, while the disk
  * is full, each line is dropped and counted. The first line that fits again is followed by a report
  * of the loss.
  */

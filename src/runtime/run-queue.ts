@@ -1,5 +1,5 @@
 /**
- * The run queue of a node's jobs (rule R48). A job is a Redis command, pipeline or script. One
+ * The run queue of a node's jobs. A job is a Redis command, pipeline or script. One
  * ReadIndex round or commit can make hundreds of jobs ready at once. Each is short, but together they
  * would block the event loop for longer than the election timeout. So they share one time slice of
  * 5 ms per event-loop tick.

@@ -1,7 +1,7 @@
 /**
  * The signal handling that the server and all commands share.
  *
- * Invariant (D794): a stop signal always ends the process, also as process 1 of a container, to
+ * Invariant: a stop signal always ends the process, also as process 1 of a container, to
  * which the kernel delivers only the signals that have a handler. For example, `kv watch` dies from
  * SIGTERM in a shell, and exits with 143 as process 1. A shell reports both as 143.
  *
@@ -28,7 +28,7 @@ export function installSignalDefaults(): void {
     });
 }
 
-/** Keeps SIGUSR1 from opening the debugger of Node.js, which has no authentication (D791). */
+/** Keeps SIGUSR1 from opening the debugger of Node.js, which has no authentication. */
 function disableDebuggerSignal(): void {
   process.on('SIGUSR1', () => undefined);
   const options = [...process.execArgv, process.env['NODE_OPTIONS']].join(' ');

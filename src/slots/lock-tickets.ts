@@ -5,7 +5,7 @@ const lockLeasePattern = /(lock\/\{[^{}]+\})\.lease(\/[^/]+)$/;
 
 /**
  * Returns true for a lease, and for a contender's key in the queue of a lock. Deleting that key would
- * pass the lock on while its holder still works (D557). A key `lock/{NAME}/ID` counts as a
+ * pass the lock on while its holder still works. A key `lock/{NAME}/ID` counts as a
  * contender's only if it is attached to the lease `lock/{NAME}.lease/ID`.
  */
 export function isLeaseOrTicket({

@@ -1,6 +1,6 @@
 /**
  * Holds the appends and forwarded requests for a peer whose socket is congested, so that heartbeats,
- * votes and read indexes overtake them (R80).
+ * votes and read indexes overtake them.
  *
  * Invariant: the appends of one group keep their order, and so do the frames of the call channel. These
  * queues, called lanes, are served round-robin. For example, if another shard has 16 large appends

@@ -70,7 +70,7 @@ export interface ChannelSocket {
   scheduleFlush(): void;
   /** True if the calling node has presented a node's certificate. Only the serving end sets it. */
   readonly isAuthenticated?: boolean;
-  /** The wall-clock time at which the caller's certificate expires, which ends the connection (D78). */
+  /** The wall-clock time at which the caller's certificate expires, which ends the connection. */
   readonly expiresAtMs?: number | undefined;
 }
 

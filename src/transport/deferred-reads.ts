@@ -1,5 +1,5 @@
 /**
- * Limits the large replies to reads that are queued on one peer connection (rule D425).
+ * Limits the large replies to reads that are queued on one peer connection.
  *
  * Flow control delays a call only before it starts, when the size of its reply is unknown, so a burst
  * of reads could still queue gigabytes. While the connection is congested, the large reply to a read

@@ -4,7 +4,7 @@
  *
  * Delivery is at most once, and messages may be reordered across connections; Raft retransmits. The messages
  * for one node in one event-loop tick usually share a frame. On a congested connection, other messages overtake
- * appends, and only the appends of one group keep their order (R80).
+ * appends, and only the appends of one group keep their order.
  */
 import type {
   Generation,
@@ -19,9 +19,7 @@ import type { Address } from '../config/address.js';
 
 export interface GroupMessage {
   readonly group: GroupId;
-  /**
-   * The sending replica's generation, which increases with each forced recovery of the group (D07).
-   */
+  /** The sending replica's generation, which increases with each forced recovery of the group. */
   readonly generation: Generation;
   readonly message: Message;
 }
@@ -29,9 +27,7 @@ export interface GroupMessage {
 /** The metadata that precedes the data of a snapshot. */
 export interface SnapshotHeader {
   readonly group: GroupId;
-  /**
-   * The sending replica's generation, which increases with each forced recovery of the group (D07).
-   */
+  /** The sending replica's generation, which increases with each forced recovery of the group. */
   readonly generation: Generation;
   readonly from: ReplicaId;
   readonly to: ReplicaId;
@@ -62,7 +58,7 @@ export interface TransportReceiver {
   /** Receives all messages of one frame, in the order in which they were sent. It must not throw. */
   onMessages(from: NodeId, messages: readonly GroupMessage[]): void;
   onSnapshot(incoming: IncomingSnapshot): void;
-  /** Called when a peer reports that its event loop has stalled (R82). */
+  /** Called when a peer reports that its event loop has stalled. */
   onStallNotice?(from: NodeId): void;
   /** Called when the connection to a node is established or lost. */
   onConnection(node: NodeId, connected: boolean): void;
@@ -115,7 +111,7 @@ export interface Transport {
     header: SnapshotHeader,
     chunks: AsyncIterable<Uint8Array>,
   ): Promise<{ readonly ok: boolean; readonly reason: string }>;
-  /** Tells all connected peers that this node's event loop has stalled (R82). */
+  /** Tells all connected peers that this node's event loop has stalled. */
   sendStallNotice?(): void;
   peers(): readonly PeerState[];
   /** Returns counters for metrics: frames, messages and bytes in and out, drops, and queued bytes. */

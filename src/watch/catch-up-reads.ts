@@ -1,7 +1,7 @@
 /**
  * Reads one shard's past events for the watchers that are behind. Watchers near each other share a
- * read. Each kind of read has its own queue, so that no watcher waits for a slower kind than it needs
- * (W4). A watcher moves to the next queue when a read meets a gap:
+ * read. Each kind of read has its own queue, so that no watcher waits for a slower kind than it needs.
+ * A watcher moves to the next queue when a read meets a gap:
  *
  * 1. `recent` asks one replica for the events in its memory.
  * 2. `stored` asks one replica for the events on its disk.
@@ -158,7 +158,7 @@ export class CatchUpReads {
       this.options.subscriptions.tree,
     );
     // A page from disk has events only for the requested watches, and only within the prefix of one
-    // retention rule (H3).
+    // retention rule.
     const isCovered = (watch: WatchedKeys): boolean =>
       retainedPrefix === undefined || (watches.has(watch) && startsWith(watch.key, retainedPrefix));
     const served: Track[] = [];
@@ -190,7 +190,7 @@ export class CatchUpReads {
       if (queue === this.recent) this.leaveRecentQueue(track);
       else if (queue === this.stored) this.enqueue(this.storedSearch, track);
       // The track goes to the end of the queue while an unreachable replica may still return with
-      // its events (D390).
+      // its events.
       else if (isProvisional && this.mayWaitForReplica(track)) queue.tracks.add(track);
       else track.subscriber.onGap(track, result.kind === 'removed');
     }
@@ -237,7 +237,7 @@ function planRead(queue: ReadQueue, first: Track): SharedRead {
 
 /**
  * Returns whether a track needs events that the gap reports as lost. On disk, that depends on the
- * retention rules that cover its watch (H3).
+ * retention rules that cover its watch.
  */
 function isInGap(track: Track, { after, rounds, watches }: SharedRead, gap: Gap): boolean {
   if (gap.watchFloors === undefined || watches.size === 0)

@@ -1,6 +1,6 @@
 /**
  * Limits the pages of stored history that one watcher holds or has requested, however many shards
- * it follows (D415). It works like a semaphore: each track (the watcher's position in one shard)
+ * it follows. It works like a semaphore: each track (the watcher's position in one shard)
  * holds a permit from the time it requests a page until that page is delivered or dropped.
  */
 import { pageBytesMax } from '../shard/history/stored/history-tasks.js';

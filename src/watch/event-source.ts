@@ -172,7 +172,7 @@ export class EventSource {
       };
       const cancelTimer = this.options.clock.after(Math.min(query.waitMs, waitMsMax), finish);
       const stopListening = history.listen(() => {
-        // A poll that was waiting when its replica was quarantined ends without the new events (D640).
+        // A poll that was waiting when its replica was quarantined ends without the new events.
         if (replica.group.isQuarantined) return finish();
         if (isIdle(result)) result = readAfter(result.through);
         if (!isIdle(result)) finish();

@@ -1,7 +1,7 @@
 /**
  * Tracks the large transactions of which a watcher has received only some pieces.
  *
- * Invariant (D295): the watcher gets no resume token until their last pieces. Clients hold events
+ * Invariant: the watcher gets no resume token until their last pieces. Clients hold events
  * back until a token arrives, so an application sees a shard's part of a transaction at once. A
  * watcher that has no event in the pieces is not delayed.
  */

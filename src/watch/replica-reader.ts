@@ -28,7 +28,7 @@ const retryTimeoutMs = 5000;
 const retryDelayMs = 50;
 /** The timeout for one replica, in addition to the long poll's `waitMs`. */
 const attemptTimeoutMs = 2000;
-/** A watcher waits this long for a replica that may have its events on disk, such as one that is restarting (D390). */
+/** A watcher waits this long for a replica that may have its events on disk, such as one that is restarting. */
 export const replicaWaitMsMax = 30_000;
 /** While a watcher waits for an unreachable replica, it asks all replicas again at this interval. */
 export const replicaRetryMs = 500;
@@ -134,7 +134,7 @@ export class ReplicaReader {
 
   /**
    * Returns whether a retention rule covers these keys, so that an unreachable replica may have
-   * their events on disk (D390).
+   * their events on disk.
    */
   isRetained(keys: WatchedKeys): boolean {
     return this.options.isRetained(keys);

@@ -2,7 +2,7 @@
  * Sends the existing keys of a watch in key order, from as many views as that takes. A view is lost
  * when the client is slow, or when a node fails.
  *
- * Invariant (D210): the client has the keys up to the cursor's last key as of the cursor's position.
+ * Invariant: the client has the keys up to the cursor's last key as of the cursor's position.
  * A new view holds the remaining keys at a later position, so the changes of the listed keys up to
  * that position are sent first. For example, `a` is listed, the view is lost, and a transaction
  * writes `a` and `b`. The client then gets the change of `a`, and `b` with its new value.
@@ -141,7 +141,7 @@ export class ResumableListing {
     }
   }
 
-  /** Moves the cursor past leases and expired keys, so that a resumed listing does not read them again (D815). */
+  /** Moves the cursor past leases and expired keys, so that a resumed listing does not read them again. */
   private async sendProgress(passedKey: Uint8Array): Promise<void> {
     if (!(await this.waitForSink())) return;
     this.lastKey = Buffer.from(passedKey);

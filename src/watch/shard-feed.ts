@@ -2,8 +2,8 @@
  * Reads the events of one shard for all watchers of this node, and gives each watcher those it wants.
  *
  * A watcher that is up to date is *live*: its position is that of the feed, so an entry that it
- * does not want costs it nothing. A watcher whose client is too slow keeps only its log index (rule
- * W4). It later catches up from the shard's history (catch-up-reads.ts), and then becomes live again.
+ * does not want costs it nothing. A watcher whose client is too slow keeps only its log index.
+ * It later catches up from the shard's history (catch-up-reads.ts), and then becomes live again.
  */
 import type { Pause } from '../runtime/time-slice.js';
 import { nextTick } from '../runtime/waits.js';

@@ -1,7 +1,7 @@
 /**
  * Merges the events of one watch's shards into its replies, from a start position until a gap.
  *
- * Invariant (W1): a resume token covers exactly the events that were sent before it, and a key's
+ * Invariant: a resume token covers exactly the events that were sent before it, and a key's
  * events from its old shard precede those from its new one. When a slot migrates, its source logs a
  * `handover` and its target an `activate`. A watch of several shards pauses at the `activate` until
  * it has seen the `handover` (slots-in-transit.ts). A watch of one slot follows one shard, and jumps
@@ -125,7 +125,7 @@ export class ShardMerge {
       );
   }
 
-  /** Frees the events that a stalled watcher has not received yet (W4). Its few pages from disk stay, because they are costly to read. */
+  /** Frees the events that a stalled watcher has not received yet. Its few pages from disk stay, because they are costly to read. */
   dropPages(): void {
     for (const track of this.tracks)
       if (!this.owner.diskPages.hasPermit(track)) track.page = undefined;
@@ -223,7 +223,7 @@ export class ShardMerge {
     return 'progress';
   }
 
-  /** Takes the next events of an entry, and returns false if they are only a fragment (W3). */
+  /** Takes the next events of an entry, and returns false if they are only a fragment. */
   private takeEvents(track: Track, entry: TrackEntry, events: KeyEvent[]): boolean {
     let sent = this.fragmented?.sent ?? 0;
     let bytes = 0;
@@ -275,7 +275,7 @@ export class ShardMerge {
     const moves = hashSlot === undefined ? marks : marks.filter((m) => isOfSlot(m, hashSlot));
     const passage = passMarks(this.inTransit, shard, moves);
     if (passage.kind === 'passed') return passage;
-    // A watch can start in the middle of a migration of keys that it does not cover (D155), so it
+    // A watch can start in the middle of a migration of keys that it does not cover, so it
     // must not wait for their handover.
     const needed = moves.filter((mark) => !activatesOtherPin(mark, keys));
     return needed.length < moves.length ? passMarks(this.inTransit, shard, needed) : passage;

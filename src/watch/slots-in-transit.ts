@@ -1,5 +1,5 @@
 /**
- * Orders the events of a migrating slot for a watch that follows several shards (rule W1).
+ * Orders the events of a migrating slot for a watch that follows several shards.
  *
  * A slot is in transit for a watcher between the source's `handover` and the target's `activate`.
  * The watcher may pass an `activate` only if the slot is in transit, so it has all the slot's events

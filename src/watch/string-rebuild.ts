@@ -3,7 +3,7 @@
  * events in between (string-delta.ts). The later version is the stored string or, if that was
  * removed, its final value in the history.
  *
- * Invariant (D435): a value is returned only if an unbroken chain of deltas links the two versions.
+ * Invariant: a value is returned only if an unbroken chain of deltas links the two versions.
  * For example, the value of the first of three SETBITs is the stored bitmap without the other two.
  */
 import type { Clock } from '../runtime/clock.js';

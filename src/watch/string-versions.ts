@@ -5,7 +5,7 @@
  * The node caches the versions that it has recently sent. An event's value is normally the cached
  * previous version plus the event's delta. Without that version, string-rebuild.ts rebuilds the value.
  *
- * Invariant (D435): an event has exactly the value of its revision, or else its watcher is reset.
+ * Invariant: an event has exactly the value of its revision, or else its watcher is reset.
  */
 import type { KeyEvent } from '../../proto/messages.js';
 import { toMapKey } from '../runtime/bytes.js';

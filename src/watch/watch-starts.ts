@@ -1,6 +1,6 @@
 /**
  * Finds the position at which a watch starts. At that position each watched slot has exactly one
- * owner (D155), so no slot is in transit.
+ * owner, so no slot is in transit.
  */
 import { KeyEventKind, type KeyEvent } from '../../proto/messages.js';
 import type { RangeViews } from '../router/views/range-views.js';

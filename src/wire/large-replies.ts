@@ -1,5 +1,5 @@
 /**
- * Encodes large batch and transaction replies in time slices (rule R48). In one call, 40 MiB take
+ * Encodes large batch and transaction replies in time slices. In one call, 40 MiB take
  * over 100 ms, because the encoder copies its buffer whenever it grows. Protobuf merges concatenated
  * messages and appends their lists, so each result can be encoded as a message of its own.
  */

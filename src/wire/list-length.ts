@@ -1,5 +1,5 @@
 /**
- * Counts the elements of a protobuf message's lists without decoding them (rule D311). An empty
+ * Counts the elements of a protobuf message's lists without decoding them. An empty
  * element takes two bytes, so decoding a request of legal size could create two million objects.
  */
 import { lookupMessageType } from '../../proto/definitions.js';

@@ -188,7 +188,7 @@ export function toStatusTrailers(error: KvError): StatusTrailers {
 
 /**
  * Returns the retry delay for an error. It forbids retries for a full disk, which has the same gRPC
- * status as an overload, but lasts longer than a call's retries (D402).
+ * status as an overload, but lasts longer than a call's retries.
  */
 function choosePushbackMs({ code, fields: { retryAfterMs = 0 } }: KvError): number | undefined {
   if (code === 'KV_DISK_FULL') return -1;

@@ -18,7 +18,7 @@ export interface FrameLocation {
   readonly length: number;
 }
 
-/** A placeholder id for a deleted segment. Recovery must find its live entries in a later segment (D10). */
+/** A placeholder id for a deleted segment. Recovery must find its live entries in a later segment. */
 export const deletedSegmentId = 0;
 
 /** Maps each run of consecutive log entries to the frame on disk that holds it. */

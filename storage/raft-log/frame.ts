@@ -2,11 +2,11 @@
  * The frame format of the Raft log. A frame holds one record, and is written, verified and discarded as a
  * unit.
  *
- * The first 12 header bytes have the same meaning in every format version (D16). The checksum covers the rest
+ * The first 12 header bytes have the same meaning in every format version. The checksum covers the rest
  * of the frame and is seeded with the segment id. So a frame is valid only at its own offset in its own file,
  * and not in blocks reused from a deleted segment or inside an entry's payload.
  *
- * `writeStart` distinguishes a torn write from corruption (D11). Each write starts after the previous sync,
+ * `writeStart` distinguishes a torn write from corruption. Each write starts after the previous sync,
  * so a power failure can tear only the last write. A bad frame followed only by frames of the same write is
  * torn. A bad frame followed by a later write had been synced, so it is corrupt.
  */

@@ -113,7 +113,7 @@ export class GroupIndex {
     this.memberships = this.memberships.slice(Math.max(currentPosition, 0));
   }
 
-  /** Empties the log after a snapshot, which the state machine has already stored durably (D15). */
+  /** Empties the log after a snapshot, which the state machine has already stored durably. */
   reset(snapshot: SnapshotMeta): void {
     this.runs.clear();
     this.firstIndex = snapshot.index + 1;

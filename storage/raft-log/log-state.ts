@@ -25,7 +25,7 @@ export class LogState {
     return [...this.groups.values()].sort((a, b) => a.group - b.group);
   }
 
-  /** Returns the highest replica id of the group that was removed on this node, or `noReplica` (D01). */
+  /** Returns the highest replica id of the group that was removed on this node, or `noReplica`. */
   highestRemovedReplica(group: GroupId): ReplicaId {
     return this.removedReplicas.get(group) ?? noReplica;
   }

@@ -116,7 +116,7 @@ export class RaftLog {
 
   /**
    * Durably creates an empty log for a replica, by default in generation 0. Rejects ids at or below that of a
-   * removed replica (D01).
+   * removed replica.
    */
   async createGroup(options: {
     readonly group: GroupId;

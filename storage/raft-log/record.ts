@@ -2,7 +2,7 @@
  * The record types of the Raft log and their binary encoding. Each frame holds one record.
  *
  * Every record of a group starts with the group id and replica id, so that a new replica never picks up the
- * records of a removed one (D01).
+ * records of a removed one.
  */
 import assert from 'node:assert/strict';
 import { EntryKind, decodeMembership, encodeMembership, groupId } from '../../raft/index.js';
@@ -60,7 +60,7 @@ export interface AppendRecord {
   readonly kind: 'append';
   readonly group: GroupId;
   readonly replica: ReplicaId;
-  /** The new, higher generation after a forced recovery (D07). */
+  /** The new, higher generation after a forced recovery. */
   readonly generation: Generation | undefined;
   /** An installed snapshot after which the group's log restarts empty. */
   readonly reset: SnapshotMeta | undefined;
@@ -93,7 +93,7 @@ export interface GroupRemovedRecord {
   readonly replica: ReplicaId;
 }
 
-/** Copies of live entries from an old segment. Unlike an append, this record never truncates the log (D10). */
+/** Copies of live entries from an old segment. Unlike an append, this record never truncates the log. */
 export interface RelocationRecord {
   readonly kind: 'relocation';
   readonly group: GroupId;

@@ -130,7 +130,7 @@ class Recovery {
     }
   }
 
-  /** Throws if the scan found corruption. Only a torn last write in the last segment is tolerated (D11). */
+  /** Throws if the scan found corruption. Only a torn last write in the last segment is tolerated. */
   private throwIfCorrupt(scan: SegmentScan, id: number, isLast: boolean): void {
     if (scan.problem === undefined) return;
     const { offset, reason, laterFrame } = scan.problem;
@@ -210,10 +210,10 @@ class Recovery {
     const active = this.openSegments.at(-1);
     if (active !== undefined) {
       // Truncate even if the file has this size already. An earlier process may have died before it
-      // synced its truncation, and a power failure would then bring back the bytes (D542).
+      // synced its truncation, and a power failure would then bring back the bytes.
       await active.file.truncateDurably(active.size);
       // Rewrite the last write instead of only syncing it. After a failed sync, the page cache may mark
-      // unwritten pages as clean, and another sync would falsely succeed (R45).
+      // unwritten pages as clean, and another sync would falsely succeed.
       await active.file.writeDurably(this.lastWrite.bytes, this.lastWrite.start);
     }
     await this.disk.syncDirectory(this.directory);

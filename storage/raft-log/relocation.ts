@@ -1,6 +1,6 @@
 /**
  * Segment cleaning: copies the live entries of the oldest segment to the end of the log, so that one lagging
- * group cannot keep all later segments on disk (D10).
+ * group cannot keep all later segments on disk.
  *
  * Relocation runs concurrently with appends. It reads a chunk of frames, and the writer builds the records
  * only when their write starts, leaving out entries that were truncated, compacted or removed meanwhile. The

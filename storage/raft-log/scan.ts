@@ -18,7 +18,7 @@ export interface SegmentScan {
 export interface ScanProblem {
   readonly offset: number;
   readonly reason: string;
-  /** The offset of a valid frame of a later write. If set, this is corruption and not a torn write (D11). */
+  /** The offset of a valid frame of a later write. If set, this is corruption and not a torn write. */
   readonly laterFrame: number | undefined;
 }
 

@@ -1,6 +1,6 @@
 /**
  * A segment is one file of the Raft log: a header followed by frames. The first frame is a checkpoint of all
- * groups, so older segments can be deleted once their entries are no longer needed (D10).
+ * groups, so older segments can be deleted once their entries are no longer needed.
  */
 import { join } from 'node:path';
 import { crc32 } from 'node:zlib';

@@ -55,7 +55,7 @@ export interface RecoveredGroup {
   readonly tail: readonly Entry[];
   /**
    * The durably applied index that the last compaction or reset relied on. A state machine below this index
-   * has lost data and must be rebuilt from a snapshot (D13).
+   * has lost data and must be rebuilt from a snapshot.
    */
   readonly appliedDurable: LogIndex;
 }
@@ -63,7 +63,7 @@ export interface RecoveredGroup {
 /** One group's part of a group commit. All of it becomes durable with the same sync. */
 export interface LogWrite {
   readonly group: GroupId;
-  /** A new, higher generation for the replica. Only forced recovery sets this (D07). */
+  /** A new, higher generation for the replica. Only forced recovery sets this. */
   readonly generation?: Generation | undefined;
   readonly hardState?: HardState | undefined;
   /** Consecutive entries, which replace any stored entries from their first index on. */

@@ -3,7 +3,7 @@
  * that later reads can seek past them. For example, the finished jobs of a queue form one such range.
  * Each read of the queue's head extends it by the jobs that were finished since the previous read.
  *
- * Invariant (D576): no key of the current state lies in a remembered range, because every put splits
+ * Invariant: no key of the current state lies in a remembered range, because every put splits
  * the range around its key. The cache says nothing about older states. An engine snapshot therefore
  * applies its undo log on top of it, and does not use it for held iterators.
  *

@@ -1,5 +1,5 @@
 /**
- * Limits the time that the page reads of one slot take in an event-loop tick (R83). Jobs yield after
+ * Limits the time that the page reads of one slot take in an event-loop tick. Jobs yield after
  * a number of elements, but a page of one element can take long if it skips many tombstones. Each slot
  * has its own limit, so that reads of other slots do not queue behind such pages.
  */

@@ -1,6 +1,6 @@
 /**
  * The functions that reader threads run. They read records only to load their blocks into RocksDB's
- * block cache, which all threads share, and return no values (D80).
+ * block cache, which all threads share, and return no values.
  *
  * Keys cross threads as latin1 strings, because cloning a view would copy its whole buffer.
  */

@@ -5,7 +5,7 @@
  * load the blocks in parallel, and the event loop then reads the records from the block cache.
  *
  * Invariant: every value is read on the event loop, and all values of one call in one synchronous
- * step (D80). For example, if a key is overwritten while a thread loads it, the caller and the
+ * step. For example, if a key is overwritten while a thread loads it, the caller and the
  * record cache get the new value, because the thread's copy is discarded.
  */
 import { setImmediate as nextTick } from 'node:timers/promises';
@@ -240,7 +240,7 @@ export class RocksReads {
   }
 
   /**
-   * Returns true if the readers that resumed in this tick have used up its time slice (R48). Node.js
+   * Returns true if the readers that resumed in this tick have used up its time slice. Node.js
    * handles a thread's replies for as long as new ones arrive, which a backlog can extend to seconds.
    */
   private isSliceUsedUp(): boolean {

@@ -1,6 +1,6 @@
 /**
  * An iterator that reads the pages of an engine snapshot. The RocksDB engine uses it for a range with
- * tombstones, because a native iterator would skip them all in one synchronous call (D578).
+ * tombstones, because a native iterator would skip them all in one synchronous call.
  */
 import { noBytes } from '../buffers.js';
 import {

@@ -3,7 +3,7 @@
  *
  * An iterator skips all tombstones up to the next live key in one synchronous call. Each takes 0.4 µs,
  * or 7 µs in reverse while it is in a memtable. Only the iterator's bounds can end that call sooner,
- * so a read divides its range at sampled keys, into *segments* of about 4,000 tombstones (R83).
+ * so a read divides its range at sampled keys, into *segments* of about 4,000 tombstones.
  *
  * The sample affects only speed, because any key is a correct place to divide a range.
  */

@@ -1,4 +1,4 @@
-/** Tests shards whose log times permanently differ by hours (D21). */
+/** Tests shards whose log times permanently differ by hours. */
 import { expect } from 'chai';
 import { OutcomeCode, type ErrorDetail, type PutRequest } from '../../proto/messages.js';
 import { slotCount, slotOf } from '../../src/slots/slot.js';

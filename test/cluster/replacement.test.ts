@@ -101,7 +101,7 @@ describe('replica replacement', () => {
         const status = cluster.leader?.shard?.group.status();
         const { learners = [], incoming = [] } = status?.membership.membership ?? {};
         wasLearner ||= learners.includes(replicaId(replica.new));
-        // D06: the old replica stays a voter until its replacement is one.
+        // The old replica stays a voter until its replacement is one.
         if (!incoming.includes(replicaId(replica.new)))
           expect(incoming).to.include(replicaId(replica.old));
         return cluster.isAsWanted;

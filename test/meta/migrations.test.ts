@@ -309,7 +309,7 @@ describe('merging, splitting and removing shards', () => {
     expect(removed.next.shard).to.equal(6);
     expect(removed.operations[0]?.state).to.equal('cancelled');
     expect(apply(removed, { kind: 'removeShard', shard: 5 }).topology).to.equal(removed);
-    // T6: a participant that was down for long still needs to learn that its coordinator is gone.
+    // A participant that was down for long still needs to learn that its coordinator is gone.
     const removedShards = Array.from({ length: 1000 }, (_, n) => groupId(100 + n));
     const countRemoved = (level: number): number =>
       after({ ...created, level, removedShards }, { kind: 'removeShard', shard: 5 }).removedShards

@@ -139,7 +139,7 @@ export class TopologyCheck {
       expect(stands(id) || removedShards.some((each) => each === id), `shard ${id}`).to.equal(true);
   }
 
-  /** Checks that an id always means the same replica of one group on one node (D01). */
+  /** Checks that an id always means the same replica of one group on one node. */
   private checkReplicas(
     replicas: readonly ReplicaRecord[],
     group: string,

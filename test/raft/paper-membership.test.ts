@@ -1,6 +1,5 @@
 /**
- * Tests membership changes: paper §6, thesis chapter 4, Ongaro's 2015 correction, and rules D01 and
- * D06.
+ * Tests membership changes: paper §6, thesis chapter 4, and Ongaro's 2015 correction.
  */
 import { expect } from 'chai';
 import {

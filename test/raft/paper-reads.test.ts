@@ -1,7 +1,4 @@
-/**
- * Tests reads, leases, leadership transfer and snapshots: thesis §6.4, §3.10, paper §7, §8; rules
- * D03, D08, D13, D15.
- */
+/** Tests reads, leases, leadership transfer and snapshots: thesis §6.4, §3.10, paper §7, §8. */
 import { expect } from 'chai';
 import { RaftInvariantError, createMembership, noReplica, replicaId } from '../../raft/index.js';
 import type { Body } from './support/lone-member.js';

@@ -5,7 +5,7 @@ import { failureReport } from './failure-report.js';
 import { coreKind } from './kinds.js';
 
 /**
- * Makes the core acknowledge entries before they are durable (R02), until the returned function is
+ * Makes the core acknowledge entries before they are durable, until the returned function is
  * called.
  */
 function breakTheCore(): () => void {

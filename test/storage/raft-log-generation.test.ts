@@ -1,4 +1,4 @@
-/** Tests that the forced-recovery generation of a replica is stored durably with its log (D07). */
+/** Tests that the forced-recovery generation of a replica is stored durably with its log. */
 import { expect } from 'chai';
 import {
   appended,

@@ -1,6 +1,6 @@
 /**
- * Varies how messages and snapshots cross a simulated network, in the ways in which they vary over TCP
- * (D543). The in-memory transport and the transport of the node simulator share it.
+ * Varies how messages and snapshots cross a simulated network, in the ways in which they vary over TCP.
+ * The in-memory transport and the transport of the node simulator share it.
  */
 import { ByteReader } from '../../src/runtime/bytes.js';
 import { FrameKind, FrameParser, FrameWriter } from '../../src/transport/frame.js';

@@ -295,7 +295,7 @@ describe('a snapshot over TCP', () => {
     expect(wrongNode.reason).to.include('OTHER_NODE');
     const fake = await stage.fakePeer();
     one.addresses.set(toTwo, { host, port: fake.port });
-    // Node 2 had a different directory id on first contact (R24).
+    // Node 2 had a different directory id on first contact.
     one.registry.remember(2, directoryOf(2));
     fake.reply = { directoryId: directoryOf(22) };
     const wiped = await one.transport.sendSnapshot(toTwo, header, source);

@@ -82,7 +82,7 @@ export class GrpcPort {
   }
 
   /**
-   * Ends the unary calls of the connections that watch the node's health (D403). Called when the
+   * Ends the unary calls of the connections that watch the node's health. Called when the
    * node has become unhealthy, because gRPC then avoids it for new calls, but lets the open ones wait.
    * Other clients may have no other node to try, so their calls keep waiting for a leader.
    */

@@ -4,7 +4,7 @@
  *
  * Invariant: while its connection lasts, every request gets exactly one reply, at the latest at its
  * deadline. When the connection is lost, its requests end, so that a blocked command takes no
- * element that its client cannot receive (rule D66).
+ * element that its client cannot receive.
  */
 import { notAppliedError, unavailableError, type KvError } from '../../runtime/errors.js';
 import type { DeadlineWaiter } from '../../router/calls/deadlines.js';

@@ -89,7 +89,7 @@ export class ReplyBudget {
 
   /**
    * Moves the calls that have run for a whole interval to a quota of their own, so that they do not
-   * block the connection (D305). Called every `parkIntervalMs` while other calls wait.
+   * block the connection. Called every `parkIntervalMs` while other calls wait.
    */
   parkSlowCalls(): void {
     const parked = this.parkedCalls + this.agingCalls;

@@ -1,6 +1,5 @@
 /**
- * Bounds the memory held by partially received requests, across all connections of the client port
- * (D75).
+ * Bounds the memory held by partially received requests, across all connections of the client port.
  *
  * Unauthenticated callers can make only health and reflection calls, which are small
  * (`grpc-js/request-guard.ts`). These calls have their own count limit and use none of the byte budget, so

@@ -1,7 +1,7 @@
 /**
  * Adapts errors to the automatic retries of gRPC libraries (gRFC A6).
  *
- * Invariant (D400): a retried write never fails with the outcome `notApplied`. The application sees
+ * Invariant: a retried write never fails with the outcome `notApplied`. The application sees
  * only the error of the last attempt, and an earlier attempt may have been applied through another
  * node.
  */

@@ -1,7 +1,7 @@
 /**
  * Raises a connection's limit of concurrent streams as it opens watches and waits for locks. These calls
  * stay open for long, so they would otherwise leave no stream for other calls, such as the Unlock that
- * they wait for (D380).
+ * they wait for.
  */
 import { lockWaitersMax } from '../../locks/queue-mirrors.js';
 import { keyWatchersMax } from '../../watch/watch-service.js';

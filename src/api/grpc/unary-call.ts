@@ -96,7 +96,7 @@ export const largeReplyPaths: ReadonlySet<string> = new Set(
   ),
 );
 
-/** The RPCs that wait for admission. All others, such as lease renewals, are never shed (D304). */
+/** The RPCs that wait for admission. All others, such as lease renewals, are never shed. */
 export const admittedPaths: ReadonlySet<string> = new Set(
   [
     rpc.get,

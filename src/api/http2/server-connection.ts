@@ -296,7 +296,7 @@ export class ServerConnection implements StreamOwner, SkippedStreamsOwner {
       this.fail(error);
     }
     // A stream stays open while its refusal is held back. So write the refusals now if a drain waits
-    // for them, or if the client may soon have no free stream for a lease renewal (D823).
+    // for them, or if the client may soon have no free stream for a lease renewal.
     if (this.skipped.hasHeld && (this.isDraining || this.streamCount > this.streamsMax / 2))
       this.flushSoon();
   }

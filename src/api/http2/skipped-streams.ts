@@ -3,7 +3,7 @@
  * frame. They have no `ServerStream` object, their DATA is discarded, and all get the same response.
  * The responses are held back and written together, because a system call costs more than a refusal.
  *
- * Invariant (D822): a skipped stream counts as open until its response is written, and is answered in
+ * Invariant: a skipped stream counts as open until its response is written, and is answered in
  * bounded time. For example, if 8 refused requests end at 0 ms and the connection writes a reply at
  * 20 ms, their responses share that write. Without a reply, they leave by 50 ms.
  */

@@ -41,7 +41,7 @@ interface ViewLimits {
 }
 
 const backupViewLimits: ViewLimits = { idleMsMax: 3_600_000, perShardMax: 3, checksumMsMax: 4000 };
-/** The views of restore points have their own limit, so that they never displace a backup's view (D683). */
+/** The views of restore points have their own limit, so that they never displace a backup's view. */
 const pointViewLimits: ViewLimits = { idleMsMax: 30_000, perShardMax: 3, checksumMsMax: 200 };
 const idleCheckIntervalMs = 10_000;
 

@@ -100,7 +100,7 @@ export class BatchPipeline {
     this.operationsSinceYield += request.operations?.length ?? 0;
     const mayBeLarge = request.operations?.some(returnsValue) === true;
     const reservation = this.environment.memory?.reserve(estimateBatchBytes(request));
-    // A batch over the memory limit fails at once. If it waited, every stream could hold several (D261).
+    // A batch over the memory limit fails at once. If it waited, every stream could hold several.
     if (reservation?.isRefused === true) {
       const reply = this.adaptReply(request, failAllOperations(request, reservation.createError()));
       reservation.release();

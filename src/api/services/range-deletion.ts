@@ -2,10 +2,10 @@
  * Implements DeleteRange. It lists the keys of the range, and deletes them in *steps*, each of which is
  * an ordinary transaction. Transactions already handle watches, migrations, Redis collections and full disks.
  *
- * Invariant (D555): the keys of a range within one hash tag are deleted in one step, if they fit into
+ * Invariant: the keys of a range within one hash tag are deleted in one step, if they fit into
  * a transaction. For example, a reader sees all 3,000 keys below `{cart}/`, or none of them.
  *
- * Invariant (D556): each step takes effect at most once, and a call that may have deleted a key never
+ * Invariant: each step takes effect at most once, and a call that may have deleted a key never
  * fails with the outcome `notApplied`.
  */
 import { randomBytes } from 'node:crypto';
@@ -150,7 +150,7 @@ export class RangeDeletion {
 
   /**
    * Ends the step within a run of expired keys, so that the call can stop there. A step that may be
-   * atomic stays open, because the rest of its keys may follow the run (D555).
+   * atomic stays open, because the rest of its keys may follow the run.
    */
   private async passKey(passedKey: Uint8Array | undefined): Promise<boolean> {
     if (passedKey === undefined || (this.mayBeAtomic && this.stepLength > 0)) return true;

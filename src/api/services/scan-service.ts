@@ -121,7 +121,7 @@ export class ScanService {
     while (!sink.ended) {
       checkReadPermission(request, sink.access());
       const lengthMax = left === 0 ? keysPerPageMax : Math.min(left, keysPerPageMax);
-      // This reservation covers a large value until the page is sent (D824).
+      // This reservation covers a large value until the page is sent.
       const reservation = this.options.memory?.reserve(0);
       try {
         const found = await this.readPage({ ...page, lengthMax }, request, reservation);

@@ -2,7 +2,7 @@
  * Fetches topology updates from other nodes, in two ways. First, a node without a connected
  * metadata replica watches a node that has one. Second, every node polls a few others when a
  * request mentions a newer map version. It also polls periodically, because the metadata group may
- * have been recovered by force without this node (D07).
+ * have been recovered by force without this node.
  *
  * Both ways transfer patches if the other node has them, and otherwise the full topology. Every
  * update goes through `onTopology`, which ignores older versions.
@@ -221,7 +221,7 @@ export class TopologyFeed {
   /**
    * Returns true if the topology lists this node with its current data directory. A node whose disk
    * was wiped has lost its votes and data, so it must not learn its old replica ids and recreate
-   * those replicas (D01, R24).
+   * those replicas.
    */
   private listsOwnDataDirectory(topology: Topology): boolean {
     const { node, directoryId, log } = this.options;

@@ -1,5 +1,5 @@
 /**
- * Starts the independent operations of a long request in groups, called *waves* (rule D310). If all
+ * Starts the independent operations of a long request in groups, called *waves*. If all
  * started at once, decoding, applying and answering them would each block a node's event loop.
  *
  * A wave starts when all earlier operations are answered, but at the latest after `waitMsMax`, so that

@@ -1,7 +1,7 @@
 /**
  * A backup's configuration consists of the cluster's settings, roles, users and token hashes. A
  * restore applies it with ordinary metadata commands. It never changes a role or user that the new
- * cluster already has, and gives nobody more permissions than the backup does (D364).
+ * cluster already has, and gives nobody more permissions than the backup does.
  */
 import { isDeepStrictEqual } from 'node:util';
 import { z } from 'zod';

@@ -92,7 +92,7 @@ const backupSchema = z.object({
   isConsistent: z.boolean(),
   /** The backup that this one was compared with. It may have been pruned since. */
   base: z.string().exactOptional(),
-  /** True if the backup or a base has records of streams or leases, which need cluster level 5 (D122). */
+  /** True if the backup or a base has records of streams or leases, which need cluster level 5. */
   hasStreams: z.boolean().exactOptional(),
   /** True if the backup or a base has records that need cluster level 6. */
   needsLevel6: z.boolean().exactOptional(),

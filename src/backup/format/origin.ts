@@ -1,5 +1,5 @@
 /**
- * Decides whether two backups come from the same cluster (D220). The cluster id is not enough,
+ * Decides whether two backups come from the same cluster. The cluster id is not enough,
  * because seeds that have lost their disks create a new, empty cluster with the same id.
  */
 import { slotCount } from '../../slots/slot.js';
@@ -13,7 +13,7 @@ export interface Origin {
 
 /**
  * Compares the identities. Versions before 0.4.0 stored none, so their backups are judged by the
- * change numbers of the hash slots, which never decrease within one cluster (D20). That detects a
+ * change numbers of the hash slots, which never decrease within one cluster. That detects a
  * new cluster until it has overtaken the old one in every slot.
  */
 export function isSameCluster(earlier: Origin, later: Origin): boolean {

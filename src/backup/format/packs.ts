@@ -228,7 +228,7 @@ export class PackReader {
 
   /**
    * Yields the blocks of an extent. A part of a pack has no hash, so a wrong reply shows only here. The
-   * extent is then fetched again, and continues after the blocks that have passed their CRC (D774).
+   * extent is then fetched again, and continues after the blocks that have passed their CRC.
    */
   private async *decompressExtent(
     [pack, from, length]: Extent,

@@ -8,7 +8,7 @@
  *
  * A point's hash is the SHA-256 of its header, which contains the hashes of the body and of the
  * previous point. The body contains the hashes of the packs (data files). One hash therefore
- * identifies every byte of a point and of all its predecessors (D690).
+ * identifies every byte of a point and of all its predecessors.
  */
 import { createHash } from 'node:crypto';
 import { gunzipSync, gzipSync } from 'node:zlib';

@@ -9,7 +9,7 @@
  * The markers `.damaged` and `.pending` are in effect only while they are empty files. A process
  * that may not delete files can thus clear a marker by overwriting it.
  *
- * Names sort in the order in which the backups started (D61). A manifest whose file name differs
+ * Names sort in the order in which the backups started. A manifest whose file name differs
  * from its id is a copy that an operator wants to keep. Such a copy can be read by its file name,
  * and never counts as the latest backup.
  */
@@ -113,7 +113,7 @@ export class BackupRepository {
 
   /**
    * Lists the backups and their markers. A faulty listing that omits a file looks complete, so this method
-   * merges two listings (D774).
+   * merges two listings.
    */
   async list(): Promise<BackupListing> {
     const sizes = await listConfirmed(this.store, manifestDirectory);
@@ -146,7 +146,7 @@ export class BackupRepository {
   }
 
   /**
-   * Yields the named backups, or by default all of them, with their known damage (D564). The newest
+   * Yields the named backups, or by default all of them, with their known damage. The newest
    * comes first, and manifests that an operator has given other names come last. No pack is read.
    */
   async *readBackups(names?: readonly string[]): AsyncGenerator<StoredBackup> {
@@ -227,7 +227,7 @@ export class BackupRepository {
 
   /**
    * Returns the newest manifest that is not damaged, which shows the cluster that the repository
-   * belongs to (D410). It returns an operator's copy only if no original is intact.
+   * belongs to. It returns an operator's copy only if no original is intact.
    */
   async findNewestIntact(): Promise<ReadableBackup | undefined> {
     let copy: ReadableBackup | undefined;
@@ -267,7 +267,7 @@ export class BackupRepository {
 
   /**
    * Chooses the name of a new backup, writes its in-progress marker file, and returns the name. The
-   * name is the current time, unless that would sort before an existing backup (D61).
+   * name is the current time, unless that would sort before an existing backup.
    */
   async beginBackup(): Promise<string> {
     const { manifests, begun: unfinished } = await this.list();

@@ -110,7 +110,7 @@ async function readPacks<Run extends Pick<WrittenRun, 'places'>>(
 }
 
 /**
- * Checks that the store serves byte ranges, which a restore reads instead of whole files (D581).
+ * Checks that the store serves byte ranges, which a restore reads instead of whole files.
  * It reads all but the first byte of the largest pack, so no restore requests a longer range.
  * The error is not Unhealthy, because the backup itself is intact.
  */

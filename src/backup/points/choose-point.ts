@@ -2,7 +2,7 @@
  * Chooses a restore point by its number or by a time, or chooses the newest one.
  *
  * Invariant: if the requested point cannot be restored because of damage, the choice fails and names the
- * last intact point. Falling back to that point would lose writes without the user's consent (D694).
+ * last intact point. Falling back to that point would lose writes without the user's consent.
  */
 import { shellQuote } from '../../config/shell-quote.js';
 import { sumBy } from '../../runtime/collections.js';
@@ -70,7 +70,7 @@ export class PointChooser {
 
   /**
    * Walks forward from the newest backup before `timeMs`, and stops before the first point with a later
-   * time. A point after that one is never chosen, even if a clock that was set back has dated it earlier (D695).
+   * time. A point after that one is never chosen, even if a clock that was set back has dated it earlier.
    */
   async chooseByTime(timeMs: number): Promise<Choice> {
     const manifest = await findBackupBefore(this.repository, timeMs).catch(

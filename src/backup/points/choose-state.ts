@@ -76,7 +76,7 @@ async function chooseWithoutPoints(
 /**
  * Returns the named or the latest backup. A damaged one is accepted only by its name, which lets a
  * user recover its intact keys. There is no fallback to an older backup, which would silently lose
- * writes (D564).
+ * writes.
  */
 async function chooseByName(repository: BackupRepository, name: string): Promise<Manifest> {
   const { manifest, damage, fileDamage } = await repository.find(name);

@@ -4,7 +4,7 @@
  * are merged into one run of the next tier, so memory does not grow with the number of points.
  *
  * Invariant: a later record overrides an earlier one, and a whole copy or the removal of a slot discards
- * all of that slot's earlier records (D692).
+ * all of that slot's earlier records.
  */
 import { KiB } from '../../runtime/bytes.js';
 import type { Configuration } from '../format/configuration.js';

@@ -5,9 +5,9 @@ import type { Manifest } from '../format/manifest.js';
 import type { BackupRepository } from '../format/repository.js';
 
 /**
- * Returns the newest consistent backup that cannot hold a write sent after `timeMs` (D363). The
+ * Returns the newest consistent backup that cannot hold a write sent after `timeMs`. The
  * end of its cut decides, because writes still get into a backup after its `takenMs`. Damaged backups
- * are skipped with a warning (D564).
+ * are skipped with a warning.
  */
 export async function findBackupBefore(
   repository: BackupRepository,

@@ -54,7 +54,7 @@ export class PointLog {
 
   /**
    * Lists the restore points. A faulty listing that omits the newest one looks complete, so this method merges
-   * two listings (D774).
+   * two listings.
    */
   async list(): Promise<LogListing> {
     const numbers: number[] = [];
@@ -126,7 +126,7 @@ export class PointLog {
 
   /**
    * Yields the points that follow `after`, up to number `last`. Each of them must name the hash of
-   * the point before it, so no point is skipped, and none comes from another log (D691). The walk
+   * the point before it, so no point is skipped, and none comes from another log. The walk
    * calls `prefetch` for several points concurrently, and yields a point once its call has resolved.
    */
   async *walk(

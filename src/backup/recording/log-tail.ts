@@ -23,7 +23,7 @@ import { copiedBytesMax, removePacks } from './point-records.js';
 export class LogTail {
   /** The state at the newest point. It is undefined if the next point must restart the log. */
   state: PointState | undefined;
-  /** The newest point that an unbroken chain connects to a complete backup (D701). */
+  /** The newest point that an unbroken chain connects to a complete backup. */
   restorable: PointHeader | undefined;
   /** The highest number that is known to have been used, even if that point is lost. */
   private lastNumber = 0;
@@ -103,7 +103,7 @@ export class LogTail {
 
 /**
  * Creates a point's file, unless its number is taken or has been pruned while this process was
- * stalled. `prune` deletes the oldest points first, so a pruned number has no predecessor (D702).
+ * stalled. `prune` deletes the oldest points first, so a pruned number has no predecessor.
  */
 async function commitPoint(log: PointLog, draft: NewPoint): Promise<Point | undefined> {
   const { number, previousHash } = draft;

@@ -2,7 +2,7 @@
  * Decides which of the shards' content checksums a restore point stores. A shard only adjusts a checksum
  * with each write, so one that damage has made wrong stays wrong, and would fail every later point.
  *
- * Invariant (D778): a point stores a slot's checksum only if the newest backup has found that checksum
+ * Invariant: a point stores a slot's checksum only if the newest backup has found that checksum
  * equal to the one of the slot's records, and no replica has been found damaged since.
  */
 import type { ClusterCut } from '../cut/cut.js';

@@ -49,7 +49,7 @@ function hasChanged(now: PointSlot, previous: PointState['slots']): boolean {
 
 /**
  * A journal has all changes of a slot only if one shard has held that slot at one epoch since the
- * previous point, and has not replaced its records as a whole (D700).
+ * previous point, and has not replaced its records as a whole.
  */
 function isInJournal(
   { state, snapshot }: CutSlot,
@@ -79,7 +79,7 @@ export function findJournalStarts(
 
 /**
  * Returns true if a shard's Raft log is not the one from which the previous point was taken, as after all
- * disks were restored from a snapshot (D777). Such a log reuses indexes and terms, so this function compares
+ * disks were restored from a snapshot. Such a log reuses indexes and terms, so this function compares
  * log times. The new history begins with an election, and the log times around that term's first command do
  * not fit the index and the time that the point has recorded.
  */
@@ -96,7 +96,7 @@ export function hasLogDiverged(
 }
 
 /**
- * Returns whether a slot's state proves that its journal lacks a change (D777). `hasRecords` says whether the
+ * Returns whether a slot's state proves that its journal lacks a change. `hasRecords` says whether the
  * journal has named any record of the slot.
  */
 export function contradictsJournal(

@@ -25,7 +25,7 @@ import {
   type PointContext,
 } from './take-point.js';
 
-/** A point normally pauses the writes of a shard for at most this long (D705). */
+/** A point normally pauses the writes of a shard for at most this long. */
 const shortBarrierMs = 200;
 /** While points keep failing, one attempt in each `longBarrierPeriodMs` may pause writes for this long. */
 const longBarrierMs = 1000;

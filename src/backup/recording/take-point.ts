@@ -2,7 +2,7 @@
  * Takes one restore point: reads the end of the log, takes a cut, copies the changes, and commits.
  *
  * Invariant: a point's cut begins after the previous point was stored, even if another process has
- * stored it (D703). A cut whose number is taken is therefore discarded, and never renumbered.
+ * stored it. A cut whose number is taken is therefore discarded, and never renumbered.
  */
 import { Unhealthy, UsageError } from '../../runtime/command-errors.js';
 import type { Configuration } from '../format/configuration.js';
@@ -129,7 +129,7 @@ async function copyChanges(
 
 /**
  * Returns true if a check has found or repaired a damaged replica since the previous point. No journal
- * lists the records that a repair corrects, so the log must then restart with a full backup (D704).
+ * lists the records that a repair corrects, so the log must then restart with a full backup.
  */
 function hasNewDamage(previous: Point, { checks }: ClusterCut): boolean {
   return (checks?.lastDamageMs ?? 0) > (previous.lastDamageMs ?? 0);

@@ -1,7 +1,7 @@
 /**
  * Repeats the calls of a restore beyond the client's timeout. A restore makes thousands of calls to
  * nodes that it keeps busy, so one of them may well miss its deadline, or meet an election. Every
- * call is idempotent, so it is repeated even if its outcome is unknown (D779).
+ * call is idempotent, so it is repeated even if its outcome is unknown.
  *
  * For example, if a leader stalls for 15 s, a call fails after its 10 s, and succeeds when repeated.
  */
@@ -84,7 +84,7 @@ export function withCallRetries(client: RestoreClient, options: RetryOptions): R
 
 /**
  * Throws a transient error for the empty topology of a node that has not learned of the new cluster
- * yet. That topology has no shards, so a restore would import nothing and report success (D779).
+ * yet. That topology has no shards, so a restore would import nothing and report success.
  */
 export function requireCreated<T extends { readonly version: number }>(topology: T): T {
   if (topology.version > 0) return topology;

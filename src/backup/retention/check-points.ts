@@ -1,7 +1,7 @@
 /**
  * Checks the files and the hash chain of restore points. It marks the first damaged point of each
  * segment (segments.ts), so that all commands know of it, and clears the marker after a repair. A
- * failed request or a concurrent prune never counts as damage (D714).
+ * failed request or a concurrent prune never counts as damage.
  */
 import { groupBy, sumBy } from '../../runtime/collections.js';
 import { messageOf } from '../../runtime/errors.js';

@@ -3,7 +3,7 @@
  * a point reads the key journal, so a write that the journal has missed shows up as a difference.
  *
  * Invariant: a backup, merged with the points that follow it, equals the next backup. If it does not,
- * all of those points are marked, because it is unknown which of them is wrong (D715).
+ * all of those points are marked, because it is unknown which of them is wrong.
  */
 import { findHashSlot, type Manifest, type ManifestSlot } from '../format/manifest.js';
 import { UnreadablePack } from '../format/packs.js';

@@ -48,7 +48,7 @@ export function planRetention(
       ({ point, takenMs }) =>
         point === undefined && pointPruner?.hasStoppedBefore(takenMs) !== false,
     );
-  // Backups that `backup create` has taken must not displace the one that new points need (D713).
+  // Backups that `backup create` has taken must not displace the one that new points need.
   const pointBase = havePointsExpired ? undefined : originals.findLast(isPointBase);
   const old = chooseOldBackups(
     repository,
@@ -81,20 +81,20 @@ function chooseRetained(
 ): readonly ListedBackup[] {
   const own = originals.filter(({ isForeign }) => !isForeign);
   const listRetained = (backups: readonly ListedBackup[]): readonly ListedBackup[] => {
-    // Days (in UTC) without a backup are not counted, so an outage expires no backup (D361).
+    // Days (in UTC) without a backup are not counted, so an outage expires no backup.
     const lastByDay = new Map(
       backups.map((backup) => [Math.floor(backup.takenMs / dayMs), backup]),
     );
     return [...backups.slice(-keep), ...[...lastByDay.values()].reverse().slice(0, keepDaily)];
   };
-  // An attempt may still delete its unconfirmed manifest, so that must not displace any backup (D565).
+  // An attempt may still delete its unconfirmed manifest, so that must not displace any backup.
   const confirmed = own.filter(({ isConfirmed }) => isConfirmed);
   // A damaged or inconsistent backup must not displace a sound one.
   const sound = confirmed.filter(({ isSound }) => isSound);
   return [own, confirmed, sound].flatMap(listRetained);
 }
 
-/** Chooses the backups to delete. None is deleted in favour of another cluster's backup (D220). */
+/** Chooses the backups to delete. None is deleted in favour of another cluster's backup. */
 function chooseOldBackups(
   repository: BackupRepository,
   originals: readonly ListedBackup[],

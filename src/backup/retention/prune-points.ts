@@ -2,10 +2,10 @@
  * Deletes old restore points, and the packs (data files) that failed attempts at a point have left.
  *
  * Points are deleted oldest first, and their packs afterwards, so a prune that is killed leaves no
- * gap in the log. The newest point always stays, so that no number is used twice (D711).
+ * gap in the log. The newest point always stays, so that no number is used twice.
  *
  * Pruning needs no lease. A point is committed only once, so a pack that carries the number of a
- * committed point, and that this point does not list, can never be needed (D712).
+ * committed point, and that this point does not list, can never be needed.
  */
 import { groupBy, sumBy } from '../../runtime/collections.js';
 import { runWorkers } from '../../runtime/parallel.js';

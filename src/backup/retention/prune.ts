@@ -1,6 +1,6 @@
 /**
  * Deletes old backups and their packs (data files) by mark and sweep. It deletes only files that
- * Quorate has written, and only after it has read every manifest (D60). Backups may be written
+ * Quorate has written, and only after it has read every manifest. Backups may be written
  * concurrently, so the order of the steps matters:
  *
  * Step 1: Read all manifests, list the packs, and choose the old backups. A failure up to here
@@ -105,7 +105,7 @@ export async function pruneBackups(
 }
 
 /**
- * Deletes the files that failed attempts have left, and no backup (D562). The result names a running
+ * Deletes the files that failed attempts have left, and no backup. The result names a running
  * backup only if there are packs that stay because of it.
  */
 export async function sweepLeftovers(repository: BackupRepository): Promise<PruneResult> {
@@ -234,7 +234,7 @@ async function findUnusedPacks(
 ): Promise<readonly string[]> {
   const [used, freed] = [collectPackNames(kept), collectPackNames(old)];
   // A location without manifests may be one that an operator is still copying. There, only the packs
-  // of attempts with a `.pending` marker are deleted (D566).
+  // of attempts with a `.pending` marker are deleted.
   const hasBackups = kept.some(({ isCopy }) => !isCopy);
   const unused: string[] = [];
   for (const name of files) {

@@ -2,7 +2,7 @@
  * Rolling verification (scrubbing) of a repository. Incremental backups never reread unchanged
  * packs, so damage could go unnoticed until a restore. A pack's hash therefore gives it a fixed
  * time of the week, and each scrub reads the packs whose time has come since the previous one.
- * The next manifest stores how far the scrub got, so restarts and outages skip no pack (D362).
+ * The next manifest stores how far the scrub got, so restarts and outages skip no pack.
  */
 import { addToGroup } from '../../runtime/collections.js';
 import { messageOf } from '../../runtime/errors.js';

@@ -22,7 +22,7 @@ const retryMsMax = 30_000;
 
 export interface AgentOptions extends ApplierOptions {
   readonly signal: AbortSignal;
-  /** The agent applies a point or backup only once it has this age. Without it, the agent keeps the stored delay (D769). */
+  /** The agent applies a point or backup only once it has this age. Without it, the agent keeps the stored delay. */
   readonly delayMs: number | undefined;
 }
 

@@ -1,5 +1,5 @@
 /**
- * Detects a standby whose data differs from its source (D733). A backup records the checksum of every
+ * Detects a standby whose data differs from its source. A backup records the checksum of every
  * slot, but is complete only long after its restore point. The agent therefore remembers a digest of
  * the standby's checksums at that point, and compares it when the backup appears. An agent that
  * restarts in between skips that comparison, and finds a lasting difference with the next backup.

@@ -2,7 +2,7 @@
  * A consistent cut of the primary, which tells a planned promotion where the logs end. Each leader
  * confirms its part with a quorum, so the cut has every write that was acknowledged before it began.
  *
- * Invariant (D782): a point that has reached the cut has all writes of the cut. No clock is involved.
+ * Invariant: a point that has reached the cut has all writes of the cut. No clock is involved.
  */
 import assert from 'node:assert/strict';
 import { takeClusterSnapshot, type ClusterAccess } from '../cut/cut.js';
@@ -24,7 +24,7 @@ export interface PrimaryCut {
 
 /**
  * Log indexes can be compared only within one generation of one shard, and a split or a merge changes
- * the shards. So the change numbers are compared too, which travel with their slots and never decrease (D20).
+ * the shards. So the change numbers are compared too, which travel with their slots and never decrease.
  */
 export function hasReached({ point, slots }: PointState, cut: PrimaryCut): boolean {
   const positions = new Map(point.shards.map((position) => [position.shard, position]));

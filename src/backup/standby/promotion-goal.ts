@@ -137,7 +137,7 @@ function toTarget(source: StandbySource, choice: Choice): StandbyTarget {
 
 /**
  * Rejects if the location has backups but has lost its restore points. Those may have had later writes, so the
- * operator must accept their loss with `--point` (D694).
+ * operator must accept their loss with `--point`.
  */
 function rejectLostLog(
   goal: StandbyTarget,
@@ -154,7 +154,7 @@ function rejectLostLog(
 
 /**
  * Rejects an `--at` in the future, or long after the newest state. Such a time is usually in the wrong zone,
- * and would apply the very writes that it was to exclude (D765).
+ * and would apply the very writes that it was to exclude.
  */
 async function rejectUnreachedTime(
   { repository, log }: StandbySource,

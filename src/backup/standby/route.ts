@@ -2,7 +2,7 @@
  * Finds the way from the data of a standby to the goal of its promotion. Usually that is the chain of
  * the remaining points. Otherwise the standby starts anew from a backup, of which it copies the slots that differ.
  *
- * Invariant (D766): only `--rewind` allows a goal that lacks writes which the standby has.
+ * Invariant: only `--rewind` allows a goal that lacks writes which the standby has.
  */
 import type { StandbyTarget } from '../../../proto/messages.js';
 import { Unhealthy, UsageError } from '../../runtime/command-errors.js';
@@ -117,7 +117,7 @@ async function requireBase(source: StandbySource, goal: StandbyTarget): Promise<
   );
 }
 
-/** Reads all files from a backup to the goal, so that damage cannot strand the standby at an older state (D767). */
+/** Reads all files from a backup to the goal, so that damage cannot strand the standby at an older state. */
 export async function verifyDetour(
   { repository }: StandbySource,
   base: Manifest,

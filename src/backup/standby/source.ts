@@ -168,7 +168,7 @@ export class StandbySource {
     return state;
   }
 
-  /** Returns the newest undamaged backup within the limit (D732), from all backups or the named ones. */
+  /** Returns the newest undamaged backup within the limit, from all backups or the named ones. */
   async findBackup(limit: Limit, names?: readonly string[]): Promise<BaseBackup | undefined> {
     for await (const backup of this.repository.readBackups(names)) {
       if (backup.kind !== 'original' || backup.fileDamage !== undefined) continue;

@@ -96,7 +96,7 @@ export class StandbyApplier {
     const next = { id: 0, point, basePoint: applied.basePoint, backup: '', takenMs, hash };
     try {
       // The target is stored only after its files are verified, so that a damaged file leaves the
-      // standby at a complete point, where it can be promoted (D734).
+      // standby at a complete point, where it can be promoted.
       await source.withChanges(applied, next, async (data) => {
         const details = await this.readDetails(next);
         const target = await this.storeTarget(record, next);
@@ -128,7 +128,7 @@ export class StandbyApplier {
     next: StandbyTarget,
   ): Promise<StandbyTarget | undefined> {
     const { target, applied: start } = await this.records.storeTarget(record, next);
-    // The downloaded changes belong to the stored target only if it begins and ends at the same points (D735).
+    // The downloaded changes belong to the stored target only if it begins and ends at the same points.
     const isOwn = target?.backup === '' && start?.id === record.applied?.id;
     return isOwn && target.hash === next.hash ? target : undefined;
   }
@@ -203,7 +203,7 @@ export class StandbyApplier {
     await this.records.storeTarget(record, toBackupTarget(backup));
   }
 
-  /** An earlier backup is safe only if the location has the points that lead from it to the standby's target (D766). */
+  /** An earlier backup is safe only if the location has the points that lead from it to the standby's target. */
   private async wouldLoseWrites(
     { target, applied }: StandbyRecord,
     backup: BaseBackup,

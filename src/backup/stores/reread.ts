@@ -1,7 +1,7 @@
 /**
  * Confirms bad news from a store by asking again. A gateway, a cache or a network file system can give
  * one wrong reply that looks like any other, so a file counts as missing or damaged only if two reads
- * say so, and as absent from a directory only if two listings lack it (D774).
+ * say so, and as absent from a directory only if two listings lack it.
  *
  * Example: the first read of a pack returns a flipped bit, and fails its hash. The second read passes,
  * and the caller never learns of the first. A read that passes is not repeated.

@@ -1,7 +1,7 @@
 /**
  * Provides the credentials for each S3 request. An access key in the environment comes first.
  * Otherwise the provider chain of AWS' SDK finds a profile or a role, and renews the role's
- * credentials before they expire (D582).
+ * credentials before they expire.
  */
 import { Readable } from 'node:stream';
 import { UsageError } from '../../runtime/command-errors.js';
@@ -52,7 +52,7 @@ export class CredentialSource {
 
   /**
    * Rejects with UsageError if no credentials are configured, which ends `backup run`. If a variable
-   * names the source, or it has worked before, its failure is a transient S3Failure instead (D583).
+   * names the source, or it has worked before, its failure is a transient S3Failure instead.
    */
   async get(): Promise<Credentials> {
     if (this.fixed !== undefined) return this.fixed;
@@ -75,7 +75,7 @@ export class CredentialSource {
 
   /**
    * Asks the source again after S3 has refused these credentials, because the SDK keeps a key without an
-   * expiry for ever (D775). Returns undefined if the source has no others. Rejects like `get`.
+   * expiry for ever. Returns undefined if the source has no others. Rejects like `get`.
    */
   async replace(refused: Credentials): Promise<Credentials | undefined> {
     // Requests that are refused together share one new chain.

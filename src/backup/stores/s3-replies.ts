@@ -32,7 +32,7 @@ export interface ListingPage {
 
 /**
  * Parses a ListObjectsV2 page, and throws if it is incomplete. Proxies may send errors with status
- * 200 (D60).
+ * 200.
  */
 export function parseListingPage(reply: S3Reply): ListingPage {
   const xml = reply.body.toString();
@@ -58,7 +58,7 @@ export function parseListingPage(reply: S3Reply): ListingPage {
 /**
  * Returns the requested bytes of a successful GET, and throws if the reply lacks some that the
  * object has. Content-Range decides where the body starts, because some services send a range with
- * status 200, and a proxy may send more than was requested (D580).
+ * status 200, and a proxy may send more than was requested.
  */
 export function extractRange(
   { status, headers, body }: S3Reply,
@@ -85,8 +85,8 @@ export function parseErrorCode({ body }: S3Reply): string | undefined {
 }
 
 /**
- * Throws unless a reply to a GET has an object. Gateways also send their own pages with status 200
- * (D773). Such a page is HTML, or is text without the headers that describe a stored object.
+ * Throws unless a reply to a GET has an object. Gateways also send their own pages with status 200.
+ * Such a page is HTML, or is text without the headers that describe a stored object.
  */
 export function requireObject(reply: S3Reply): void {
   const { status, headers } = reply;
@@ -98,7 +98,7 @@ export function requireObject(reply: S3Reply): void {
     throw new S3Failure(`${status} with a page of type ${type}: ${gatewayHint}`, true);
 }
 
-/** Throws unless the service has executed a PUT or DELETE, which it confirms without a body (D773). */
+/** Throws unless the service has executed a PUT or DELETE, which it confirms without a body. */
 export function requireConfirmation(reply: S3Reply): void {
   if (reply.status >= 300 || reply.body.toString().trim() !== '') throw createServiceFailure(reply);
 }
@@ -113,7 +113,7 @@ export function requireStored(reply: S3Reply): void {
     throw new S3Failure(`${reply.status} without the ETag of the object: ${gatewayHint}`, true);
 }
 
-/** Only the service's own code proves that an object is absent, because gateways send 404 too (D773). */
+/** Only the service's own code proves that an object is absent, because gateways send 404 too. */
 export function isObjectNotFound(reply: S3Reply): boolean {
   return reply.status === 404 && parseErrorCode(reply) === 'NoSuchKey';
 }

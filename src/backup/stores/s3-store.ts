@@ -222,7 +222,7 @@ export class S3Store implements BackupStore {
   }
 
   /**
-   * Sends a request. After a refusal, it is sent once more if the credentials have changed (D775). Only
+   * Sends a request. After a refusal, it is sent once more if the credentials have changed. Only
    * once, because a role gets new credentials on every call, even if it lacks the permission.
    */
   private async send(request: S3Request): Promise<S3Reply> {

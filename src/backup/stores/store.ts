@@ -47,7 +47,7 @@ export interface BackupStore {
   write(path: string, bytes: Uint8Array): Promise<void>;
   /**
    * Creates a file unless it exists, and returns whether the file now contains `bytes`. Of several
-   * calls with different bytes, only one returns true (D710). If the storage has no conditional
+   * calls with different bytes, only one returns true. If the storage has no conditional
    * writes, that holds only for calls that do not overlap.
    */
   create(path: string, bytes: Uint8Array): Promise<boolean>;
@@ -66,7 +66,7 @@ export async function createAndReadBack(
   bytes: Uint8Array,
   writeIfAbsent: () => Promise<void>,
 ): Promise<boolean> {
-  // A caller that finds another writer's file deletes its own data files, so a mismatch is read twice (D774).
+  // A caller that finds another writer's file deletes its own data files, so a mismatch is read twice.
   const isOwn = (found: Buffer | undefined): boolean => found?.equals(bytes) === true;
   const stored =
     (await readExpecting(store, path, (found) => found === undefined || isOwn(found))) ??

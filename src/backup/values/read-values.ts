@@ -58,7 +58,7 @@ export interface ReadOptions {
   /** Collects the leases as they are read. Leases and the keys that are attached to them are omitted. */
   readonly attachedKeys: AttachedKeys;
   readonly prefix?: Uint8Array;
-  /** The wall-clock time of the cut. If it is given, expiries are converted from log time (D609). */
+  /** The wall-clock time of the cut. If it is given, expiries are converted from log time. */
   readonly wallMs?: number;
   /** The memory limit of the join's table, beyond which a run takes several passes. */
   readonly joinBytesMax?: number;

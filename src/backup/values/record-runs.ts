@@ -2,7 +2,7 @@
  * Presents a stored backup, or the cut of a running cluster, as *runs*: sequences of records in the order
  * of the storage engine, which can be read any number of times.
  *
- * Invariant: a run that has a collection's value record also has all its elements (D608). While a key
+ * Invariant: a run that has a collection's value record also has all its elements. While a key
  * moves to or from a pin, its elements are divided between the pin and the hash slot. Both are then on
  * one shard, so the slots that have the same hash slot and the same log time are merged into one run.
  */

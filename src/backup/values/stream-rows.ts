@@ -34,7 +34,7 @@ export class StreamRecordConverter {
     this.entryPrefix = entryPrefix(this.head.generation);
   }
 
-  /** Returns no strings for a record of an index, or one that awaits lazy deletion (rule D131). */
+  /** Returns no strings for a record of an index, or one that awaits lazy deletion. */
   convert(key: Buffer, content: Buffer): readonly Buffer[] {
     if (isGarbage(this.head, key)) return [];
     if (startsWith(key, this.entryPrefix))

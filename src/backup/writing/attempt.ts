@@ -3,15 +3,15 @@
  * from deleting packs (data files). The lease consists of two marker files: `NAME.begun` contains the
  * start time, and `NAME.alive` the time of the last heartbeat. `prune` revokes an expired lease by
  * deleting `NAME.begun`, and the attempt then cannot commit. So a lease that is revoked by mistake
- * fails a backup, but never damages one (D563).
+ * fails a backup, but never damages one.
  *
  * A failed attempt deletes its packs, whose random names no other backup shares. It keeps them
- * once it has sent its manifest, because that write may have succeeded without a reply (D562).
+ * once it has sent its manifest, because that write may have succeeded without a reply.
  *
  * A third marker, `NAME.pending`, shows that the attempt's outcome is still open. It stays until the
  * attempt has deleted its packs, or has confirmed that it still held the lease after writing its
- * manifest. While it exists, `prune` deletes no older backup in favour of this one (D565). It also
- * lets `prune` recognise the attempt's packs in a repository without any manifest (D566).
+ * manifest. While it exists, `prune` deletes no older backup in favour of this one. It also
+ * lets `prune` recognise the attempt's packs in a repository without any manifest.
  */
 import { randomBytes } from 'node:crypto';
 import { Unhealthy } from '../../runtime/command-errors.js';

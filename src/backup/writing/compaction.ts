@@ -9,8 +9,8 @@
  *   one small increment may belong to a slot that holds a whole database.
  *
  * Each level is cleaned once it is more than half garbage, so cleaning frees more than it writes,
- * and a backup's packs have at most about four times the size of its records (D560). Less garbage
- * is cleaned once per `cleaningPeriodMs`, so new backups lack a deleted value after two periods (D561).
+ * and a backup's packs have at most about four times the size of its records. Less garbage
+ * is cleaned once per `cleaningPeriodMs`, so new backups lack a deleted value after two periods.
  */
 import { listExtents, type ManifestSlot, type Pack } from '../format/manifest.js';
 import { saltBytes } from '../format/packs.js';
@@ -34,7 +34,7 @@ function findSlotGroup(slot: number): number {
   return Math.floor(slot / slotsPerGroup) % slotGroups;
 }
 
-/** Returns false if a chain has reached its limit of 16 to 31 increments (D90). */
+/** Returns false if a chain has reached its limit of 16 to 31 increments. */
 export function canExtendChain({ slot, increments = [] }: ManifestSlot): boolean {
   return increments.length < shortestChainLimit + findSlotGroup(slot);
 }

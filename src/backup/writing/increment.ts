@@ -5,7 +5,7 @@
  * therefore depends only on the changes.
  *
  * Invariant: an increment is stored only if base plus increment have the count, size and checksum
- * of the slot on the node (D89). Change numbers alone prove nothing: a forced recovery repeats
+ * of the slot on the node. Change numbers alone prove nothing: a forced recovery repeats
  * them, and a key that moves to or from a pin keeps its old one.
  */
 import { ByteWriter } from '../../runtime/bytes.js';

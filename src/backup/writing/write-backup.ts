@@ -162,7 +162,7 @@ async function rejectOnAbort(
 
 /**
  * Returns the base of an incremental backup, or undefined for a full one. Rejects with UsageError if
- * the repository belongs to another cluster (D220).
+ * the repository belongs to another cluster.
  */
 async function readBaseManifest(
   repository: BackupRepository,
@@ -170,7 +170,7 @@ async function readBaseManifest(
   { since, lastDamageMs = 0 }: WriteOptions,
 ): Promise<Manifest | undefined> {
   if ((await repository.listCompleteBackups()).length === 0) return undefined;
-  // A full backup needs a manifest only to compare the clusters, so it can skip damaged ones (D410).
+  // A full backup needs a manifest only to compare the clusters, so it can skip damaged ones.
   const manifest =
     since === undefined
       ? (await repository.findNewestIntact())?.manifest

@@ -71,7 +71,7 @@ export async function withChosenState<T>(
   });
 }
 
-/** A repeated restore continues with the state that it began with, although newer ones exist (D696). */
+/** A repeated restore continues with the state that it began with, although newer ones exist. */
 async function parseRequest(
   { warn }: BackupRepository,
   { name, findBegunRestore, ...flags }: StateRequest,

@@ -81,7 +81,7 @@ export function parseLayout(flags: LayoutFlags): RestoreOptions {
 /**
  * With TLS, calls `createCluster` and enables permissions, as `cluster init` does. Returns the first
  * user's token if this call has created it. The output of a service goes to a log, so a service with
- * any certificate creates no token (D743).
+ * any certificate creates no token.
  */
 export async function enablePermissions(
   flags: ClientFlags,

@@ -1,7 +1,7 @@
 /**
  * Parses the times that operators give with `--at`. It accepts the spellings of logs and of `date`,
  * so that nobody retypes a time under stress. It never guesses a zone, because a wrong guess could
- * select a state from after the data was lost (D780). `Date.parse` guesses, so it gets only the
+ * select a state from after the data was lost. `Date.parse` guesses, so it gets only the
  * ISO 8601 form into which each spelling is rewritten.
  *
  * For example, `05/Jan/2027:16:03:21 +0200` becomes `2027-01-05T16:03:21.000+02:00`.

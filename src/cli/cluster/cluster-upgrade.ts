@@ -35,7 +35,7 @@ export async function runUpgrade(client: QuorateClient, flags: UpgradeFlags): Pr
     currentLevel,
     ...nodes.map(({ reply }) => decodeClusterLevel(reply?.level)),
   );
-  // An absent read replica does not delay the upgrade (D666).
+  // An absent read replica does not delay the upgrade.
   const readiness = nodes
     .filter(({ node, reply }) => reply !== undefined || !isReadReplica(node))
     .map((node) => assessUpgradeReadiness(node, wanted));

@@ -113,7 +113,7 @@ export function findNamedNodes(topology: TopologyReply, name: string): readonly 
   return members.length > 0 ? members : matching.slice(-1);
 }
 
-/** Returns the reason why the drains of these nodes could not finish, with its remedy (D102). */
+/** Returns the reason why the drains of these nodes could not finish, with its remedy. */
 export function findDecommissionObstacle(
   { nodes, groups }: Pick<ClusterOverview, 'nodes' | 'groups'>,
   leaving: readonly number[],

@@ -205,7 +205,7 @@ function chooseTimeout(items: readonly DumpItem[]): { readonly timeoutMs?: numbe
 
 /**
  * Returns true for a collection, for a Redis string that is too long for a put, and for a key with an expiry
- * time. A put takes only a TTL, which would postpone that time by the latency of the write (D749).
+ * time. A put takes only a TTL, which would postpone that time by the latency of the write.
  */
 function needsRedisCommand({ type, value, expiresAtMs = 0 }: DumpItem): boolean {
   return type !== undefined || value.length > recordValueBytesMax || expiresAtMs > 0;

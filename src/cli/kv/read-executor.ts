@@ -25,7 +25,7 @@ export function createStreamServer(client: QuorateClient): StreamServer {
 
 /**
  * Reads the node's clock in the same call as a command. All commands of a call see the same time, so idle
- * times convert to exact Unix times (D749). Over gRPC, only a script can call TIME.
+ * times convert to exact Unix times. Over gRPC, only a script can call TIME.
  */
 async function executeTimed(
   client: QuorateClient,

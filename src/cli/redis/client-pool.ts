@@ -2,7 +2,7 @@
  * The clients with which an import reaches Quorate, and their recovery from a node that does not reply.
  *
  * A write that a node leaves unanswered is repeated only once it can no longer take effect, because it could
- * otherwise overwrite a newer value (rule D612). A node answers every command by its deadline, so a
+ * otherwise overwrite a newer value. A node answers every command by its deadline, so a
  * slow command is simply awaited. If even that time passes, all clients are closed, so that ioredis
  * cannot send any of their commands again. The pool then waits for another deadline, because the node
  * may have started a command only just before, and opens new clients. A frozen node may not even have read

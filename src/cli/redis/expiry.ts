@@ -27,7 +27,7 @@ export function mayHaveExpired(timeMs: number, toleranceMs = 0): boolean {
 }
 
 /**
- * Counts the fields of a hash that outlive a comparison (rule D613). Its end is not known while they are
+ * Counts the fields of a hash that outlive a comparison. Its end is not known while they are
  * read, so they are counted by the second in which they expire.
  */
 export class SurvivorCount {

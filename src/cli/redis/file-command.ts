@@ -22,7 +22,7 @@ export async function runFileImport(request: ImportRequest<{ path: string }>): P
     await run.check(file);
     console.error(describeAge(file.name, run.getProperty(file, 'ctime'), await handle.stat()));
     if (run.getProperty(file, 'aof-base') === '1') {
-      // The base is a valid snapshot, but of the last rewrite, which may be days old (rule D611).
+      // The base is a valid snapshot, but of the last rewrite, which may be days old.
       if (request.isPartial !== true) throw new UsageError(`${file.name} ${appendOnlyBaseProblem}`);
       run.noteOmission('the writes after this base of an append-only file');
     }

@@ -1,6 +1,6 @@
 /**
  * Copies the keys of RDB snapshots into Quorate. A snapshot's checksum comes last, so a first pass reads
- * each to its end: nothing is written or deleted until all checksums are verified (rule D460).
+ * each to its end: nothing is written or deleted until all checksums are verified.
  *
  * That pass also puts the small keys into a spool, from which they are written slot by slot, in large
  * transactions. A second pass over the file copies the other keys one by one. It handles all keys if
@@ -197,7 +197,7 @@ export class SnapshotImport {
 
   /**
    * Writes small keys of one slot in one transaction. If Quorate refuses it, they are written singly, so
-   * that the report names the key at fault, and all others are copied (rule D614).
+   * that the report names the key at fault, and all others are copied.
    */
   private async copyBatch(
     batch: readonly SpooledKey[],

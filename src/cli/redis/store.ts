@@ -198,7 +198,7 @@ export class RedisStore {
       if (value.type !== 'hash' || !this.server.hasFieldExpiry) return false;
     }
     // While fields expire, two lengths that were read at different times prove nothing. So both sides
-    // count only the fields that are still alive at the end (rule D613).
+    // count only the fields that are still alive at the end.
     const found = new SurvivorCount();
     for await (const field of readElements(this.server, key, 'hash')) found.add(field);
     const nowMs = Date.now();

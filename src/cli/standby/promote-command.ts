@@ -76,7 +76,7 @@ export async function runPromote(path: string | undefined, flags: PromoteFlags):
   });
 }
 
-/** Every call of a promotion is idempotent, so it may be repeated after a missed deadline (D779). */
+/** Every call of a promotion is idempotent, so it may be repeated after a missed deadline. */
 function withRetries(client: QuorateClient): StandbyClient {
   const { topology, stepMigration } = withCallRetries(client, reportedRetries);
   return {

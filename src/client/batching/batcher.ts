@@ -143,7 +143,7 @@ export class Batcher {
     else this.writeWindows.addWrite(window, operation);
   }
 
-  /** Sends a unary write with `send`, as soon as its slot's window of unanswered writes has room (D21). */
+  /** Sends a unary write with `send`, as soon as its slot's window of unanswered writes has room. */
   async sendInWindow<R>(
     slot: Slot,
     { deadline, signal }: RequestContext,
@@ -382,7 +382,7 @@ export class Batcher {
       return 0;
     }
     operation.mayWait ||= error.code === 'KV_MOVING';
-    // Retry the write alone. In a batch, it could wait for its slot beyond its own deadline (D190).
+    // Retry the write alone. In a batch, it could wait for its slot beyond its own deadline.
     if (
       error.code === 'KV_MOVING' &&
       operation.deadline - this.options.clock.wallMs() < operation.attempts.timeoutMs

@@ -67,7 +67,7 @@ export class Operation {
   sendAlone = false;
   /**
    * True if the operation has found its slot blocked, or may need a transaction for its lease. It then
-   * shares batches only with others of that kind, so that it delays nobody else (D243).
+   * shares batches only with others of that kind, so that it delays nobody else.
    */
   mayWait: boolean;
   /** True once the operation has been resolved or rejected. */

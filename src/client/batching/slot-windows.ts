@@ -2,7 +2,7 @@
  * A sliding window per slot that limits how far writes may run ahead of the oldest unanswered one.
  *
  * To deduplicate retries, the server remembers a client's last 1,024 writes in each slot. An older
- * write can no longer be retried safely, so its outcome would stay unknown (D21). The window keeps
+ * write can no longer be retried safely, so its outcome would stay unknown. The window keeps
  * the newest sent write fewer than 500 positions ahead of the oldest unanswered one. Fewer than
  * 1,000 writes can therefore be applied after any unanswered write, and the server still recognizes
  * its retry.

@@ -1,7 +1,7 @@
 /**
  * Leases that renew themselves. The cluster starts a lease's TTL when it applies a grant or renewal, which is after
  * the client sent it. The client counts from the sending and stops at 0.9 TTL, so the holder gives up before the
- * cluster does, even if their clocks run at slightly different rates (D164).
+ * cluster does, even if their clocks run at slightly different rates.
  */
 import { randomBytes } from 'node:crypto';
 import type { GrantReply, LeaseId, RenewReply } from '../../../proto/messages.js';
@@ -124,7 +124,7 @@ export class LeaseKeeper {
     return new KeptLease(this, { id, ttlMs }, readAgeMs);
   }
 
-  /** Revokes a lease. If that fails for now, it rejects, and is repeated in the background (D201). */
+  /** Revokes a lease. If that fails for now, it rejects, and is repeated in the background. */
   async revoke(id: LeaseId, options: OperationOptions): Promise<void> {
     this.unrevoked.add(id);
     try {

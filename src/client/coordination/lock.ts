@@ -5,7 +5,7 @@
  * writes the key itself, and watches the key before its own.
  *
  * The lease is stored as `lock/{NAME}.lease/ID`, outside the queue's prefix. Revisions count per slot, so the
- * cluster rejects a pin that would divide a queue (D159).
+ * cluster rejects a pin that would divide a queue.
  */
 import assert from 'node:assert';
 import { randomBytes } from 'node:crypto';
@@ -298,7 +298,7 @@ class Contender<V> {
 
   /**
    * Reads the queue, and returns the key before the ticket. A vanished predecessor proves nothing: it may have been a
-   * waiter, or the ticket itself may have expired meanwhile (D165). Keys before the ticket can only disappear, so the
+   * waiter, or the ticket itself may have expired meanwhile. Keys before the ticket can only disappear, so the
    * pages need not be one snapshot.
    */
   private async findPredecessor(

@@ -1,6 +1,6 @@
 /**
  * Retries KV.Renew like any other write, although its errors can hide in a successful reply, where each lease has a
- * result of its own. A renewal therefore succeeds whenever a put would (D200).
+ * result of its own. A renewal therefore succeeds whenever a put would.
  */
 import type { LeaseId, RenewReply, RenewResult } from '../../../proto/messages.js';
 import type { KvError } from '../../runtime/errors.js';

@@ -1,7 +1,7 @@
 /**
  * Turns a series of KV.Watch calls into one sequence without gaps or repetitions. When a call fails, the next one
  * continues on another node from the last token. Only whole log entries are passed on, because a resumed call repeats
- * the fragments of an unfinished one (D163).
+ * the fragments of an unfinished one.
  */
 import {
   KeyEventKind,

@@ -176,7 +176,7 @@ export class Watch<Event> implements AsyncIterable<Event> {
   }
 }
 
-/** Hands out the events of a watch one by one, and tracks the position of those that were handed out (D163). */
+/** Hands out the events of a watch one by one, and tracks the position of those that were handed out. */
 export class WatchCursor {
   readonly ready: Promise<void>;
   resumeToken: string | undefined;

@@ -54,7 +54,7 @@ export function toConsistencyFields(
 
 /**
  * Recovers the result of a write from a KV_SESSION_FORGOTTEN error, and rethrows any other error. A retried write gets
- * this error if its first reply was too large to store, but the error still reports whether the conditions held (D62).
+ * this error if its first reply was too large to store, but the error still reports whether the conditions held.
  */
 export function recoverWriteResult(error: unknown): {
   readonly succeeded: boolean;

@@ -182,7 +182,7 @@ export class KvTransaction<V, Result extends CommitResult = CommitResult> {
       const { revisions, ...values } = this.collectResults(succeeded ? all : reads, results);
       return { succeeded, revision, revisions, ...(returnsValues && values) } as Result;
     } catch (cause) {
-      // The outcome `notApplied` would invite the caller to apply the writes again (D558).
+      // The outcome `notApplied` would invite the caller to apply the writes again.
       const hasWritten = succeeded && all.length > reads.length;
       const { message, code } = asKvError(cause);
       const text = hasWritten ? `the transaction was applied, but ${message}` : message;

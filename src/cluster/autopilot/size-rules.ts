@@ -1,5 +1,5 @@
 /**
- * The autopilot's rules for splits and merges, which never undo each other (D372). An oversized
+ * The autopilot's rules for splits and merges, which never undo each other. An oversized
  * shard is split only if both parts get at least a quarter of the setting `shardMibMax`, and shards
  * are merged only if the result is smaller than that quarter. Splits for idle nodes stop at one
  * shard per node, and merges stop at two. Pins stay where the operator put them. The functions are
@@ -317,7 +317,7 @@ function isFree({ topology, isHeld }: RuleInput, shard: ShardRecord): boolean {
 
 /**
  * Returns true if a shard with replicas on `nodes` would survive at least as many failures as
- * `source`, so that slots may move there (D371).
+ * `source`, so that slots may move there.
  */
 function isAsSafe(
   { topology, placement }: RuleInput,

@@ -1,6 +1,6 @@
 /**
  * Flap damping with exponential back-off: a node that has failed gets no leadership until it has
- * worked for a while (D651). The wait is 5 s after one failure, 20 s after two, and so on.
+ * worked for a while. The wait is 5 s after one failure, 20 s after two, and so on.
  *
  * Each node keeps its own history in memory, so the back-off also works while the metadata group
  * has no leader.

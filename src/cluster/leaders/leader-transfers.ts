@@ -1,7 +1,7 @@
 /**
  * Places leaders by leadership transfer (Raft thesis §3.10). Any voter may win an election. It then
  * hands over to a ready voter (`successors.ts`) of a higher priority, or to the shard's preferred leader if that
- * has the same priority. A leader never steps down without such a successor (D650).
+ * has the same priority. A leader never steps down without such a successor.
  *
  * For example, the nodes have the priorities 100, 50 and 0, and the first one fails. If the third
  * wins the election, it serves requests until the second has caught up and taken over.

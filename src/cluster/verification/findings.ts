@@ -3,7 +3,7 @@ import type { CheckFinding } from '../../../proto/messages.js';
 import type { CheckRecord } from '../../meta/commands/check-schema.js';
 import { repairMemoryMs } from './group-check.js';
 
-/** Lists a group's findings. They name only the keys for which `mayRead` returns true (D635). */
+/** Lists a group's findings. They name only the keys for which `mayRead` returns true. */
 export function listFindings(
   groupId: number,
   { difference, collections, checkedMs }: CheckRecord,

@@ -1,7 +1,7 @@
 /**
  * Decides from the hash trees of a shard's replicas which of them are damaged, and what happens to them.
  *
- * Invariant (D631): a replica is overwritten only if a majority of the voters agrees and matches its own
+ * Invariant: a replica is overwritten only if a majority of the voters agrees and matches its own
  * checksums, or if an operator has named the right replica. For example, a damaged leader may have
  * seeded a second replica. Those two agree, but contradict their checksums, so the third one stays.
  */
@@ -63,7 +63,7 @@ export function decideVerdict(evidence: Evidence): Verdict {
     state,
     damagedNodes: listNodes(broken),
     intactNodes: listNodes(intactVoters),
-    // Without an intact voter, a quarantine would stop the whole shard, and nothing could end it (D632).
+    // Without an intact voter, a quarantine would stop the whole shard, and nothing could end it.
     quarantine: intactVoters.length > 0 ? listNodes(broken.filter(isReadable)) : [],
     rebuild: [],
   });
@@ -98,7 +98,7 @@ export function decideVerdict(evidence: Evidence): Verdict {
 }
 
 /**
- * Returns true if an operator has named a damaged replica, and may have it accepted (D760). That needs a
+ * Returns true if an operator has named a damaged replica, and may have it accepted. That needs a
  * result from every voter, and none of them may match its checksums.
  */
 export function mayAcceptSource({ replicas, request }: Evidence): boolean {
@@ -125,7 +125,7 @@ function chooseRepairState(
   return isComplete ? 'rebuilding' : 'awaitsVoters';
 }
 
-/** Returns true if it is unknown which replica is correct, so that moving one could lose that copy (D633). */
+/** Returns true if it is unknown which replica is correct, so that moving one could lose that copy. */
 export function forbidsMoves(state: Difference['state'] | undefined): boolean {
   return (
     state === 'noMajority' ||

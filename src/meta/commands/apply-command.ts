@@ -184,7 +184,7 @@ function applyWithOrigin(
 
 /**
  * Dispatches a command to its handler. `encodedVersion` is the format version that the command was
- * logged with (D16).
+ * logged with.
  */
 function applyTopologyCommand(
   topology: Topology,

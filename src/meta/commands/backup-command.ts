@@ -8,7 +8,7 @@ import type { CommandOf } from './schema.js';
 /**
  * Stores a report in the topology, or ends the schedule if its interval is 0. Only a new backup
  * restarts the wait for the next one. Otherwise a process that keeps restarting without ever
- * completing a backup would go unnoticed (D360).
+ * completing a backup would go unnoticed.
  */
 export function applyRecordBackup(
   topology: Topology,
@@ -25,7 +25,7 @@ export function applyRecordBackup(
 
 /**
  * Returns the schedule's fields for restore points. Only a newer point restarts the wait for the
- * next one (D740). A report names an older point if the later ones are damaged, and the start of
+ * next one. A report names an older point if the later ones are damaged, and the start of
  * the wait then moves back by the time between the two points.
  */
 function recordPoint(

@@ -134,7 +134,7 @@ export function* diffCheckRecords(
   yield [totalsKey, JSON.stringify({ checks, differences, lastDamageMs, renewingNode })];
   for (const group of new Set([...before.records.keys(), ...after.records.keys()])) {
     const record = after.records.get(group);
-    // Parsing puts the fields into a fixed order, so a restarted replica stores the same bytes (R41).
+    // Parsing puts the fields into a fixed order, so a restarted replica stores the same bytes.
     if (record !== before.records.get(group))
       yield [
         `${checkKeysStart}${group}`,

@@ -289,7 +289,7 @@ export function applyThrottleMigration(
  * slots move, but keys and bytes are not counted again.
  *
  * After the migration has ended, the report is rejected: a slot may have returned to the source,
- * and a stale report would reassign it (D30). The source therefore ends a migration only after all
+ * and a stale report would reassign it. The source therefore ends a migration only after all
  * its handovers are recorded.
  */
 export function applyMoveSlots(topology: Topology, command: CommandOf<'moveSlots'>): CommandEffect {

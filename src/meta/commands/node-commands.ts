@@ -110,7 +110,7 @@ export function checkRoleUnchanged(
 }
 
 /**
- * Removes a node that has lost its disk, and adds the node at its address under a new id (D99). The
+ * Removes a node that has lost its disk, and adds the node at its address under a new id. The
  * groups lose the old replicas at once, and get new ones from the controller. Adding first would
  * give a group four voters, which have no quorum if the new node loses its disk too.
  *
@@ -351,7 +351,7 @@ function removeNode(
 
 /**
  * Names the groups that have a replica on the node. `apply` stores these strings in the topology,
- * so they must never change (D16).
+ * so they must never change.
  */
 function describeNodeReplicas(topology: Topology, { id }: NodeRecord): readonly string[] {
   const shards = topology.shards.filter((shard) =>

@@ -129,7 +129,7 @@ export function findRunningMergeOrSplit(
 /**
  * Rolls back a replacement by putting the old replica back into the shard's record. The old replica
  * still has all its data, because it stays in the Raft group until its successor becomes a voter. A
- * node that returns in time therefore needs no rebuild (D06).
+ * node that returns in time therefore needs no rebuild.
  */
 function rollBackReplacement(topology: Topology, { shard: id, from, to }: Replacement): Topology {
   const shard = findShard(topology, id);

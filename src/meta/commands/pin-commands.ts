@@ -72,7 +72,7 @@ export function applyPinKeys(topology: Topology, command: CommandOf<'pinKeys'>):
       ...topology,
       pins: [...topology.pins, record],
       // A new pin uses up a migration id, because the storage keys of a slot's data include the id
-      // of the migration that created that copy (D25).
+      // of the migration that created that copy.
       next: { ...next, pin: slot + 1, migration: next.migration + 1 },
     },
     { pin: slot },

@@ -4,7 +4,7 @@
  * keeps the version of the last other change.
  *
  * For example, an operator reads version 20, and two points follow. A command that is conditional
- * on version 20 still applies at version 22 (D741).
+ * on version 20 still applies at version 22.
  */
 import { isPointProgress } from '../topology/backup-schedule.js';
 import type { Topology } from '../topology/topology.js';

@@ -1,5 +1,5 @@
 /**
- * Records a forced recovery from quorum loss (D07) in the topology. The Raft group already has its
+ * Records a forced recovery from quorum loss in the topology. The Raft group already has its
  * new membership, and this command updates the record to match. Normal repair then adds the missing
  * replicas under new ids. A lost node that returns learns that it is no longer a member, and
  * deletes its data.
@@ -7,7 +7,7 @@
  * Open migrations of a recovered shard stay open:
  * - The source's surviving log decides the state of each slot, and its leader continues from there.
  * - Slots with a recorded handover stay at the target even if the source has lost that entry,
- *   because the higher epoch wins (D31).
+ *   because the higher epoch wins.
  * - A recovered target may have lost copied data. The source then cannot hand over, and the
  *   migration fails or an operator cancels it.
  *
@@ -40,7 +40,7 @@ import {
 
 /**
  * How far versions and ids jump ahead after a forced recovery of the metadata group. The lost
- * majority may have allocated ids that the survivor never saw, and no id may be reused (D01). The
+ * majority may have allocated ids that the survivor never saw, and no id may be reused. The
  * gap is far larger than the number of such ids.
  */
 const recoveryIdGap = 1_000_000;
@@ -52,7 +52,7 @@ const recoveryPinIdGap = pinsMax;
 
 /**
  * Records the members and generation of a recovered group. `encodedVersion` is the command's format
- * version (D16).
+ * version.
  */
 export function applyRecoverGroup(
   topology: Topology,
@@ -88,7 +88,7 @@ function recordRecovery(
   const recorded = requireShard(topology, group);
   if (isRejection(recorded)) return recorded;
   // A reader that the group no longer lists may hold entries that the recovery has given up. It
-  // gets a new, empty replica from `assignReaders` (D668).
+  // gets a new, empty replica from `assignReaders`.
   const readers = (recorded.readers ?? []).filter(({ replica }) =>
     command.readers?.includes(replica),
   );

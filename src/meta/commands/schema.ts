@@ -1,6 +1,6 @@
 /**
  * Defines the commands of the metadata group and their results. Commands are stored in the Raft log
- * as versioned JSON (D16). A node stops at a version or kind that its binary does not know, because
+ * as versioned JSON. A node stops at a version or kind that its binary does not know, because
  * skipping the entry would make the replicas diverge.
  *
  * The schema checks only a command's shape. `apply` validates operator input such as weights, names
@@ -209,7 +209,7 @@ const setMetadataCommandSchema = z.strictObject({
  */
 const hashCommandSchema = z.strictObject({ kind: z.literal('hash') });
 /**
- * Records the forced recovery of a Raft group (D07); group 0 is the metadata group. The group's
+ * Records the forced recovery of a Raft group; group 0 is the metadata group. The group's
  * leader repeats this command until the topology shows it, and the group may have gained members by
  * then.
  */
@@ -681,7 +681,7 @@ function requiresVersion4(command: MetaCommand): boolean {
 
 /**
  * Decodes a command from the Raft log. Throws if this binary does not know the command; the node
- * must then stop (D16).
+ * must then stop.
  */
 export function decodeMetaCommand(bytes: Uint8Array): DecodedCommand {
   try {

@@ -48,7 +48,7 @@ function cancelPromotion(topology: Topology, standby: StandbyRecord): CommandEff
 function updateRecord(before: StandbyRecord, update: Update, freshId: number): StandbyRecord {
   const { targetId, completed = false, divergence = '', next, report, nowMs } = update;
   let standby = report === undefined ? before : { ...before, ...report, reportedMs: nowMs };
-  // Slots may serve once the promotion has begun, so the target must never change again (D720).
+  // Slots may serve once the promotion has begun, so the target must never change again.
   if (standby.state !== 'following') return standby;
   if (targetId !== (standby.target?.id ?? 0)) return standby;
   if (completed) standby = completeTarget(standby, nowMs);
@@ -81,7 +81,7 @@ function equalsTarget({ target, applied, divergence }: StandbyRecord): boolean {
   return target !== undefined && applied?.id === target.id && divergence === '';
 }
 
-/** Begins or finishes the promotion. It begins only while all slots are at the target (D721). */
+/** Begins or finishes the promotion. It begins only while all slots are at the target. */
 function advancePromotion(
   standby: StandbyRecord,
   command: CommandOf<'promoteStandby'>,
@@ -107,7 +107,7 @@ function advancePromotion(
 
 /**
  * Marks a standby as diverged after the forced recovery of a group. The group may have lost log
- * entries, so the slots may not be at the point that the record names (D722).
+ * entries, so the slots may not be at the point that the record names.
  */
 export function markStandbyRecovered(effect: CommandEffect, group: number): CommandEffect {
   if (effect.kind !== 'changed' || effect.topology.standby?.state !== 'following') return effect;

@@ -1,7 +1,7 @@
 /**
  * Stores what a promotion needs to know about a standby's applied target, so that it works without
  * the backup location. The record includes the source's users and token hashes, so it is kept beside
- * the topology, which every user can read (D771). The cluster never interprets it, and it grants
+ * the topology, which every user can read. The cluster never interprets it, and it grants
  * nothing.
  */
 import { z } from 'zod';

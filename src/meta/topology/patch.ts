@@ -2,7 +2,7 @@
  * Delta encoding of the topology. A patch turns one topology into a later one, and nodes exchange
  * patches as JSON.
  *
- * A version number alone does not identify the base of a patch: after a forced recovery (D07), the
+ * A version number alone does not identify the base of a patch: after a forced recovery, the
  * survivor applies entries that the lost majority may have overwritten, so one version can have two
  * contents. A content digest tells them apart. The digest is the sum of all record hashes, so a
  * patch can update it incrementally, without reading the unchanged records.

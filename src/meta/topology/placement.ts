@@ -1,6 +1,6 @@
 /**
  * Replica placement: chooses the nodes for the replicas of shards and of the metadata group. These
- * rules rank the nodes for a replica, and an earlier rule outweighs all later ones (D370):
+ * rules rank the nodes for a replica, and an earlier rule outweighs all later ones:
  *
  * 1. The host has no other replica of the group, and the disk keeps twice its reserve free. A node
  *    that fails this rule is never chosen.
@@ -10,7 +10,7 @@
  *    Sainte-Laguë method, by which nodes of equal weight end up within one replica of each other.
  *
  * The first replica in a list is the preferred leader. All sizes are those on disk, after
- * compression (D585). The code is pure.
+ * compression. The code is pure.
  */
 import type { NodeId } from '../../../raft/index.js';
 import { getDiskWatermarks, type DiskWatermarks } from '../../config/autopilot.js';
@@ -119,7 +119,7 @@ export class Placement {
         incomingBytes: 0,
         nodes: [],
       };
-      // A read replica takes no voters, so it is treated like a node that is down (D667).
+      // A read replica takes no voters, so it is treated like a node that is down.
       const isUp = state === 'up' && record.role !== 'reader';
       const [zone, machine] = [getZone(record), getMachine(record)];
       const node = { id, isUp, host, zone, machine, weight, replicas: 0, leaders: 0 };
@@ -147,7 +147,7 @@ export class Placement {
 
   /**
    * Creates a placement that ignores zones, addresses and disks. `apply` uses it for commands that name no
-   * nodes, so its choices must never change (D16).
+   * nodes, so its choices must never change.
    */
   static ignoringZones(topology: Topology): Placement {
     return new Placement(topology, { getZone: getNodeHost, getMachine: getNodeHost });
@@ -241,7 +241,7 @@ export class Placement {
 
   /**
    * Returns true if an optional move is allowed: it must be safe, and leave the receiving disk
-   * below the low watermark (D371).
+   * below the low watermark.
    */
   allowsMove(replica: NewReplica, from: NodeId, to: NodeId): boolean {
     return this.isSafeMove(replica, from, to) && this.hasRoom(to, replica.bytes);

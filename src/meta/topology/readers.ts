@@ -4,7 +4,7 @@
  * `ShardRecord.replicas` never counts them.
  *
  * Invariant: each reader that is not removed has exactly one replica of each shard. That replica is
- * a learner, unless a forced recovery has made it the shard's voter (D668).
+ * a learner, unless a forced recovery has made it the shard's voter.
  */
 import { replicaId } from '../../../raft/index.js';
 import {
@@ -28,7 +28,7 @@ export function listVotingNodes({ nodes }: Pick<Topology, 'nodes'>): readonly No
 
 /**
  * Returns true if the node's voters must move to other nodes. A read replica has voters only after
- * a forced recovery (D668).
+ * a forced recovery.
  */
 export function shedsVoters({ state, role }: NodeRecord): boolean {
   return state === 'draining' || role === 'reader';

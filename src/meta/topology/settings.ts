@@ -9,7 +9,7 @@ interface Setting {
   readonly max: number;
   /** The default value. */
   readonly first: number;
-  /** The command version that introduced the setting (D16). It defaults to 1. */
+  /** The command version that introduced the setting. It defaults to 1. */
   readonly since?: number;
   /** The description that `quorate cluster settings` prints. */
   readonly meaning: string;

@@ -12,7 +12,7 @@
  * applied and written in 0.3 ms, the forced removal of a node in 2 to 4 ms, and `init` in 10 ms.
  *
  * The stored bytes depend only on the topology, so replicas are byte-identical even if they batched
- * the log entries differently (R41).
+ * the log entries differently.
  */
 import { z } from 'zod';
 import { groupId, nodeId, replicaId } from '../../../raft/index.js';

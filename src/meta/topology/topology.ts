@@ -56,7 +56,7 @@ export interface NodeRecord {
 }
 
 export interface ReplicaRecord {
-  /** The replica id, which is never reused (D01). */
+  /** The replica id, which is never reused. */
   readonly replica: ReplicaId;
   readonly node: NodeId;
 }
@@ -83,7 +83,7 @@ export interface ShardRecord {
    */
   readonly birthSlots: readonly SlotSpan[];
   /**
-   * The generation of the Raft group, which increases with each forced recovery (D07) and is absent
+   * The generation of the Raft group, which increases with each forced recovery and is absent
    * before the first. If the group itself has a higher generation, `replicas` may be stale, and the
    * group's leader reports the actual members.
    */
@@ -190,7 +190,7 @@ export type MigrationState =
 export interface MigrationRecord {
   /**
    * The migration id, which increases and is never reused. The target puts it into the storage keys
-   * of the imported slots, to keep them apart from older copies (D25).
+   * of the imported slots, to keep them apart from older copies.
    */
   readonly id: number;
   readonly source: GroupId;
@@ -228,7 +228,7 @@ export interface MigrationRecord {
  * A pin: a dedicated slot for one key or for all keys with a prefix. pins.ts describes the states.
  */
 export interface PinRecord {
-  /** The pin's slot number. Pin slots start at 16384 and are never reused (D25). */
+  /** The pin's slot number. Pin slots start at 16384 and are never reused. */
   readonly slot: Slot;
   /** The pinned key or prefix, in base64. */
   readonly key: string;
@@ -294,8 +294,8 @@ export interface Topology {
   readonly pins: readonly PinRecord[];
   /**
    * Lists the ids of the removed shards; below cluster level 5, only the last 1,000. Nodes delete
-   * their replicas of these shards, and abort their transactions (T6). Absence from `shards` is not
-   * enough for that, because a forced recovery of the metadata group (D07) can lose the record of a
+   * their replicas of these shards, and abort their transactions. Absence from `shards` is not
+   * enough for that, because a forced recovery of the metadata group can lose the record of a
    * shard that still owns slots. From level 5 on, the list is never trimmed, because a node or a
    * prepared transaction can return from an outage of any length and still refer to a removed
    * shard.

@@ -1,7 +1,7 @@
 /**
  * Decides from the status of all nodes whether one of them may renew its state now.
  *
- * Invariant (D761): a node sets its files aside only if, in each of its groups, all other voters run and
+ * Invariant: a node sets its files aside only if, in each of its groups, all other voters run and
  * hold what it has committed, and one of them is intact. For example, of two nodes with a bad block in a
  * shard of three, each may go in turn, but neither while the third is down.
  */
@@ -92,7 +92,7 @@ function isIntact(replica: GroupStatusMessage | undefined): boolean {
 
 /**
  * Returns a reason to wait if the group's replicas differ, and no check has shown which is right. A rebuild
- * could then copy the wrong one (D633).
+ * could then copy the wrong one.
  */
 function checkDispute(overview: ClusterOverview, { id }: GroupOverview): Wait | undefined {
   const isDisputed = findVerificationStatus(overview)?.findings.some(

@@ -91,7 +91,7 @@ export class Discovery {
     }
   }
 
-  /** Other seeds act on the report, so it changes only after the record is durable (D91). */
+  /** Other seeds act on the report, so it changes only after the record is durable. */
   private save(record: SeedRecord): void {
     this.options.store(record);
     this.record = record;
@@ -128,7 +128,7 @@ export class Discovery {
 
 /**
  * Sends one Join RPC. Retries are idempotent, because the cluster identifies the node by its
- * directory id (D40).
+ * directory id.
  */
 export async function requestJoin(
   link: Pick<NodeLink, 'join'>,

@@ -4,15 +4,15 @@
  *
  * 1. If all seeds are empty and have equal options, the first one proposes the list of their data
  *    directories, by accepting it.
- * 2. A seed that sees a list accepts it durably, and never accepts another one (D91).
- * 3. Once every seed has accepted the list, the listed directories start Raft (D92).
+ * 2. A seed that sees a list accepts it durably, and never accepts another one.
+ * 3. Once every seed has accepted the list, the listed directories start Raft.
  *
  * Two clusters would need two lists that every seed has accepted, which is impossible while one
  * seed keeps its disk. A majority would not do, because a wiped seed forgets what it has accepted.
  * No step withdraws an acceptance, so a delayed report is as good as a fresh one.
  *
  * A seed that is wiped midway accepts the list again, so that the others can go on. Its new
- * directory is not listed, so it gets no vote (D93), and later joins as a new node.
+ * directory is not listed, so it gets no vote, and later joins as a new node.
  */
 import type { Config } from '../../config/config.js';
 import { resolveBootstrapOptions, type SeedOptions } from '../../config/seed-options.js';
@@ -114,7 +114,7 @@ export function explainLostBootstrap({ own, answers }: SeedFacts): string | unde
 
 type Reported = Extract<SeedAnswer, { kind: 'report' }>;
 
-/** Leaves out the seeds of other clusters. With `--expect-cluster`, only its members count (D94). */
+/** Leaves out the seeds of other clusters. With `--expect-cluster`, only its members count. */
 function listUsableAnswers({ config, answers }: SeedFacts): readonly Reported[] {
   const { clusterId, expectCluster } = config;
   return answers

@@ -11,7 +11,7 @@ import { emptySeedRecord, seedRecordSchema, type SeedRecord } from './report.js'
 
 const fileName = 'founders.json';
 
-/** Throws IdentityMismatch if the file is damaged: the seed must not accept a second list (D91). */
+/** Throws IdentityMismatch if the file is damaged: the seed must not accept a second list. */
 export function readSeedRecord(directory: string): SeedRecord {
   const path = join(directory, fileName);
   if (!existsSync(path)) return emptySeedRecord;

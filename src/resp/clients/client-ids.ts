@@ -1,5 +1,5 @@
 /**
- * The ids of Redis connections, which are unique in the cluster and ascend on each node (rule D603).
+ * The ids of Redis connections, which are unique in the cluster and ascend on each node.
  *
  * An id is a timestamp followed by the last three digits of its node's id, like a Snowflake id. For
  * example, 126540000000002 belongs to node 2. The timestamp keeps a restarted node from reusing ids,

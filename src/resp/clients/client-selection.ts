@@ -8,7 +8,7 @@ import { formatEndpoint, type ClientRegistry } from './client-registry.js';
 import type { ConnectedClient } from './client-state.js';
 import { defaultUserName, type Login } from './login.js';
 
-/** Returns the filter for all connections that a user may see (rule D120). */
+/** Returns the filter for all connections that a user may see. */
 export function createVisibilityFilter(login: Login): RedisClientFilter {
   const owner = login.findVisibleOwner();
   return {

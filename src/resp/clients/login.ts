@@ -112,7 +112,7 @@ export class Login {
 
   /**
    * Returns a test of whether this client may see a user's connections and slow commands. Operators
-   * see those of all users, and others only their own (rule D120).
+   * see those of all users, and others only their own.
    */
   createOwnerFilter(): (owner: string | undefined) => boolean {
     const visible = this.findVisibleOwner();

@@ -3,7 +3,7 @@
  *
  * A command is timed from its start to its reply, which includes the wait for its Raft commit.
  * Entries hold keys and values, so a user without the permission `operate` sees only the entries of
- * that user's own commands (rule D120).
+ * that user's own commands.
  */
 import type { Socket } from 'node:net';
 import type { ConfigParameters } from '../config/config-parameters.js';

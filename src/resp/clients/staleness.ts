@@ -1,7 +1,7 @@
 /**
  * Bounded staleness for Redis connections, which CLIENT STALENESS turns on.
  *
- * Invariant (D676): a connection that watches or tracks keys reads linearizably. Both features report
+ * Invariant: a connection that watches or tracks keys reads linearizably. Both features report
  * only later changes. After `WATCH n`, for example, a stale `GET n` could miss an earlier increment,
  * and EXEC would then overwrite it. A tracking client would cache such an outdated value forever.
  */

@@ -22,7 +22,7 @@ interface TrackingOptions {
   redirect: RedirectTarget | undefined;
 }
 
-/** To a user without the permission `operate`, the connections of other users do not exist (D120). */
+/** To a user without the permission `operate`, the connections of other users do not exist. */
 async function findRedirectTarget(
   arg: Buffer,
   { clients, client, peers, store }: CommandContext,

@@ -3,7 +3,7 @@
  * those of this node on the cluster port.
  *
  * Invariant: a user without the permission `operate` neither sees nor closes a connection of
- * another user (rule D120). To such a user, those connections do not exist.
+ * another user. To such a user, those connections do not exist.
  */
 import type { RedisClientFilter, RedisClientLine } from '../../../proto/messages.js';
 import { KiB, noBytes } from '../../runtime/bytes.js';

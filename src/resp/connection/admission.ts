@@ -1,6 +1,6 @@
 /**
- * Admission control for a Redis connection. Limits what a client may send before it authenticates
- * (D77), and rejects an authenticated client if the node is at its connection limit.
+ * Admission control for a Redis connection. Limits what a client may send before it authenticates,
+ * and rejects an authenticated client if the node is at its connection limit.
  */
 import { KiB } from '../../runtime/bytes.js';
 import type { CommandSize, ParsedCommand } from '../protocol/command-reader.js';

@@ -1,7 +1,7 @@
 /**
  * Executes one step of a batch, that is, several pipelined commands as one job.
  *
- * A batch is only an optimization, so a command never fails because of another one (rule D179). For
+ * A batch is only an optimization, so a command never fails because of another one. For
  * example, if the shard of `b` is down, `SET a 1`, `SET b 2`, `SET c 3` fails only its second command.
  */
 import type { KvError } from '../../runtime/errors.js';

@@ -9,7 +9,7 @@ export function findCacheableKeys(command: Command, argv: Argv): readonly Buffer
   return isRead ? extractKeys(command, argv) : [];
 }
 
-/** Called before a command starts, when its reply already has its place in the queue (rule D168). */
+/** Called before a command starts, when its reply already has its place in the queue. */
 export function trackCommand(
   tracking: ClientTracking,
   command: Command,

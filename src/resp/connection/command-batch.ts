@@ -7,7 +7,7 @@
  * a batch of reads: sent concurrently, `GET done` and `GET result` could see `done` without `result`.
  *
  * A batch executes in *steps*, each of which is one job. Usually one step has all its commands. The
- * steps are shorter if the values turn out to be large (rule D826), and after a step has failed.
+ * steps are shorter if the values turn out to be large, and after a step has failed.
  */
 import { KiB } from '../../runtime/bytes.js';
 import { receiptBytesMax } from '../../shard/executor/job-receipts.js';
@@ -41,7 +41,7 @@ const stepBytesMax = 0.75 * snapshotBytesMax;
 const shortStepLengthMax = 128;
 /**
  * The limit on the expected replies of a long step that writes. They must fit the job's receipt, from
- * which a node recovers them if the leader fails before it has answered (rule D140).
+ * which a node recovers them if the leader fails before it has answered.
  */
 const writeStepBytesMax = 0.75 * receiptBytesMax;
 /** A script is assumed to use this many keys or elements for each key that it names. */

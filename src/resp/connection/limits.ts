@@ -20,7 +20,7 @@ export interface ConnectionLimits extends ReaderLimits {
 export const queuedRepliesPerKey = 2;
 /**
  * The limit on a connection's concurrent reads, where a batch counts as one. It bounds memory,
- * because each read may return 1 MiB without reserving it (rule D826).
+ * because each read may return 1 MiB without reserving it.
  */
 export const readsInFlightMax = 128;
 /** The lowest limit on a subscriber's unread bytes. Another node can relay this many at once. */

@@ -87,7 +87,7 @@ export class Pipeline implements BatchOwner {
 
   /**
    * The commands that have not begun to execute are dropped if the client has left. An ordered connection
-   * that is closing also drops them once one has failed for lack of a leader (rule D827). Otherwise each
+   * that is closing also drops them once one has failed for lack of a leader. Otherwise each
    * batch would wait out its own timeout, and keep the client from moving to another node.
    */
   get dropsCommands(): boolean {
@@ -256,8 +256,8 @@ export class Pipeline implements BatchOwner {
   }
 
   /**
-   * Holds a reply back until the other nodes have its messages (rule D800), or count its subscriptions
-   * (rule D600). Only the reply waits, so a pipeline needs no round trip for each command.
+   * Holds a reply back until the other nodes have its messages, or count its subscriptions.
+   * Only the reply waits, so a pipeline needs no round trip for each command.
    */
   private holdForOtherNodes(pending: PendingReply, publishes: boolean): void {
     const { connection } = this;

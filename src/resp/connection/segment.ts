@@ -4,7 +4,7 @@
  * A segment is a series of commands that start together, execute in the same batch, and have
  * adjacent replies. They share one entry in the reply queue, one memory reservation, one admission,
  * one timer and one output buffer. For example, a pipeline of 16 GETs is one segment, and so is a
- * single GET. Errors, statistics and the slow log still see each command (rule D825).
+ * single GET. Errors, statistics and the slow log still see each command.
  */
 import type { CountCommands } from '../../observe/meters.js';
 import type { Cohort } from '../../router/admission/concurrency-limit.js';

@@ -1,7 +1,7 @@
 /**
  * Orders the commands of one connection that share a hash slot: each command waits for the previous
  * command on each of its slots. The order ignores pins (dedicated slots for single keys or
- * prefixes), because a pin can be created or removed while a command waits (rule D69).
+ * prefixes), because a pin can be created or removed while a command waits.
  */
 import { slotOf, type Slot } from '../../slots/slot.js';
 import { TransientMap } from '../../runtime/transient-map.js';

@@ -1,6 +1,6 @@
 /**
  * Enforces each command's limit on the size of an argument. The parser enforces only the highest one,
- * which is that of a string. A key or an element must fit one record (D432).
+ * which is that of a string. A key or an element must fit one record.
  */
 import type { ValueLimits } from '../../config/limits.js';
 import type { Argv } from '../protocol/arguments.js';

@@ -3,7 +3,7 @@
  * own node has cached, but the leader has another cache.
  *
  * The node sends only the hashes, and the sources if the leader asks for them.
- * Invariant: the leader asks before it runs any command of the job (rule D271). For example, if a
+ * Invariant: the leader asks before it runs any command of the job. For example, if a
  * transaction of INCR and EVALSHA has to be sent twice, the counter still grows by one.
  */
 import { findCommand } from '../commands/command-table.js';

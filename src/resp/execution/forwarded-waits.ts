@@ -2,7 +2,7 @@
  * Tracks the blocking commands that other nodes have forwarded to this leader, by wait id.
  *
  * When a client disconnects or is unblocked, its node asks the leader to end the wait, and passes
- * on the leader's reply (rule D66). Cancelling the RPC instead would lose an element that has been
+ * on the leader's reply. Cancelling the RPC instead would lose an element that has been
  * popped and is already in transit.
  */
 import { toMapKey } from '../../runtime/bytes.js';

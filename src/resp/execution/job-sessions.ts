@@ -1,5 +1,5 @@
 /**
- * Finds out whether a forwarded job took effect when its leader was lost (rule D140).
+ * Finds out whether a forwarded job took effect when its leader was lost.
  *
  * Applications that were written for one Redis server cannot handle UNKNOWN: a worker whose BRPOP
  * gets it has lost the element. So on the plain port, the leader stores the replies of a

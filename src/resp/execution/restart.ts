@@ -24,24 +24,21 @@ import { ListingStalled } from './round-listing.js';
 /** Each reason states why it cannot recur forever. Besides, no job restarts once its call has ended. */
 export type Restart =
   /**
-   * The job needs a key of another slot (D177), or its keys have large values that only a round can leave
+   * The job needs a key of another slot, or its keys have large values that only a round can leave
    * unread. It moves to a round, where this reason does not arise.
    */
   | { readonly kind: 'roundNeeded' }
   /**
-   * The job is too large for one log entry (D285), or its keys keep expiring before it commits. On any
+   * The job is too large for one log entry, or its keys keep expiring before it commits. On any
    * port, it moves to a round of its own, where this reason does not arise.
    */
   | { readonly kind: 'heavy' }
   /**
-   * The job has found no memory for a large reply, and waits for it outside all locks (D480). Its second
+   * The job has found no memory for a large reply, and waits for it outside all locks. Its second
    * wait is for the largest reply, which it cannot outgrow.
    */
   | { readonly kind: 'memoryNeeded' }
-  /**
-   * A read has found expired hash fields. It restarts as a write, because their deletion must be logged
-   * (D440).
-   */
+  /** A read has found expired hash fields. It restarts as a write, because their deletion must be logged. */
   | { readonly kind: 'fieldsDue' }
   /**
    * The write of `fieldsDue` has an unknown outcome. It can only have deleted expired fields, so the
@@ -51,11 +48,11 @@ export type Restart =
   | { readonly kind: 'expiryUnknown'; readonly read: RoutedJob }
   /**
    * A shard was too slow to list its keys within the job's round, and has answered since. The wait for
-   * that answer fails shortly before the call's deadline (D190).
+   * that answer fails shortly before the call's deadline.
    */
   | { readonly kind: 'listingStalled' }
   /**
-   * SCAN has got a cursor of another node, and asks that node outside all locks (D808). The job keeps
+   * SCAN has got a cursor of another node, and asks that node outside all locks. The job keeps
    * the answer, so this happens once for each such cursor.
    */
   | { readonly kind: 'cursorNeeded'; readonly fetchState: () => Promise<void> }
@@ -64,7 +61,7 @@ export type Restart =
    * only once.
    */
   | { readonly kind: 'slotNeeded'; readonly key: Uint8Array }
-  /** The leader lacks a script that was sent as a hash (D271). From then on, the job carries the sources. */
+  /** The leader lacks a script that was sent as a hash. From then on, the job carries the sources. */
   | { readonly kind: 'scriptsNeeded' };
 
 /** One attempt to execute a job. */
@@ -100,7 +97,7 @@ export function findRestart(
 /**
  * Makes `sendJob` build a job again with these changes, on the client's node. `JobRouter` cannot make
  * them itself, because `sendJob` also builds the lookup of the job's receipt (job-sessions.ts),
- * which must go to the same slot as the job (D286).
+ * which must go to the same slot as the job.
  */
 export class RebuildNeededError extends KvError {
   readonly changes: { readonly startKey: Uint8Array } | { readonly sendsHashes: false };

@@ -55,7 +55,7 @@ export function createKeyLister(
     });
   };
 
-  /** Ends the wait while its error can still reach the job's client (D190). */
+  /** Ends the wait while its error can still reach the job's client. */
   const limitPatience = (patience: Patience, { deadlineMs }: Call): Patience => {
     const nowMs = clock.monotonicMs();
     const timeoutMs = Math.max(

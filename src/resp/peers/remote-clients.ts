@@ -3,7 +3,7 @@
  * ids goes only to the nodes that issued them, and any other filter only to the voting nodes.
  *
  * The node that received the command has checked the permissions, and its filter names the user to
- * whose connections the command is restricted (rule D120).
+ * whose connections the command is restricted.
  */
 import type {
   ListRedisClientsReply,

@@ -3,7 +3,7 @@
  * node has a queue, of which one batch is in flight at a time.
  *
  * Invariant: an invalidation is either acknowledged by the target's node, or its tracking client is
- * told that the redirect is broken (rule D604). That happens if the target has closed, if its node
+ * told that the redirect is broken. That happens if the target has closed, if its node
  * is unresponsive, and if the queue is full.
  */
 import type { RedisInvalidation, SendInvalidationsReply } from '../../../proto/messages.js';

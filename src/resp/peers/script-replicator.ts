@@ -1,7 +1,7 @@
 /**
  * Makes the scripts of the plain port known to all nodes, in three ways:
  *
- * 1. SCRIPT LOAD and SCRIPT FLUSH reach every responsive node before they reply (rule D621). They
+ * 1. SCRIPT LOAD and SCRIPT FLUSH reach every responsive node before they reply. They
  *    are also sent to the read replicas, but do not wait for those.
  * 2. Anti-entropy covers the nodes that were down or have joined since. Once a second, a node that
  *    knows of any script compares its digest with the next node's, and sends what that node lacks.

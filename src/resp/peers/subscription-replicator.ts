@@ -2,13 +2,13 @@
  * Replicates each node's subscriber counts to all other nodes, so that PUBLISH and PUBSUB can count
  * the whole cluster without asking anyone.
  *
- * Invariant: once the plain port has confirmed a subscription, every responsive node counts it (rule
- * D600). The confirmation waits until the nodes have the change, and a node that has just started
- * waits for their copies before it counts. Neither waits for a read replica (rule D678).
+ * Invariant: once the plain port has confirmed a subscription, every responsive node counts it.
+ * The confirmation waits until the nodes have the change, and a node that has just started
+ * waits for their copies before it counts. Neither waits for a read replica.
  *
  * A node without subscribers declares itself idle, and the others then reply to PUBLISH without waiting
  * for it. So it takes a subscriber only once they know that it is no longer idle, and it has received
- * their earlier messages (rule D801). No message therefore reaches a subscriber that came after it.
+ * their earlier messages. No message therefore reaches a subscriber that came after it.
  *
  * Once a second, a node checks on each node whose subscribers it counts, whose copy it lacks, or that
  * is unresponsive. A failed check drops that node's counts. Without subscribers, nothing is sent.

@@ -143,7 +143,7 @@ export class PubSubBroker {
     if (message.isLost === true) return this.deliverIf(message, disconnectInstead);
     const notification = parseNotification(message.channel, message.payload);
     if (notification === undefined) return this.deliverIf(message);
-    // A keyspace notification names a key, which only its readers may learn (rule D167).
+    // A keyspace notification names a key, which only its readers may learn.
     const mayRead: DeliveryFilter = (subscriber) => {
       const { login } = subscriber;
       if (login.mayRead(notification.key)) return true;
@@ -204,7 +204,7 @@ export class PubSubBroker {
   /**
    * Delivers a Redis Sentinel event to the subscribers on this node. On the plain port, a pattern must
    * equal the event's channel, because `*` stands for the application's channels there. On the
-   * Sentinel port, the event reaches every pattern that matches it (rule D818).
+   * Sentinel port, the event reaches every pattern that matches it.
    */
   deliverSentinelEvent(channel: string, payload: string, port: 'plain' | 'sentinel'): void {
     const name = Buffer.from(channel);

@@ -109,7 +109,7 @@ export class KeyspaceNotifier {
 
   /**
    * Called with the entries that a local replica has applied. Only the leader of an entry's term publishes
-   * its events, because a later leader could otherwise publish them a second time (rule D166).
+   * its events, because a later leader could otherwise publish them a second time.
    */
   onApplied(
     entries: readonly (EntryEvents & { readonly term: number })[],

@@ -27,7 +27,7 @@ function matchChannel(name: Uint8Array): RegExpExecArray | null {
   return channelPattern.exec(String.fromCharCode(...name.subarray(0, channelHeadBytesMax)));
 }
 
-/** Returns whether every channel that starts with `prefix` is checked message by message (D167). */
+/** Returns whether every channel that starts with `prefix` is checked message by message. */
 export const isNotificationPrefix = (prefix: Uint8Array): boolean => matchChannel(prefix) !== null;
 
 export function buildNotification(

@@ -1,5 +1,5 @@
 /**
- * Delivers the numbered batches that other nodes relay (rule D252). For example, if messages 0 to 4
+ * Delivers the numbered batches that other nodes relay. For example, if messages 0 to 4
  * have been delivered, a batch that starts at 3 loses its first two, and one that starts at 7
  * disconnects the subscribers, so that they know of the gap.
  */

@@ -4,7 +4,7 @@
  *
  * A node's counts arrive as a numbered stream of batches: a copy of all, and then the changes. A new
  * copy replaces the old counts only once it is complete. A batch of an older stream, or one out of
- * order, is rejected, so a request that was delayed never brings back old counts (rule D601).
+ * order, is rejected, so a request that was delayed never brings back old counts.
  */
 import type {
   SendSubscriberCountsReply,

@@ -3,7 +3,7 @@
  * whose only removal is SCRIPT FLUSH. Its times come from a hybrid logical clock.
  *
  * Invariant: a replica holds the newest scripts that were loaded after the latest flush that it knows
- * of, whatever the order in which it has learned of them (rule D620). For example, a node that has
+ * of, whatever the order in which it has learned of them. For example, a node that has
  * missed the flush at time 7 cannot bring back a script of time 5, but keeps one of time 8.
  */
 import { MiB } from '../../runtime/bytes.js';

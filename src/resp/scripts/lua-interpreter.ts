@@ -120,7 +120,7 @@ const isErrorReply = (reply: LuaValue): boolean => isTable(reply) && reply.has('
 export class LuaInterpreter {
   /**
    * False after a method has thrown, which leaves Lua's memory in an undefined state, and after a
-   * script has changed something that others could see (D64). The interpreter must then be dropped.
+   * script has changed something that others could see. The interpreter must then be dropped.
    */
   isUsable = true;
   private readonly options: InterpreterOptions;
@@ -298,7 +298,7 @@ export class LuaInterpreter {
     );
   }
 
-  /** Guards the functions that could change what all scripts share, despite its metatables (D64). */
+  /** Guards the functions that could change what all scripts share, despite its metatables. */
   private protectSharedState(): void {
     const { machine } = this;
     const readonlyTables = new Set<number>();

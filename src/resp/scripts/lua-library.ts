@@ -11,7 +11,7 @@ import { LuaError, toInt, type LuaArguments, type LuaValue } from './lua-values.
 
 /**
  * The mutable state of the library functions. Each script execution has its own state, so that
- * scripts cannot affect each other (D64).
+ * scripts cannot affect each other.
  */
 export class LibraryState {
   readonly json: JsonSettings = { ...defaultJsonSettings };

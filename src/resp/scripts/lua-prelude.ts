@@ -3,7 +3,7 @@
  * while it waits for the reply to a command. The prelude returns one function, which
  * lua-interpreter.ts calls for each request.
  *
- * A script cannot leave any state behind (D64). Apart from KEYS and ARGV, it can reach the globals
+ * A script cannot leave any state behind. Apart from KEYS and ARGV, it can reach the globals
  * and the libraries only through read-only proxies.
  */
 export const sandboxPrelude = String.raw`

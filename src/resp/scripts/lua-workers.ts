@@ -2,7 +2,7 @@
  * A pool of worker threads for the scripts that cannot run on the main thread. Each thread runs one
  * script at a time (lua-thread.ts).
  *
- * Invariant (D288): a script keeps its thread only while its job needs the result. For example, when a
+ * Invariant: a script keeps its thread only while its job needs the result. For example, when a
  * round is interrupted, its script stops at the next check, and not at its own time limit.
  */
 import { once } from 'node:events';

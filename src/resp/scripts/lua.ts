@@ -4,7 +4,7 @@
  *
  * A script that handles large values, or computes or waits for longer where Lua cannot yield, is
  * aborted, and replayed in a worker thread. It restarts from the beginning and receives the
- * recorded replies to its earlier calls, so that no command executes twice (D65). An abort ruins
+ * recorded replies to its earlier calls, so that no command executes twice. An abort ruins
  * the interpreter, so the scripts that are suspended in it are replayed too, in a new one on the main thread.
  */
 import { isDeepStrictEqual } from 'node:util';

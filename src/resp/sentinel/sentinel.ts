@@ -6,7 +6,7 @@
  * clients ask the next sentinel of their list. Consistency never depends on this: a client that
  * stays on a partitioned node gets errors, not stale data.
  *
- * A read replica is listed as a replica, and its own sentinel names a voting node as the master (D677).
+ * A read replica is listed as a replica, and its own sentinel names a voting node as the master.
  */
 import { createHash } from 'node:crypto';
 import type { Address } from '../../config/address.js';

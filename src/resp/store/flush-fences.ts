@@ -3,7 +3,7 @@
  * (shard/transactions/participant/fences.ts). Shards flush at different moments, so an LMOVE could
  * otherwise carry an element from a slot that is still full into one that is already empty.
  *
- * Invariant (D291): a flush succeeds only if all fences were closed before its first deletion, and
+ * Invariant: a flush succeeds only if all fences were closed before its first deletion, and
  * have held until after its last. Otherwise it runs again. test/models/flush.pml is the model.
  */
 import { heavyRoundWaitMsMax } from '../../config/job-budget.js';
@@ -75,7 +75,7 @@ export class FlushFences {
     return isFlushed && (await released) && listShards(slots).every((id) => shards.includes(id));
   }
 
-  /** No fence closes until all shards are reachable and free of heavy rounds (D293). */
+  /** No fence closes until all shards are reachable and free of heavy rounds. */
   private async closeFences(send: SendStep): Promise<boolean> {
     const { clock } = this.options;
     const deadlineMs = clock.monotonicMs() + heavyRoundWaitMsMax;

@@ -1,7 +1,7 @@
 /**
  * The SCAN cursors of one script or transaction, across all of its runs.
  *
- * Invariant: a job never waits for the issuer of a cursor while it holds a lock or a round (rule D808).
+ * Invariant: a job never waits for the issuer of a cursor while it holds a lock or a round.
  * For example, a script that gets a cursor of another node stops without effect, and starts again once
  * that node has answered or the call has timed out. The job keeps the answer, so it asks only once.
  */

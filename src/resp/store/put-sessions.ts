@@ -1,8 +1,8 @@
 /**
- * Applies a forwarded SET with a TTL exactly once, even if its leader is lost (rule D270).
+ * Applies a forwarded SET with a TTL exactly once, even if its leader is lost.
  *
- * This node acts as a client of the shard, and gives each put a sequence number in a client session
- * (D21). For example, if the connection breaks after put 7 was sent, put 7 is sent again. The next
+ * This node acts as a client of the shard, and gives each put a sequence number in a client session.
+ * For example, if the connection breaks after put 7 was sent, put 7 is sent again. The next
  * leader either applies it or returns its stored result, so it cannot overwrite a later value.
  */
 import { randomBytes } from 'node:crypto';
@@ -78,7 +78,7 @@ export class PutSessions<Result> {
         }
       }
       window.end(write.session);
-      // Only a result from the log tells what became of an earlier attempt (D04).
+      // Only a result from the log tells what became of an earlier attempt.
       const isFromLog = !(result instanceof KvError) || result.code === 'KV_WRONG_TYPE';
       done(isFromLog ? result : (lostReply ?? result));
     };

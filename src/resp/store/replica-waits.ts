@@ -2,7 +2,7 @@
  * Counts the followers that have a client's writes on disk, for WAIT.
  *
  * Invariant: the count includes only followers whose leader has reported an acknowledgement of a
- * commit index that was read after WAIT started (rule D121). That index covers every acknowledged
+ * commit index that was read after WAIT started. That index covers every acknowledged
  * write, so connections need not remember what they wrote. The count is the lowest of all shards,
  * and a shard that does not answer has 0.
  */

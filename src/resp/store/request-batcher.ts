@@ -98,7 +98,7 @@ export class RequestBatcher<Q, A> {
 
 /**
  * Returns whether a batched request may succeed if it is sent alone, because its slot has moved or
- * is locked (D243), or the batch's reply was too large.
+ * is locked, or the batch's reply was too large.
  */
 function shouldRetryAlone(error: KvError): boolean {
   return error.outcome === 'notApplied' && (isRoutingError(error) || error.code === 'KV_TOO_LARGE');

@@ -179,7 +179,7 @@ export class ClientTracking implements TrackingClient {
     else if (connection.version === 3) push(connection, [bulk('invalidate'), toKeysReply(names)]);
   }
 
-  /** Called when an invalidation is lost. A RESP2 client can be told only by closing its connection (D169). */
+  /** Called when an invalidation is lost. A RESP2 client can be told only by closing its connection. */
   private reportBrokenRedirect(target: RedirectTarget): void {
     // Another node reports a loss later, when the client may have closed or turned tracking off.
     if (this.settings === undefined) return;

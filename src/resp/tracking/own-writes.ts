@@ -7,7 +7,7 @@
  * held while a write of it is in flight. For example, if the write replaced revision 7, the events
  * 7, 8 and 9 are those of another client, of this one, and of another again.
  *
- * Invariant: one write hides at most one event, and only if it has caused one alone (rule D169).
+ * Invariant: one write hides at most one event, and only if it has caused one alone.
  */
 
 /**

@@ -2,7 +2,7 @@
  * Client-side caching on one node: tells Redis clients when keys that they may have cached change.
  *
  * While any client tracks, the node has one watch of all keys, so it sees the writes of every node
- * and protocol, and expiry. No invalidation is missed, for three reasons (rules D168 and D169):
+ * and protocol, and expiry. No invalidation is missed, for three reasons:
  *
  * - CLIENT TRACKING ON replies only when the watch is established.
  * - A key is tracked before its read starts, and an invalidation is sent after the replies of all

@@ -10,9 +10,7 @@ const retryDelayMs = 100;
 const defaultTimeoutMs = 5000;
 
 export interface LeaderRequest<T> {
-  /**
-   * True if another node forwarded the request, which must then not be forwarded again (rule D41).
-   */
+  /** True if another node forwarded the request, which must then not be forwarded again. */
   readonly forwarded: boolean;
   /** The total timeout for all attempts. */
   readonly timeoutMs?: number;

@@ -1,12 +1,12 @@
 /**
  * Admission control for the new requests of all gRPC and Redis connections of a node.
  *
- * Invariant (D302): one event-loop tick starts a bounded amount of work, and waiting connections are
+ * Invariant: one event-loop tick starts a bounded amount of work, and waiting connections are
  * served by deficit round robin. As in FQ-CoDel, connections with little outstanding work wait in a
  * separate *light* lane. For example, a lone GET starts in the next tick although another client has
  * 1,000 calls waiting.
  *
- * Invariant (D303): refusals begin only when the queue has not emptied for a second (a *standing
+ * Invariant: refusals begin only when the queue has not emptied for a second (a *standing
  * queue*), and affect only the connections that fill it. A call is refused when it arrives at a long
  * queue, or when it reaches the front too late to finish in time.
  *

@@ -51,7 +51,7 @@ export function authorizeOperation(
  * if access is denied.
  *
  * A client needs the shard's log time before its first write, and obtains it with a Get. A user
- * with only write permission may therefore send such a Get, but learns only the time (D63).
+ * with only write permission may therefore send such a Get, but learns only the time.
  */
 export function authorizeGet(
   access: UserPermissions,

@@ -1,7 +1,7 @@
 /**
  * Gives each Redis command a deadline, because the Redis protocol has none.
  *
- * Invariant (D301): a command is reported as a failure of the cluster only if its shard has no leader.
+ * Invariant: a command is reported as a failure of the cluster only if its shard has no leader.
  * For example, a SET that waits 20 s behind a large commit succeeds, whereas a GET on a node that is cut
  * off fails within 10 s.
  */
@@ -15,7 +15,7 @@ import { retryDelayMs } from './retry-window.js';
 
 /**
  * The timeout is long enough to execute and apply the longest job, and short enough to look up the
- * job's receipt afterwards (D140).
+ * job's receipt afterwards.
  */
 export const commandTimeoutMs = jobBudget.milliseconds + 15_000;
 /**

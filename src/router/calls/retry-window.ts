@@ -1,7 +1,7 @@
 /**
  * Decides for how long `Router` retries a request that has had no effect.
  *
- * Invariant (D300): the window limits the wait for a shard that is stuck, and time that a request spends
+ * Invariant: the window limits the wait for a shard that is stuck, and time that a request spends
  * at a working leader does not use it up. For example, a write that waits 20 s behind a large commit and
  * then loses its leader gets a whole window to find the next one. The request's deadline ends all retries.
  */

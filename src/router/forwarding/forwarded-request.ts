@@ -353,7 +353,7 @@ function readReplyMetadata(
   };
 }
 
-/** All positions in the reply belong to its write, which may span slots (rule D175). */
+/** All positions in the reply belong to its write, which may span slots. */
 function readReplyOfOneWrite(
   header: ReplyHeader | null | undefined,
   { clusterId, onMapVersion }: ForwardingContext,

@@ -4,7 +4,7 @@
  * the HTTP/2 connection instead if it is large, or if the peer's version has no call channel.
  *
  * Invariant: a request is sent at most once, and is reported as `notApplied` only if it was never
- * queued or the leader says so (rule D79). For example, when a connection is lost, every put that
+ * queued or the leader says so. For example, when a connection is lost, every put that
  * is still unanswered has an unknown outcome.
  */
 import { KiB, MiB } from '../../runtime/bytes.js';
@@ -70,7 +70,7 @@ export const unsentBytesMax = 256 * KiB;
 export const unsentPeerCallBytesMax = 16 * MiB;
 /**
  * Small calls may exceed that limit by a reserve, so that `finish`, `status` and reservation renewals
- * pass a congested connection (D304).
+ * pass a congested connection.
  */
 const smallCallReserveBytes = 16 * MiB;
 /** A call of up to this size may use the reserve for small calls. */

@@ -1,6 +1,6 @@
 /**
  * Bounds the memory of all gRPC calls of a node: their requests, the values that they have read, and
- * the replies that clients have not yet taken (D261). The fuller it is, the more the node does:
+ * the replies that clients have not yet taken. The fuller it is, the more the node does:
  *
  * - From one half, each connection runs fewer calls at a time.
  * - From three quarters, the largest readers that make no progress are disconnected.

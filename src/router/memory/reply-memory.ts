@@ -1,6 +1,6 @@
 /**
  * Bounds the memory of a node's large Redis replies, from the first page that a job reads until the
- * reply has left the process (rule D480). Read-only gRPC transactions use it too.
+ * reply has left the process. Read-only gRPC transactions use it too.
  *
  * The size of a reply is unknown until its job runs, so a job reserves memory while it runs. If there
  * is none, the job is aborted without any effect, waits in a queue, and runs again. For example, of

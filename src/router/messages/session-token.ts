@@ -1,6 +1,6 @@
 /**
  * Encodes and decodes session tokens, which carry slot positions for read-your-writes and monotonic
- * reads (rule D24).
+ * reads.
  */
 import { createCodec } from '../../../proto/definitions.js';
 import type { ReplyHeader, RequestHeader, SessionTokenMessage } from '../../../proto/messages.js';

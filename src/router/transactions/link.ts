@@ -60,7 +60,7 @@ export class NodeTransactionLink implements TransactionLink {
 
   leaderOf(shard: GroupId): TransactionCalls {
     const { prepare, stage, probe, finish, status, awaitChange } = callDefinitions;
-    // A shard is removed only once it has no slots and no decision records (rule T6).
+    // A shard is removed only once it has no slots and no decision records.
     const isRemoved = (): boolean => this.options.view.topology.removedShards.includes(shard);
     return {
       ...this.createReadCalls(shard, 'leader'),

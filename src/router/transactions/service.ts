@@ -67,7 +67,7 @@ function decodeOrReject<T>(decode: () => T): T {
   }
 }
 
-/** A shard knows of a handover before the slot map does, and tells this node's view (D31). */
+/** A shard knows of a handover before the slot map does, and tells this node's view. */
 function buildRedirect(
   view: ClusterView,
   from: GroupId,

@@ -10,7 +10,7 @@
  * A collect includes everything that was committed before it began. So if key J was created before
  * key K or together with it, J's epoch is at most K's epoch plus one.
  *
- * Invariant (D550): once a page has passed over a key of epoch e without returning it, the page returns
+ * Invariant: once a page has passed over a key of epoch e without returning it, the page returns
  * no key of epoch e - 1 or later. For example, the views of collect 2 contain `a` (epoch 2), `c`
  * (epoch 2) and `d` (epoch 0), and collect 3 reports the new key `b`. The page returns `a`. It omits
  * `c`, which may be newer than `b`. It returns `d`, which is certainly older than `b`.
@@ -90,7 +90,7 @@ export class InsertOrder {
       this.hasProgressed ||= epoch <= 1;
       return 'return';
     }
-    // A key of epoch 0 may be older than the call, so the range must return it (D551).
+    // A key of epoch 0 may be older than the call, so the range must return it.
     if (epoch === 0) return 'reopen';
     this.skippedEpoch = Math.min(this.skippedEpoch, epoch);
     return 'omit';
@@ -105,7 +105,7 @@ export class InsertOrder {
 
   /**
    * Starts the epoch of a collect, and returns the keys created since the previous one. If those are
-   * unknown, it restarts at epoch 0 (D552).
+   * unknown, it restarts at epoch 0.
    */
   private startEpoch(collect: Collect): readonly string[] | undefined {
     const generations = new Map(this.positions.map(({ shard, generation }) => [shard, generation]));

@@ -8,7 +8,7 @@
  * then falls back to a fixed bound. It looks up the last key of the range, called the *horizon*, opens
  * new views, and reads them up to that key without validation.
  *
- * Invariant (D553): views that are opened after the horizon was read contain every key that was created
+ * Invariant: views that are opened after the horizon was read contain every key that was created
  * before the horizon or together with it. So the fallback skips nothing either, provided that keys are
  * created in the order of the range.
  */
@@ -70,7 +70,7 @@ export class PageGuard {
 
   /**
    * Returns whether a reader may continue after a key that the current views have left out. It may not
-   * if it would skip a key that the views have missed (D816).
+   * if it would skip a key that the views have missed.
    */
   mayContinueAfter(passedKey: Uint8Array): boolean {
     return this.order?.isCompleteUpTo(passedKey) ?? true;
@@ -127,7 +127,7 @@ export class PageGuard {
 /**
  * Returns true if the views show one point in time, and so need no validation. A single shard is not
  * always enough: a slot that is locked for two-phase commit may still lack a committed transaction,
- * while another slot already has a later write (D554).
+ * while another slot already has a later write.
  */
 function isSingleMoment(positions: readonly ViewPosition[]): boolean {
   return (

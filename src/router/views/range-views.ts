@@ -1,7 +1,7 @@
 /**
  * Opens views of all shards that hold an interval of keys, for ranges and watches. Each shard is read
  * at one moment, but the cluster is not. The routing table is only a hint: each shard's own log says
- * which slots it owns, and the views are reopened until each slot has exactly one owner (D155).
+ * which slots it owns, and the views are reopened until each slot has exactly one owner.
  * page-guard.ts keeps a range from skipping the keys that were created between these moments.
  */
 import { heavyRoundWaitMsMax } from '../../config/job-budget.js';

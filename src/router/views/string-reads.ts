@@ -2,7 +2,7 @@
  * Limits the expanded strings that the ranges and watches of a node read at a time. A page's size
  * limit does not hold for such a string, so 64 open ranges could otherwise each load 32 MiB at once.
  *
- * Invariant (D824): a range checks the node's memory when it is its turn, before it loads the string.
+ * Invariant: a range checks the node's memory when it is its turn, before it loads the string.
  * By then, the strings of earlier turns count as unread replies. For example, of 200 ranges whose clients
  * never read, a few get their string, and the others fail with KV_OVERLOADED.
  */

@@ -1,11 +1,11 @@
 /**
  * Looks up host names for outgoing connections. A slow or dead name affects only the connections to
- * that name (D784), and a pending lookup does not keep the process alive (D787).
+ * that name, and a pending lookup does not keep the process alive.
  *
  * Every connection looks its name up again, or joins the lookup that is in flight, and a prompt
- * answer always wins (D786). Only while a lookup is slow does a connection to a node get the previous
+ * answer always wins. Only while a lookup is slow does a connection to a node get the previous
  * answer, as in "serve-stale" (RFC 8767). A lookup outlives the connection that started it, so an
- * answer that takes 6 s is too late for an attempt with a limit of 3 s, but serves the next one (D785).
+ * answer that takes 6 s is too late for an attempt with a limit of 3 s, but serves the next one.
  */
 import { isIP, type LookupFunction } from 'node:net';
 import { messageOf } from '../errors.js';

@@ -69,7 +69,7 @@ export interface Transaction {
   readonly else: readonly Operation[];
   /**
    * True for a one-phase commit, which may use any slots of the shard. It is rejected as
-   * `tooManySlots` unless the shard serves them all, unlocked (rule T10). It has no session.
+   * `tooManySlots` unless the shard serves them all, unlocked. It has no session.
    */
   readonly isOnePhase?: boolean;
   /** Set for a one-phase commit that stands in for a forwarded job. */
@@ -86,7 +86,7 @@ export interface OnePhaseReceipt {
   readonly resultPrefix: Uint8Array;
 }
 
-/** Identifies a write so that retries are deduplicated (exactly-once semantics, rule D21). */
+/** Identifies a write so that retries are deduplicated (exactly-once semantics). */
 export interface Session {
   /** The client's 16-byte id. */
   readonly clientId: Uint8Array;

@@ -2,7 +2,7 @@
  * The replicated state machine that holds a shard's user data. This class decodes a batch of log
  * entries, prefetches its records and runs `CommandApplier` on a `WorkingState`.
  *
- * Readers see a batch only after it is in the engine (D23). For example, `apply` of a put leaves
+ * Readers see a batch only after it is in the engine. For example, `apply` of a put leaves
  * `slotState` unchanged; the new change number appears in `onWritten`.
  */
 import type { Entry, LogIndex } from '../../../raft/index.js';
@@ -401,7 +401,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
         { countMax: 1 },
       ).catch((error: unknown) => {
         if (!isStateDamaged(error)) throw error;
-        // One bad block must not cost the whole shard (D757). The first sweep reads the slot again.
+        // One bad block must not cost the whole shard. The first sweep reads the slot again.
         return [{ dueMs: 0 }];
       });
       if (first !== undefined) this.dueTimes.lowerTo(slot, first.dueMs);
@@ -465,7 +465,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
         await applyRecount({ engine, state, pause: nextTick }, command.slot);
       if (command.kind === 'step' && command.step.kind === 'packedChunk') {
         await awaitTask(importPackedChunk(engine, state, command.step));
-        // Records that were prefetched as absent may exist now, so later commands load anew (D85).
+        // Records that were prefetched as absent may exist now, so later commands load anew.
         overlay.evictAllClean();
         isLoaded = false;
       }
@@ -546,7 +546,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   ): Promise<CommandResult> {
     const { engine, removals, dueTimes, clock } = this;
     this.isFlushing = true;
-    // A read in progress may find its key deleted, so its session token must cover the flush (D24).
+    // A read in progress may find its key deleted, so its session token must cover the flush.
     this.unwrittenState = state;
     let sliceStartMs = clock.monotonicMs();
     const pause = async (): Promise<void> => {
@@ -566,7 +566,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.keyJournal?.record(this.unwrittenState?.keyJournalBatch, batch, appliedIndex);
   }
 
-  /** Called once the batch is in the engine. Publishes its state together with its data (D23). */
+  /** Called once the batch is in the engine. Publishes its state together with its data. */
   onWritten(appliedIndex = this.lastCommandIndex): void {
     this.hasUnfinishedBatch = false;
     if (this.unwrittenState === undefined) return;

@@ -2,7 +2,7 @@
  * The context of one request, from the endpoint that received it to the shard that executes it. The call
  * ends when it is answered or cancelled, when its deadline passes, or when its connection is lost.
  *
- * Invariant (D04): a call that ends early reports `notApplied` only if it can have no effect. A request
+ * Invariant: a call that ends early reports `notApplied` only if it can have no effect. A request
  * with independent parts therefore gives each a child call. If one shard of a batch refuses its part while
  * another is still committing, the batch's outcome stays `unknown`.
  */
@@ -13,7 +13,7 @@ import type { MemoryReservation, ReplyBudget } from './reply-budget.js';
 export class Call extends Lifetime {
   /** The monotonic time at which the call's creator ends it, whatever the handler is doing. */
   deadlineMs: number;
-  /** True if another node forwarded the request, which must then not be forwarded again (D41). */
+  /** True if another node forwarded the request, which must then not be forwarded again. */
   forwarded = false;
   /** The number of earlier attempts by the client's gRPC library. Other nodes are not told. */
   previousAttempts = 0;
@@ -21,11 +21,11 @@ export class Call extends Lifetime {
   access: UserPermissions | undefined;
   /** Returns a restricted caller's current permissions. Throws KvError if its credentials are no longer valid. */
   reauthorize: (() => UserPermissions | undefined) | undefined;
-  /** A handler sets this if the request only reads, so that it is safe to run again (D425). */
+  /** A handler sets this if the request only reads, so that it is safe to run again. */
   isReadOnly = false;
   /** True for a read that only asks whether its keys exist, so that no large string is read for it. */
   ignoresValues = false;
-  /** True if independent callers share the reply, so that a blocked slot must not delay it (D243). */
+  /** True if independent callers share the reply, so that a blocked slot must not delay it. */
   isMerged = false;
   /** Limits the total size of the values in the reply. Undefined for a reply with a single value. */
   replyBudget: ReplyBudget | undefined;

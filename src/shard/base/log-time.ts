@@ -1,5 +1,5 @@
 /**
- * Log time: the monotonic timestamp with which a leader stamps its commands (rules D22, D70).
+ * Log time: the monotonic timestamp with which a leader stamps its commands.
  *
  * The leader estimates wall-clock time with its monotonic clock, and corrects the estimate only
  * when a majority of the voters' clocks contradicts it. For example, one of three clocks can jump

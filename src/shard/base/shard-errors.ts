@@ -15,7 +15,7 @@ import type { Slot } from '../../slots/slot.js';
 import type { CommandResult, Session } from '../apply/command.js';
 import { findNewOwner, isMoving, type SlotState } from '../migration/slot-state.js';
 
-/** The maximum time by which a session's `notAfterMs` may be ahead of log time (rule D21). */
+/** The maximum time by which a session's `notAfterMs` may be ahead of log time. */
 export const sessionDeadlineMsMax = 60_000;
 const retryAfterMs = 50;
 /** The retry delay for a migrating slot, which stays frozen for about 50 ms. */

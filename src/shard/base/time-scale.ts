@@ -1,5 +1,5 @@
 /**
- * Clock slewing: converts between wall-clock time and a shard's log time (rule D71). The two are
+ * Clock slewing: converts between wall-clock time and a shard's log time. The two are
  * equal unless log time is ahead, for example after the clocks were wrong.
  *
  * Invariant: log time never goes backwards. As in NTP, it runs slower instead, at 19 ms per 20 ms,

@@ -2,7 +2,7 @@
  * Walks over the expanded collections of a shard's slots on its leader, and reports or repairs those
  * whose records contradict their metadata. Clients keep writing meanwhile.
  *
- * Invariant (D521): the metadata and the records of a collection come from one engine snapshot, which is
+ * Invariant: the metadata and the records of a collection come from one engine snapshot, which is
  * opened while its slot is served and no round has locked its key. For example, a staged round writes
  * a large collection in pieces, between which the count is wrong.
  */

@@ -1,7 +1,7 @@
 /**
  * Checks the slots that a snapshot or a backup copies against their stored checksums.
  *
- * Invariant (D759): from level 8, a copy contradicts the checksums only if no replica is intact. For
+ * Invariant: from level 8, a copy contradicts the checksums only if no replica is intact. For
  * example, a leader with one wrong value sends no end of its snapshot, and requests a check. That check
  * takes it out of service, and the next leader sends the snapshot.
  */

@@ -135,7 +135,7 @@ async function inspectSortedSet(
 
 /**
  * Derives the counts and the expiry summary of a hash. It keeps the watermark, which is the time up
- * to which fields have expired, so that no expired field comes back (D440).
+ * to which fields have expired, so that no expired field comes back.
  */
 async function inspectHash(value: ExpandedValue, inspection: Inspection): Promise<Derived> {
   const stored = readExpirySummary(value) ?? emptySummary;

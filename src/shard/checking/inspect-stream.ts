@@ -1,7 +1,7 @@
 /**
  * Derives the head of a stream, and the counts of its groups and consumers, from its records.
  *
- * Invariant (D522): a record in a garbage range or of an earlier generation is no entry. Such records
+ * Invariant: a record in a garbage range or of an earlier generation is no entry. Such records
  * include entries that were trimmed on purpose, so a repair must not bring any of them back.
  */
 import { startsWith } from '../../runtime/bytes.js';

@@ -2,7 +2,7 @@
  * Checks the records of one slot against the slot's stored totals, and against the score and expiry
  * indexes. Both sides of each comparison are order-independent checksums, so the memory is constant.
  *
- * Invariant (D630): the audit reports only states that `apply` cannot produce. For example, the expiry
+ * Invariant: the audit reports only states that `apply` cannot produce. For example, the expiry
  * index and the key index may have stale entries. If their checksums differ from those of the records,
  * the entries are therefore looked up one by one, and only a missing one is damage.
  */

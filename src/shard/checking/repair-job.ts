@@ -2,7 +2,7 @@
  * Repairs a damaged collection with an ordinary job, which stores corrected metadata under the same
  * collection id. It needs no log format of its own, so it works at every cluster level that has collections.
  *
- * Invariant (D523): a correction is stored only over the version of the key from which it was derived.
+ * Invariant: a correction is stored only over the version of the key from which it was derived.
  * For example, if XADD follows the inspection, the counted length is outdated and must not be stored.
  */
 import { KeyKind, slotKey } from '../../../storage/index.js';
@@ -64,7 +64,7 @@ async function repair(
 ): Promise<RepairOutcome> {
   const { key } = found;
   const reader = keyspace.work;
-  // The job reads the snapshot directly, and `apply` recognises a repair by its lone mutation (D524).
+  // The job reads the snapshot directly, and `apply` recognises a repair by its lone mutation.
   // So no other job of the batch may write, neither before this one nor after it.
   const isAlone = keyspace.changes().next().done === true;
   keyspace.chargeMemory(Infinity);

@@ -30,9 +30,7 @@ export interface BlockingOptions<T> {
    * the queue.
    */
   readonly waitedMs: number;
-  /**
-   * Aborted when the client stops waiting. The job must not consume a value after that (rule D66).
-   */
+  /** Aborted when the client stops waiting. The job must not consume a value after that. */
   readonly signal?: AbortSignal | undefined;
   /** Returns true if `result` means that no value was available, so that the job must block. */
   isEmpty(result: T): boolean;

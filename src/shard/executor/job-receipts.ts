@@ -1,5 +1,5 @@
 /**
- * Adds the receipts of jobs to their commit, and answers a job that already has one (rule D140).
+ * Adds the receipts of jobs to their commit, and answers a job that already has one.
  *
  * A job's first run assumes that it has no receipt. If it has one, `apply` rejects the commit as a
  * conflict, and the next run looks for the receipt.

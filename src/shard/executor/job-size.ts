@@ -2,7 +2,7 @@
  * Classifies jobs as light or heavy. Every replica applies a log entry as a whole, so a large entry
  * delays all slots of its shard. A heavy job therefore runs alone in a round, which commits it in
  * pieces. For example, a ZREMRANGEBYSCORE of 50,000 members starts in its slot's executor, is stopped
- * there without any effect, and starts again in a round (rule D285).
+ * there without any effect, and starts again in a round.
  */
 import { MiB } from '../../runtime/bytes.js';
 import { KvError } from '../../runtime/errors.js';

@@ -19,7 +19,7 @@ export interface Job<T> {
   readonly isHeavy?: boolean;
   /**
    * Returns true if the job's last execution in a round made only blind writes, which do not depend on
-   * the old values (D287).
+   * the old values.
    */
   readonly hasWrittenBlindly?: () => boolean;
   /** Lists the declared keys whose values the job reads or rewrites, by default all. A round loads no others. */
@@ -31,15 +31,14 @@ export interface Job<T> {
   readonly execute: (keyspace: TransactionKeyspace) => Promise<T>;
   /**
    * Called once the last run is known to have taken effect, in the order of the slot's jobs. It is
-   * not called if the outcome is unknown (rule D112). A job that needed no log entry has no position.
+   * not called if the outcome is unknown. A job that needed no log entry has no position.
    */
   readonly onCommitted?: ((position?: CommitPosition) => void) | undefined;
   /** Set for a blocking command, which waits until a value is available. */
   readonly blocking?: BlockingOptions<T> | undefined;
   /**
    * True if the job relies on a key staying absent. `apply` cannot validate that, because every
-   * absent key has revision 0, so the slot is locked against other writes from execution to commit
-   * (rule D67).
+   * absent key has revision 0, so the slot is locked against other writes from execution to commit.
    */
   readonly isExclusive?: boolean;
   /** True if the job overtakes the queued jobs of its slot. */

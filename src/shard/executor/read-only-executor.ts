@@ -53,7 +53,7 @@ export class ReadOnlyExecutor {
 
   /**
    * Executes a read-only job. Rejects with KvError, or with the error of `job.execute`. On a
-   * follower, a job that uses the current time fails with KV_NOT_LEADER (rule D72).
+   * follower, a job that uses the current time fails with KV_NOT_LEADER.
    */
   async execute<T>(job: Job<T>, call?: Call): Promise<T> {
     const { machine, gate, random, now, wallMs, commitLogTime } = this.options;
@@ -91,7 +91,7 @@ export class ReadOnlyExecutor {
           if (leaderTime === undefined && keyspace.hasUsedTime) throw needsLeaderError();
           // A follower's log time trails, so it would show a key until the leader has swept it.
           if (leaderTime === undefined && values.hasValueDueBy(wallMs())) throw needsLeaderError();
-          // A key that was loaded may have been pinned just before the snapshot was opened (D23).
+          // A key that was loaded may have been pinned just before the snapshot was opened.
           const movedKeyError = findMovedError(machine, values.loadedKeys, { slot, state });
           if (movedKeyError !== undefined) throw movedKeyError;
           const hasHiddenKeyEarly = values.expiredAtMs > logTimeMs;
@@ -114,7 +114,7 @@ export class ReadOnlyExecutor {
   }
 
   /**
-   * Reads a snapshot while the job's keys are unlocked (T2). It takes no new read index after a wait,
+   * Reads a snapshot while the job's keys are unlocked. It takes no new read index after a wait,
    * because the next round would lock a busy slot meanwhile.
    */
   private async readUnlocked(
@@ -133,7 +133,7 @@ export class ReadOnlyExecutor {
       const state = machine.live.slotState(slot);
       const values = await this.readSnapshot(job, lease, hooks);
       // Hide an expired key only if log time had passed its expiry when it was read. Otherwise a
-      // write in flight, or a leader with a slower clock, could show it again (rule D22).
+      // write in flight, or a leader with a slower clock, could show it again.
       const { logTimeMs } = machine;
       if (!this.mustWait(job, slot)) return { values, slot, state, logTimeMs, wasLocked };
       values.close();
@@ -160,7 +160,7 @@ export class ReadOnlyExecutor {
       now,
       yieldToLoop,
     });
-    // The slot may have migrated during the read, or keys may have been pinned (D23).
+    // The slot may have migrated during the read, or keys may have been pinned.
     const movedError = findMovedError(machine, first, { slot, state });
     const error = gate.wasStateReplacedSince(loadCount)
       ? readError('restoring')

@@ -1,5 +1,5 @@
 /**
- * Lets WATCH detect that an absent key was created and removed again (the ABA problem, rule D67).
+ * Lets WATCH detect that an absent key was created and removed again (the ABA problem).
  * WATCH records the slot's position, and EXEC looks for a removed or expired value with a later
  * revision.
  */

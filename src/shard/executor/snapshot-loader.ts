@@ -2,7 +2,7 @@
  * Reads the keys that jobs name only while they run, such as the undeclared keys of a script.
  *
  * Invariant: all reads come from one engine snapshot, and the slot's pins are those from before it
- * was opened (rule D110). For example, a read-only script that reads `a` and then `b` never sees a
+ * was opened. For example, a read-only script that reads `a` and then `b` never sees a
  * transfer between them half applied, although nothing validates its reads.
  */
 import {
@@ -51,7 +51,7 @@ export interface SnapshotLoaderOptions {
   readonly checkLookups?: ((count: number) => void) | undefined;
   readonly reader: ElementReader;
   readonly isInSlot: (key: Uint8Array) => boolean;
-  /** The applied log time. A scan omits only the keys that had expired by then (rule D22). */
+  /** The applied log time. A scan omits only the keys that had expired by then. */
   readonly appliedMs: number;
   /** Adds a key that was read to the snapshot's values, and decodes it. */
   readonly onLoaded: (key: Uint8Array, stored: StoredValue | undefined) => FoundKey;

@@ -4,7 +4,7 @@
  * Invariant: every replica checks each expiry again against log time when it applies the entry. For
  * example, a key that is overwritten between the sweep and the apply survives.
  *
- * In an idle shard, only these entries advance log time (rule D22). One timer is set for the
+ * In an idle shard, only these entries advance log time. One timer is set for the
  * earliest expiry, and none if nothing can expire.
  */
 import { EngineClosed, isStateDamaged } from '../../../storage/index.js';
@@ -243,7 +243,7 @@ export class ExpirySweep {
         await this.collectExpiredRecords(slot, batch, { logTimeMs, pause });
       } catch (error) {
         if (!isStateDamaged(error)) throw error;
-        // Later sweeps pass an unreadable slot by, so that the other slots keep expiring (D757).
+        // Later sweeps pass an unreadable slot by, so that the other slots keep expiring.
         machine.dueTimes.remove(slot);
       }
       await pause();
@@ -301,7 +301,7 @@ export class ExpirySweep {
     this.logRejection(outcome);
     if (outcome.kind !== 'notApplied' || outcome.reason !== 'unreadable')
       return outcome.kind === 'applied';
-    // Records in a bad block stay behind, and must not hold up the others (D757).
+    // Records in a bad block stay behind, and must not hold up the others.
     const { machine } = this.options;
     const readable = due.filter((each) => machine.canRead(encodeExpire([each], logTimeMs)));
     return (

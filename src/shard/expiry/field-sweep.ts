@@ -3,7 +3,7 @@
  * expires its due fields and purges one batch of their records (see hash-value.ts). The job queues
  * behind the slot's other jobs, so it never conflicts with them.
  *
- * A hash stays due in the expiry index until its last expired field is purged (D442). For example,
+ * A hash stays due in the expiry index until its last expired field is purged. For example,
  * 500,000 expired fields take 1,000 jobs, between which clients use the hash.
  */
 import { KiB } from '../../runtime/bytes.js';

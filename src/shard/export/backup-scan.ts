@@ -44,7 +44,7 @@ interface PackedParts {
   readonly bytes: Uint8Array;
   /** The size of the records that were read, including those that a change list omits. */
   readonly readBytes: number;
-  /** The slots that have ended here, and whose records contradict their totals (D759). */
+  /** The slots that have ended here, and whose records contradict their totals. */
   readonly damagedSlots: readonly number[];
   readonly parts: readonly (readonly [
     slot: number,

@@ -3,9 +3,9 @@
  * consistent cut if every shard keeps its write barrier until all snapshots are open.
  *
  * Invariant: if write A was acknowledged before write B began, a backup that contains B also
- * contains A (D50), even if A went to another shard. This relies on no clock: `release` detects a
+ * contains A, even if A went to another shard. This relies on no clock: `release` detects a
  * barrier that ended too early. Each shard drains its transactions before its barrier, so a cut has
- * all of a transaction or none (T9).
+ * all of a transaction or none.
  */
 import type { ReadJournalReply } from '../../../proto/messages.js';
 import type { LogIndex, Term } from '../../../raft/index.js';
@@ -141,7 +141,7 @@ export class BackupSnapshot {
       const isUnchanged = (): boolean => hold.isActive && group.isLeader && group.term === term;
       if (isUpToDate && isUnchanged()) {
         const scan = await openScan(machine);
-        // If the barrier has ended meanwhile, the scan may include writes that the states lack (D82).
+        // If the barrier has ended meanwhile, the scan may include writes that the states lack.
         if (isUnchanged()) return new BackupSnapshot(source, hold, scan);
         await scan.close();
       }

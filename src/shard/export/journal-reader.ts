@@ -38,7 +38,7 @@ interface PageRequest {
   readonly cursor: Uint8Array;
 }
 
-/** Reads one page. It reports a gap unless the journal has every requested change (D681). */
+/** Reads one page. It reports a gap unless the journal has every requested change. */
 export async function readJournalPage(
   { scan, prefix, states, journal }: JournalSource,
   request: PageRequest,

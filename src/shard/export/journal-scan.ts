@@ -3,7 +3,7 @@
  * of the journal, keeps the last entry of each record, sorts the entries, and returns their records page
  * by page. A run depends only on the snapshot and the cursor, so any page can be read again.
  *
- * Invariant (D682): the last run that names a record has its state in the snapshot, whatever was
+ * Invariant: the last run that names a record has its state in the snapshot, whatever was
  * written since. For example, one run may delete a key that the next run writes again.
  */
 import type { LogIndex } from '../../../raft/index.js';

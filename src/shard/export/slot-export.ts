@@ -1,6 +1,6 @@
 /**
  * The source side of a live slot migration: a bulk scan in parts, followed by the changes since the
- * export began, which come from the replicated change index (R70).
+ * export began, which come from the replicated change index.
  *
  * Invariant: the target keeps the version of a record with the higher change number, so the parts
  * need no common snapshot. For example, a key that is scanned at change 5 and overwritten at change

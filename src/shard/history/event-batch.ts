@@ -1,6 +1,6 @@
 /**
  * Collects the events of one apply batch as bytes. No reader sees them until the batch is in the
- * engine and `EventHistory.publish` takes them (W1).
+ * engine and `EventHistory.publish` takes them.
  */
 import type { LogIndex, Term } from '../../../raft/index.js';
 import { isStateDamaged } from '../../../storage/index.js';
@@ -128,7 +128,7 @@ export class EventBatch {
   /**
    * Adds the final values of the strings that the current log entry has removed. It is called
    * before `endEntry`. The chunks of a removed string never change, and only a later log entry
-   * deletes them, so they still hold the string's last content (D437).
+   * deletes them, so they still hold the string's last content.
    */
   async addFinalValues(state: {
     joinString(slot: Slot, metadata: Uint8Array): Promise<Uint8Array>;

@@ -1,8 +1,8 @@
 /**
  * The recent events of one replica, by log index. A reader has only a position, the last index that
- * it has seen, so a slow reader costs nothing (W4).
+ * it has seen, so a slow reader costs nothing.
  *
- * Invariant (W2): the history has every event after `floor` and up to `lastIndex`, and a read from
+ * Invariant: the history has every event after `floor` and up to `lastIndex`, and a read from
  * an earlier position reports a gap. For example, if the events of entry 7 were overwritten and the
  * next ones are those of entry 20, positions from 7 on can still be read.
  */
@@ -18,7 +18,7 @@ import type { StoredHistory } from './stored/stored-history.js';
 export type HistoryPage =
   | {
       readonly kind: 'events';
-      /** Whole entries in log order (W3). Their bytes are copies, which the reader may keep. */
+      /** Whole entries in log order. Their bytes are copies, which the reader may keep. */
       readonly entries: readonly EntryEvents[];
       /**
        * The position from which to read next. It is below `lastIndex` if the page is full, and is
@@ -137,7 +137,7 @@ export class EventHistory implements RingUser {
     return isNeeded ? new EventBatch(this.ring.borrowWriter(), entryBytesMax) : undefined;
   }
 
-  /** Publishes the events of a batch that ends at `lastIndex`, once it is in the engine (W1). */
+  /** Publishes the events of a batch that ends at `lastIndex`, once it is in the engine. */
   publish(batch: EventBatch | undefined, lastIndex: LogIndex): void {
     this.lastIndex = lastIndex;
     if (batch === undefined) this.dropThrough(lastIndex);

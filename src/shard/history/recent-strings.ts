@@ -6,7 +6,7 @@
 import { toMapKey } from '../../runtime/bytes.js';
 import type { Slot } from '../../slots/slot.js';
 
-/** The chunks of a removed string are collected this much later, so that watches can still read them (D436). */
+/** The chunks of a removed string are collected this much later, so that watches can still read them. */
 export const chunkRetentionMs = 5000;
 /** A replica remembers this many strings. An entry holds one key or one short record. */
 const entriesMax = 256;

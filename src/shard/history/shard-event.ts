@@ -73,7 +73,7 @@ export interface PinMark {
   readonly pin: PinRule;
 }
 
-/** Marks keys that changed without events. It is a gap for every watcher of these slots (W2). */
+/** Marks keys that changed without events. It is a gap for every watcher of these slots. */
 export interface FlushMark {
   readonly kind: 'flush';
   /** The hash slots whose keys, or whose pins' keys, were affected. */
@@ -92,7 +92,7 @@ export interface PieceMark {
 
 /**
  * The content of an expanded string that the entry has removed or replaced. It follows the entry's
- * other events, and watches use it only to rebuild the string's earlier values (D437).
+ * other events, and watches use it only to rebuild the string's earlier values.
  * Unlike all other events, it may be missing on some replicas.
  */
 export interface FinalValue {

@@ -4,10 +4,10 @@
  * stale entries that migrations have left. After a restart, either begins again from its start.
  *
  * Invariant: a sweep deletes an entry only between two apply batches, and only if its slot instance
- * has no keys then (D375). For example, a slot that arrives during a sweep keeps its entries,
+ * has no keys then. For example, a slot that arrives during a sweep keeps its entries,
  * although the worker thread does not know of it and lists them as candidates.
  *
- * Invariant: a build leaves no entry for a key that is deleted meanwhile (D828). The worker thread
+ * Invariant: a build leaves no entry for a key that is deleted meanwhile. The worker thread
  * may read a key just before `apply` deletes it, and write its entry just after. No sweep would find
  * that entry, so each step of a build removes such entries itself. Only the flush of a numbered
  * database can leave the entries of one step behind, and its next flush removes them.
@@ -75,8 +75,8 @@ export class IndexJob {
   }
 
   /**
-   * A job is obsolete once a snapshot install or a flush has deleted the index that it works on
-   * (D376). It stays obsolete if a quarantine ends without a snapshot, because it may have skipped a
+   * A job is obsolete once a snapshot install or a flush has deleted the index that it works on.
+   * It stays obsolete if a quarantine ends without a snapshot, because it may have skipped a
    * step meanwhile.
    */
   private get isObsolete(): boolean {

@@ -2,7 +2,7 @@
  * The change index: a change log from which the target of a migration catches up. While a slot is
  * exported, each change adds one entry per modified record, in the same engine batch. For example,
  * a put of `k` as change 42 adds the entry (42, value, `k`). Entries hold keys, not values. The
- * index is replicated, so a new leader of the source can continue the export (R70).
+ * index is replicated, so a new leader of the source can continue the export.
  *
  *   index key = slot instance, KeyKind.change, migration u64, change u64, record kind u8, key
  */

@@ -1,7 +1,7 @@
 /**
  * The steps of a live slot migration, as commands in a shard's log. The owner gives a slot away; no
  * shard can take one. Each step is valid in one ownership state and migration id, and is otherwise
- * a no-op (rule D30), so the driver can safely retry it.
+ * a no-op, so the driver can safely retry it.
  *
  * A successful migration runs exportBegin, importBegin, chunks, freeze, the last chunks, seal,
  * handover, activate and collect.

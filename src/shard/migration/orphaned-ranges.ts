@@ -1,5 +1,5 @@
 /**
- * Crash recovery for range deletions (rule D26). Ranges are cleared after their batch is written,
+ * Crash recovery for range deletions. Ranges are cleared after their batch is written,
  * so a crash or a snapshot in between leaves orphaned data: for example, the records of a slot that
  * migrated away, or the change index and tombstones of an ended migration. This data is cleared
  * before the next entry is applied, so that replicas stay byte-identical.

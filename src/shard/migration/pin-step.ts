@@ -1,7 +1,7 @@
 /**
  * The log commands that move keys from a hash slot into a pin (pin, carry, pinned) and back (unpin,
  * carry, unpinned), within one shard. Like a migration step, each is valid in one state and is
- * otherwise a no-op (rule D30).
+ * otherwise a no-op.
  *
  *   step = kind u8, pin u16, then
  *          pin (1): migration u64, flag u8 (1 prefix), key

@@ -1,7 +1,6 @@
 /**
  * A shard's metadata for one slot: ownership, counters and migration progress. The state is never
- * deleted, even after the slot has left, so a delayed migration step is recognized as stale (rule
- * D30).
+ * deleted, even after the slot has left, so a delayed migration step is recognized as stale.
  *
  *   slot      = version u8, ownership u8, epoch u64, instance u64, change number u64, expiring u8,
  *               keys u64, bytes u64, checksum u64, last ended migration u64, has migration u8,
@@ -84,7 +83,7 @@ export interface SlotPin extends PinRule {
   /**
    * `epoch` and `change` are those of the hash slot when the pin was created. A client that has
    * used the pin demands at least these values, so it never reads from a replica that does not know
-   * the pin yet (D24).
+   * the pin yet.
    */
   readonly epoch: number;
   readonly change: number;
@@ -99,7 +98,7 @@ export interface SlotState {
    * the id of the migration that brought the slot here, or 0 for an initial slot.
    */
   readonly instance: number;
-  /** The number of the last change to the slot's data. It never decreases (rule D20). */
+  /** The number of the last change to the slot's data. It never decreases. */
   readonly change: number;
   /** Whether the slot may have expiry entries, so that its index must be read after a restart. */
   readonly expiring: boolean;
@@ -122,7 +121,7 @@ export interface SlotState {
   readonly pins: readonly SlotPin[];
   /**
    * The slot number of the latest pin split off this hash slot, or 0. A delayed step that would
-   * create an earlier pin is ignored (D30).
+   * create an earlier pin is ignored.
    */
   readonly lastPin: number;
 }

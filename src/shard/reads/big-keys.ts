@@ -49,7 +49,7 @@ export interface BigKeySource {
 
 /**
  * Reads one page of a search. Only keys with one of the request's prefixes appear in the reply, even
- * as its `resumeKey` (D660). A slot that this replica does not serve stays unfinished.
+ * as its `resumeKey`. A slot that this replica does not serve stays unfinished.
  */
 export function readBigKeysPage(
   source: BigKeySource,

@@ -1,7 +1,7 @@
 /**
  * Reads expanded strings for gets, scans and ranges.
  *
- * Invariant (D433): a string's value record and all its chunks come from one engine snapshot. For
+ * Invariant: a string's value record and all its chunks come from one engine snapshot. For
  * example, a get that overlaps a SETRANGE of two chunks returns both changes or neither.
  */
 import {
@@ -41,7 +41,7 @@ export async function joinKeyValue(
 
 /**
  * Returns `kv` with the string's metadata and then its content as the value. The string may have been
- * removed, so the value is empty if the garbage collector has already deleted any of its chunks (D436).
+ * removed, so the value is empty if the garbage collector has already deleted any of its chunks.
  */
 export async function joinWithMetadata(
   machine: ShardMachine,

@@ -1,5 +1,5 @@
 /**
- * Checks that a key has not changed between the start of a read and its result (rule D191). A read
+ * Checks that a key has not changed between the start of a read and its result. A read
  * of several shards is atomic if this holds for all its keys. For example, if a slot's change number
  * was 7 at the start, a value with revision 8 fails the check.
  */
@@ -38,7 +38,7 @@ export function beginKeyCheck(
 
 /**
  * Returns true if a value that a read has returned may have expired since the shard's last log entry.
- * Only a job at the leader can then decide (D22). A follower reports a `logTimeMs` of 0, because it
+ * Only a job at the leader can then decide. A follower reports a `logTimeMs` of 0, because it
  * has no current log time, so the expiry is compared with the wall clock.
  */
 export function mayHaveExpired(

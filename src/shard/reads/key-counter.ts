@@ -68,7 +68,7 @@ export class KeyCounter {
       await (this.rebuildWait ??= this.startRebuild());
     const { finishedStagedRounds } = this;
     const databases = await countDatabaseKeys(machine, clock, this.databaseCounts);
-    // If a staged round has applied pieces meanwhile, the caller must count again (D294).
+    // If a staged round has applied pieces meanwhile, the caller must count again.
     gate.requireNoPartialCommit();
     if (this.finishedStagedRounds !== finishedStagedRounds) throw slotInUseError();
     const { slotState } = machine.live;

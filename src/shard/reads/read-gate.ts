@@ -33,10 +33,7 @@ export type ReadLevel =
   | { readonly kind: 'linearizable' }
   | { readonly kind: 'lease' }
   | { readonly kind: 'stale'; readonly maxStalenessMs: number }
-  /**
-   * Requires the replica to have reached `positions`, which may include slots that are not read
-   * (rule D24).
-   */
+  /** Requires the replica to have reached `positions`, which may include slots that are not read. */
   | {
       readonly kind: 'atLeast';
       readonly positions: ReadonlyMap<Slot, SlotPosition>;
@@ -135,13 +132,13 @@ export class ReadGate {
 
   /**
    * Returns true if the key is in the footprint of a lock, which is all that its round has read or
-   * written. The other keys of a locked slot are the same whatever the round decides (D290).
+   * written. The other keys of a locked slot are the same whatever the round decides.
    */
   isKeyLocked(slot: Slot, key: Uint8Array): boolean {
     return this.machine.locks.coversKey(slot, key);
   }
 
-  /** Returns true if a prepared transaction has locked the slot, so that it must not be scanned (T2). */
+  /** Returns true if a prepared transaction has locked the slot, so that it must not be scanned. */
   isLocked(slot: Slot): boolean {
     const { locks } = this.machine;
     return locks.size > 0 && locks.has(slot);
@@ -168,7 +165,7 @@ export class ReadGate {
   }
 
   /**
-   * Throws KvError if a slot that matches may hold only some pieces of a staged round (D294). That
+   * Throws KvError if a slot that matches may hold only some pieces of a staged round. That
    * applies to every round for which this shard has voted, because its first piece reaches the engine
    * before the lock table shows that.
    */

@@ -2,7 +2,7 @@
  * The ReadIndex rounds of a read replica. No commit waits for such a replica, so it can fall far
  * behind its leader.
  *
- * Invariant (D675): a read waits at most `lagWaitMsMax` for the replica, and then goes to the leader.
+ * Invariant: a read waits at most `lagWaitMsMax` for the replica, and then goes to the leader.
  * For example, if the replica's disk stalls, the first reads are forwarded after a second, and later
  * ones at once, until the late rounds have ended.
  */

@@ -169,7 +169,7 @@ export class ShardReads {
 
   /**
    * Checks freshness and resolves the slots in one synchronous step. A slot imported between the
-   * two could lack writes that the session has seen (rule D24).
+   * two could lack writes that the session has seen.
    */
   private admitLocalReads(): void {
     for (const read of this.pendingLocalReads.splice(0)) this.whenReadable(read);
@@ -204,8 +204,8 @@ export class ShardReads {
     try {
       while (reads.length > 0) {
         if (await this.fetchValues(listPendingLookups(reads))) hasMetLocks = true;
-        // A slot may have migrated during the lookup, so ownership and the read lease are checked again
-        // (rules D23, R30). A snapshot install may also have left only part of the state.
+        // A slot may have migrated during the lookup, so ownership and the read lease are checked again.
+        // A snapshot install may also have left only part of the state.
         const replaced = this.gate.wasStateReplacedSince(loadCount);
         const logTimeMs = this.dependencies.nowMs();
         const left: ActiveRead[] = [];
@@ -256,7 +256,7 @@ export class ShardReads {
     try {
       for (const lookup of read.lookups.filter(isUnjoined)) {
         if (read.call.ended) return failRead(read, abandonedError());
-        // Many calls start before the size of any value is known, so the memory is checked again (D261).
+        // Many calls start before the size of any value is known, so the memory is checked again.
         const { reservation } = read.call;
         if (reservation?.isRefused === true) return failRead(read, reservation.createError());
         const { slot, state, key } = lookup;
@@ -343,7 +343,7 @@ export class ShardReads {
     return hadLocks || hasLocks;
   }
 
-  /** Fetches the keys of a failed lookup one by one, so that only those in a bad block fail (D757). */
+  /** Fetches the keys of a failed lookup one by one, so that only those in a bad block fail. */
   private async isolateUnreadable(lookups: readonly KeyLookup[], error: KvError): Promise<void> {
     for (const lookup of lookups)
       if (lookups.length === 1 || error.code !== 'KV_DAMAGED') lookup.lock = error;

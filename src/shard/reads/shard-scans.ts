@@ -192,7 +192,7 @@ export class ShardScans {
     let prefetchedSlot = -1;
     const filter = this.openFilter(request);
     for (let slotsVisited = 0; end === undefined; slotsVisited++) {
-      // A slot's snapshot and log time are taken together, so a later lock does not matter (T2).
+      // A slot's snapshot and log time are taken together, so a later lock does not matter.
       while (this.machine.locks.size > 0 && this.isSegmentLocked(home, from, request.prefix)) {
         const error = await this.gate.waitForUnlock(this.machine.findSegment(home, from).slot);
         if (error !== undefined) return error;
@@ -214,7 +214,7 @@ export class ShardScans {
       const isRead = state.keys > 0 && filter.mayMatch(slot);
       const found = isRead ? await this.scanSegment(request, segment, from, room, call) : emptyPage;
       if (found instanceof KvError) return found;
-      // The slot may have migrated during the read (D23), or keys may have been pinned or unpinned.
+      // The slot may have migrated during the read, or keys may have been pinned or unpinned.
       const now = this.machine.slotState(slot);
       if (!isServing(now) || now.epoch !== state.epoch) return notServedError(now, slot);
       const isSame = isSameSegment(segment, this.machine.findSegment(home, from));
@@ -375,7 +375,7 @@ export class ShardScans {
     call: Call,
   ): Promise<SlotPage | KvError> {
     if (call.ended) return abandonedError();
-    // Many scans start before the size of any value is known, so the memory is checked again (D824).
+    // Many scans start before the size of any value is known, so the memory is checked again.
     call.reservation?.grow(length);
     if (call.reservation?.isRefused === true) return call.reservation.createError();
     const unfinished = { ...emptyPage, done: false };

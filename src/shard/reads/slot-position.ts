@@ -1,7 +1,4 @@
-/**
- * A slot position identifies a version of a slot's state. Session tokens consist of such positions
- * (rule D24).
- */
+/** A slot position identifies a version of a slot's state. Session tokens consist of such positions. */
 import type { Slot } from '../../slots/slot.js';
 
 export interface SlotPosition {
@@ -18,7 +15,7 @@ export interface SlotPosition {
 
 /**
  * Returns true if every component of `position` is at least that of `wanted`. Epoch and revision
- * never decrease, even across migrations (D20).
+ * never decrease, even across migrations.
  */
 export function hasReached(
   position: Omit<SlotPosition, 'slot'>,

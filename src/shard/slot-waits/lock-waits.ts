@@ -1,7 +1,7 @@
 /**
- * Lets reads wait for the locks of prepared transactions (T2).
+ * Lets reads wait for the locks of prepared transactions.
  *
- * Invariant: a caller waits for the rounds that hold its slots now, and never for a later round (D172).
+ * Invariant: a caller waits for the rounds that hold its slots now, and never for a later round.
  * For example, a range over a shard that always has some locked slot still opens. Reads of a busy slot
  * do not starve either, because the next round needs a log commit to lock the slot again.
  */
@@ -20,7 +20,7 @@ import { slotInUseError, slotLockedError } from '../base/shard-errors.js';
  */
 export const lockWaitMsMax = 1000;
 /**
- * The longest wait for a slot within a batch of independent callers (D243). Most rounds end sooner,
+ * The longest wait for a slot within a batch of independent callers. Most rounds end sooner,
  * so the batch usually stays whole. Otherwise the blocked operations are refused, and retried apart.
  */
 export const mergedWaitMsMax = 50;

@@ -2,7 +2,7 @@
  * Schedules single-slot work on the leader. Writes, jobs and expiry wait while a round has reserved
  * or locked their slot. Writes also wait while a batch of jobs has exclusive access to it.
  *
- * Invariant (D171): whatever waits for a slot gets one turn between two rounds. For example, when a
+ * Invariant: whatever waits for a slot gets one turn between two rounds. For example, when a
  * round finishes, the waiting puts are proposed at once. The next round reserves the slot behind
  * them, and reads it when they are applied.
  */
@@ -168,7 +168,7 @@ export class SlotTurns {
 
   // ---- Jobs and expiry
 
-  /** Keeps rounds from reading the slot until `endWork` (D170). No round may hold the slot at this point. */
+  /** Keeps rounds from reading the slot until `endWork`. No round may hold the slot at this point. */
   beginWork(slot: Slot): void {
     this.workCounts.set(slot, (this.workCounts.get(slot) ?? 0) + 1);
   }

@@ -23,13 +23,13 @@ export interface Claim {
   readonly round: RoundId;
   /**
    * The wall-clock time at which the round's oldest job arrived. It is kept across retries, and lowered
-   * for a job that has waited long (D812). Participants only compare it.
+   * for a job that has waited long. Participants only compare it.
    */
   readonly arrivedAtMs: number;
 }
 
 export interface ReserveRequest {
-  /** Undefined for a read-only job's first attempt, which only waits for the locks on its keys (T8). */
+  /** Undefined for a read-only job's first attempt, which only waits for the locks on its keys. */
   readonly claim: Claim | undefined;
   /** The keys whose slots to reserve, and whose values to read. Every call renews the claim's reservations. */
   readonly keys: readonly Uint8Array[];
@@ -86,7 +86,7 @@ export type ReserveReply =
   /**
    * The slots of these keys are *occupied*: a heavy round, a slow job, an exclusion or a series of other
    * rounds may hold them for a long time. The jobs that need them wait, and the others run in a new
-   * round (T15).
+   * round.
    */
   | { readonly kind: 'occupied'; readonly keyIndexes: readonly number[] };
 
@@ -204,11 +204,11 @@ export interface TransactionCalls {
   stage(request: Stage): Promise<StageReply>;
   /** Waits for up to 200 ms until a key's slot is free, and returns whether it is. */
   probe(request: ProbeRequest): Promise<boolean>;
-  /** Ends the round's reservations too. Resolves once the round holds no lock here (T6). */
+  /** Ends the round's reservations too. Resolves once the round holds no lock here. */
   finish(request: Finish): Promise<void>;
-  /** Asks a round's coordinator for its decision (T5). */
+  /** Asks a round's coordinator for its decision. */
   status(round: RoundId): Promise<Decision | 'pending'>;
-  /** Waits for a new read index, and then checks that the reads are still valid (T8). */
+  /** Waits for a new read index, and then checks that the reads are still valid. */
   check(request: CheckRequest): Promise<RoundVote>;
   /** Resolves when the key's revision, leader or owner changes, or when the timeout expires. */
   awaitChange(request: AwaitRequest): Promise<'changed' | 'timedOut'>;
@@ -240,7 +240,7 @@ export interface TransactionLink {
   /**
    * Returns the calls of a shard's leader. Each call is one attempt, ends within a bounded time, and
    * corrects what this node knows of leaders and owners. A removed shard answers `status` with
-   * `aborted` and accepts `finish` (T6).
+   * `aborted` and accepts `finish`.
    */
   leaderOf(shard: GroupId): TransactionCalls;
   /** Returns this node's replica of a shard, or else its leader. Any replica answers calls without a claim. */

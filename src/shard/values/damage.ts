@@ -1,7 +1,7 @@
 /**
  * A collection is *damaged* if its records contradict its metadata.
  *
- * Invariant (D520): a command that notices this fails, and so stores nothing. For example, a trim that
+ * Invariant: a command that notices this fails, and so stores nothing. For example, a trim that
  * should keep three entries and finds none must not conclude that the stream is empty. Commands compare
  * only what they read anyway, so `cluster check --deep` finds more (see ../checking/).
  */

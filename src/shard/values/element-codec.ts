@@ -26,7 +26,7 @@ const hashBytes = 4;
 
 export interface StoredElement {
   readonly type: ElementType;
-  /** The number of the slot change that wrote this element (rule D20). */
+  /** The number of the slot change that wrote this element. */
   readonly change: number;
   readonly content: Uint8Array;
 }

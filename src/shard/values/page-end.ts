@@ -1,6 +1,6 @@
 /**
  * Tells whether a page of a collection's records has reached the end of its range. The engine may end a
- * large page early (D540). It measures whole records, of which the caller has only ids and contents, so
+ * large page early. It measures whole records, of which the caller has only ids and contents, so
  * their size is estimated from above.
  */
 

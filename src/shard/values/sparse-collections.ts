@@ -4,7 +4,7 @@
  * For example, SMEMBERS would skip 49,900 tombstones for the 100 members that remain of 50,000. The
  * rewritten collection is packed or gets a new id, and the garbage collector deletes the old records.
  *
- * Invariant: a rewrite never takes a commit over its limits (rule D235).
+ * Invariant: a rewrite never takes a commit over its limits.
  */
 import { MiB } from '../../runtime/bytes.js';
 import type { TransactionKeyspace } from './keyspace.js';

@@ -27,7 +27,7 @@ import { advanceSearch, type KnownLandmarks, type RankSearch } from './ranks/ran
 
 /** The bytes that one job may read from expanded collections, which bounds its memory use. */
 export const readBytesPerJobMax = 40 * MiB;
-/** A job that writes may also read all that its budget lets it move or remove (rule D281). */
+/** A job that writes may also read all that its budget lets it move or remove. */
 export const readBytesPerWritingJobMax = readBytesPerJobMax + jobBudget.bytes;
 /** The estimated memory of one engine entry in addition to its bytes. */
 export const entryOverheadBytes = 100;

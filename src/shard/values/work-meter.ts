@@ -1,7 +1,6 @@
 /**
  * Cooperative scheduling for the loops of a job. A loop counts its work, and yields to the event loop
- * once enough has accumulated. The yield rejects if the job's caller has gone, which ends the job
- * (rule D280).
+ * once enough has accumulated. The yield rejects if the job's caller has gone, which ends the job.
  *
  *   for (const key of keys) {
  *     if (work.charge()) await work.pause();

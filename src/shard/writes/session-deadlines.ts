@@ -1,4 +1,4 @@
-/** Bounds the deadlines of exactly-once writes before they are proposed (rule D21). */
+/** Bounds the deadlines of exactly-once writes before they are proposed. */
 import type { KvError } from '../../runtime/errors.js';
 import type { Write } from '../apply/command.js';
 import { sessionDeadlineError, sessionDeadlineMsMax } from '../base/shard-errors.js';

@@ -4,7 +4,7 @@
  * The proxies forward bytes without parsing them. To drop the reply to a write, they delay each chunk
  * from a node while they read the key from the cluster, and close the connections if it has changed.
  * A node replies only after it has committed, and the read is linearizable, so the reply to the write
- * cannot slip through (D591).
+ * cannot slip through.
  */
 import { once } from 'node:events';
 import { createServer, type AddressInfo, type Server, type Socket } from 'node:net';

@@ -1,6 +1,6 @@
 /**
  * An in-memory S3 server with one bucket. Some requests fail, as they do under load. It also uses the
- * freedoms of the protocol, at random from a seed (D544): a page of a listing has any length, even 0, and
+ * freedoms of the protocol, at random from a seed: a page of a listing has any length, even 0, and
  * an opaque token; a range may be ignored, or sent with status 200; and a reply arrives in pieces, or
  * breaks off after the request has taken effect.
  */

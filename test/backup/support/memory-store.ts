@@ -1,7 +1,7 @@
 /**
  * An in-memory backup store that records its reads. It uses the freedoms of `BackupStore`, at random from
- * a seed (D544): calls overtake each other, and a listing is neither sorted nor atomic. On demand
- * or at random, it also replies wrongly once (D774).
+ * a seed: calls overtake each other, and a listing is neither sorted nor atomic. On demand
+ * or at random, it also replies wrongly once.
  */
 import { createAndReadBack, type BackupStore } from '../../../src/backup/stores/store.js';
 import { SimRandom } from '../../sim/random.js';

@@ -239,7 +239,7 @@ export class DecisionWorld {
     return true;
   }
 
-  /** Checks D06: neither a node that returns in time nor a leader change causes a replacement. */
+  /** Checks that neither a node that returns in time nor a leader change causes a replacement. */
   private expectReason(command: MetaCommand): void {
     if (command.kind === 'addReplica') this.expectQuorum(command.shard);
     if (command.kind === 'setMetadata') this.expectSafeMetadata(command.nodes);
@@ -278,7 +278,7 @@ export class DecisionWorld {
     const present = this.topology.metadata.map(({ node }) => node);
     const shrinks = nodes.length < present.length;
     // Failed members leave early if three live ones remain, which alone would survive a further
-    // failure (D101). The group has four members after one of five was removed by force.
+    // failure. The group has four members after one of five was removed by force.
     const isFragile = present.length > 3 && present.filter((id) => this.isUp(id)).length === 3;
     for (const node of present) {
       const awayMs = this.nowMs - (this.stoppedAtMs.get(node) ?? this.nowMs);

@@ -226,7 +226,7 @@ describe("the metadata leader's decisions in a simulated cluster", function () {
           }
           world.tick();
         }
-        // Only the metadata group may change, if two of its members were down together (D101).
+        // Only the metadata group may change, if two of its members were down together.
         const allowed = ['setNodeState', ...(outages.length > 1 ? ['setMetadata'] : [])];
         expect([...happened.keys()].filter((what) => !allowed.includes(what))).to.deep.equal([]);
         world.expectWhole();

@@ -159,7 +159,7 @@ describe('the scheduled verification of replicas', function () {
       const backUp = argv`backup create ${backups} --since latest`;
       const printChanged = argv`backup cat ${backups} --prefix changed-`;
       await configure(fixture, 'autopilot', autopilotModes.indexOf('off'));
-      // The first attempt meets the damaged leader, and the check that it requests replaces that (D759).
+      // The first attempt meets the damaged leader, and the check that it requests replaces that.
       const { err } = await quorate.run(backUp);
       expect(err).to.match(/do not match their checksum: a check has been requested; retrying/);
       await quorate.expect(printChanged, 0, /^(.*"right".*\n){2}/);

@@ -101,7 +101,7 @@ describe('a bad block', function () {
       await waitForRenewal(fixture, 3, /the autopilot is not on/);
       await cluster.kill(2);
       await waitForRenewal(fixture, 3, /waiting node 2, which/);
-      // The node finds that it has set its files aside, and its rebuild must wait for node 2 (D642).
+      // The node finds that it has set its files aside, and its rebuild must wait for node 2.
       await cluster.terminate(3);
       await new DiskStateFiles(cluster.node(3).directory).setAside(Date.now());
       cluster.startNode(3);

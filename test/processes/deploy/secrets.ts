@@ -1,4 +1,4 @@
-/** Checks that the output of a service, which ends up in a log, has no secret (D743). */
+/** Checks that the output of a service, which ends up in a log, has no secret. */
 import { expect } from 'chai';
 
 const canary = 'never-in-a-log';

@@ -127,7 +127,7 @@ describe('the client port of nodes without a temporary directory', function () {
       isStopping = true;
       const stopped = cluster.terminate(node.node);
       await cluster.waitFor('it is not ready', 20_000, async () => (await readiness()) === 503);
-      // The node closes the plain connections that it has (D115), but still serves new ones.
+      // The node closes the plain connections that it has, but still serves new ones.
       const byLateRedis = incrementByRedis(node, () => replying.add('redis'));
       await bothReply();
       await stopped;

@@ -40,15 +40,15 @@ export type Invariant =
   /** The leader's match and next indexes are consistent with its log (progress.ts). */
   | 'progress'
   | 'membership form'
-  /** A leader never turns a reader into a voter (D665). */
+  /** A leader never turns a reader into a voter. */
   | 'reader never votes'
-  /** At most one membership change is uncommitted (thesis §4.1; R20, R21). */
+  /** At most one membership change is uncommitted (thesis §4.1). */
   | 'one pending membership'
-  /** Votes and acknowledgements are sent only after they are durable (R01, R02, D02). */
+  /** Votes and acknowledgements are sent only after they are durable. */
   | 'durable promise'
   /** A committed entry is durable on a majority of each active voter set (paper §5.3, §6). */
   | 'durable quorum'
-  /** Followers commit and apply nothing that no leader has committed (R07). */
+  /** Followers commit and apply nothing that no leader has committed. */
   | 'commit known to a leader'
   | 'bounded message'
   | 'message form';
@@ -115,12 +115,12 @@ function checkNoReaderPromoted(status: RaftStatus, before: RaftStatus): void {
 }
 
 /**
- * Checks that first - 1 <= applied <= commit <= last, and applied <= persisted <= last (D12). The commit
+ * Checks that first - 1 <= applied <= commit <= last, and applied <= persisted <= last. The commit
  * index may exceed the persisted index, because other members can be faster than the local disk.
  */
 function checkIndexOrder(status: RaftStatus): void {
   const { firstIndex, appliedIndex, commitIndex, persistedIndex, lastIndex } = status;
-  // A damaged state machine lags behind the start of the log until a snapshot is installed (D13).
+  // A damaged state machine lags behind the start of the log until a snapshot is installed.
   const isAppliedWithinLog = status.restoring || firstIndex - 1 <= appliedIndex;
   if (
     !isAppliedWithinLog ||
@@ -394,7 +394,7 @@ export class GroupInvariants {
   private readonly commitAdvances: CommitAdvance[] = [];
 
   /**
-   * Creates the checker for the generation after a forced recovery (D07). `holds` tells whether the
+   * Creates the checker for the generation after a forced recovery. `holds` tells whether the
    * survivor's log has an entry, `commit` is its last committed entry, and `term` is the term of the
    * recovery. Previously applied entries in that log must be applied again unchanged.
    */

@@ -43,7 +43,7 @@ export class ScenarioDisk {
   image: Image;
   /** The state after each applied entry, so that a crash can roll back an unsynced engine. */
   private readonly olderImages: Image[] = [];
-  /** True while the state machine is being restored from a snapshot (D15). */
+  /** True while the state machine is being restored from a snapshot. */
   restoring = false;
 
   constructor(membership: Membership) {
@@ -138,7 +138,7 @@ export class ScenarioDisk {
     this.image = { at: { index: entry.index, term: entry.term, membership }, commands };
   }
 
-  /** Rolls the state machine back to `index`, as a power failure would (D12, D13). */
+  /** Rolls the state machine back to `index`, as a power failure would. */
   rewindImage(index: LogIndex): void {
     while (this.image.at.index > index) {
       const older = this.olderImages.pop();
@@ -166,10 +166,10 @@ export class ScenarioDisk {
   restored(tailMax: number): RestoredState {
     const { index, term } = this.image.at;
     if (index < this.base.index) {
-      // The engine lost entries that were already compacted, so the replica needs a snapshot (D13).
+      // The engine lost entries that were already compacted, so the replica needs a snapshot.
       this.restoring = true;
     } else if (!this.restoring && this.termAt(index) !== term) {
-      // The image was installed, but the crash came before the log was reset (rule D15).
+      // The image was installed, but the crash came before the log was reset.
       this.resetLog(this.image.at);
     }
     return {
@@ -185,7 +185,7 @@ export class ScenarioDisk {
     };
   }
 
-  /** Applies a forced recovery to this stopped replica, as `quorate recover apply` does (D07). */
+  /** Applies a forced recovery to this stopped replica, as `quorate recover apply` does. */
   recover(member: Member, generation: Generation): void {
     const { hardState, entries } = forceRecovery(this.restored(0), member, generation);
     this.generation = generation;

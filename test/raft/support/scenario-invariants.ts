@@ -1,6 +1,6 @@
 /**
  * Safety invariants that every scenario checks in addition to its recorded output, which could be
- * wrong. A violation throws. They hold within one generation, not across a forced recovery (D07).
+ * wrong. A violation throws. They hold within one generation, not across a forced recovery.
  */
 import type { Entry, LogIndex, Message, ReplicaId, Term } from '../../../raft/index.js';
 import { describeEntry, describeMessage } from './describe.js';

@@ -1,7 +1,7 @@
 /**
  * The end of the differential test, which takes one state through every way out of a cluster.
  *
- * Invariant: each copy equals the source in everything that commands can show (D748). The only exception
+ * Invariant: each copy equals the source in everything that commands can show. The only exception
  * is a loss that docs/develop/redis-export.md states, and that `toFileContents` applies to the source.
  */
 import { dirname, join } from 'node:path';

@@ -229,7 +229,7 @@ describe('the link between the shards of a transaction', () => {
       );
       const large = calls.reserve({ claim, keys: [Buffer.alloc(MiB)] });
       expect(await settle(large)).to.equal('KV_UNAVAILABLE notApplied');
-      // Small calls have reserved room (D304).
+      // Small calls have reserved room.
       expect(await settle(calls.status(round))).to.equal('waiting');
     },
   );

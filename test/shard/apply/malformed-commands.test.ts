@@ -1,6 +1,6 @@
 /**
  * Tests both defences against a log entry that no replica could apply: the leader refuses to encode
- * it, and a replica that meets one stops before it has applied anything of the batch (D16).
+ * it, and a replica that meets one stops before it has applied anything of the batch.
  */
 import { expect } from 'chai';
 import { ByteWriter } from '../../../src/runtime/bytes.js';

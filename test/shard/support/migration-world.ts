@@ -268,10 +268,7 @@ export class MigrationWorld {
     return isGiven(state) && others.every((other) => other.epoch <= state.epoch && !holds(other));
   }
 
-  /**
-   * Checks that exactly one shard owns the slot, or has handed it to a target that can activate it
-   * (R71, R72).
-   */
+  /** Checks that exactly one shard owns the slot, or has handed it to a target that can activate it. */
   private expectOneHolder(slot: Slot): void {
     const states = this.shards.map((shard) => ({ shard, state: shard.state(slot) }));
     const holders = states.filter(({ state }) => holds(state));

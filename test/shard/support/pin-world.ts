@@ -379,7 +379,7 @@ export class PinWorld {
 
   /**
    * Checks that a slot has at most one owner, and that a pin and its hash slot never both serve a
-   * key (R71).
+   * key.
    */
   private expectOneHolder(slot: Slot): void {
     const holders = this.shards.filter((shard) => decides(shard.state(slot)));

@@ -198,7 +198,7 @@ export class CoreSim implements World {
 
   /**
    * Returns the removed replicas. Without both pre-vote and check-quorum they can disrupt the group
-   * indefinitely (R22), so the operator must destroy them.
+   * indefinitely, so the operator must destroy them.
    */
   private removedReplicas(): ReadonlySet<ReplicaId> {
     const { preVote, checkQuorum } = this.plan.options;

@@ -1,5 +1,5 @@
 /**
- * Simulates forced recovery after the loss of a majority (D07). Some supposedly lost members keep
+ * Simulates forced recovery after the loss of a majority. Some supposedly lost members keep
  * running or return with their disks, and sometimes a second operator recovers the group without
  * knowing of the first.
  */

@@ -40,7 +40,7 @@ export interface CheckedMember {
 
 const roleNumbers = { follower: 1, preCandidate: 2, candidate: 3, leader: 4 } as const;
 
-/** The checks for one generation. Invariants do not hold across a forced recovery (D07). */
+/** The checks for one generation. Invariants do not hold across a forced recovery. */
 interface GenerationChecks {
   readonly invariants: GroupInvariants;
   /** The state machine hash after each index, as recorded by the first member to apply it. */

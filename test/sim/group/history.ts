@@ -5,13 +5,13 @@
  * effect at its log index and a read at its applied index. Neither may lie below an index that any
  * client had seen before the operation began.
  *
- * This holds within one generation (D07). A forced recovery starts a new history.
+ * This holds within one generation. A forced recovery starts a new history.
  */
 import { EntryKind } from '../../../raft/index.js';
 import type { Entry, LogIndex } from '../../../raft/index.js';
 import type { Coverage } from '../coverage.js';
 
-/** The outcome of a write, as far as its proposer can know (D04). */
+/** The outcome of a write, as far as its proposer can know. */
 export type WriteOutcome = 'ok' | 'notApplied' | 'unknown';
 
 /**

@@ -2,7 +2,7 @@
  * The tick clock of one simulated node, with its own offset and rate.
  *
  * The driver collects the due ticks before every input, and not only when its timer fires.
- * Otherwise a node that was paused could serve a read from an expired lease (R30), or process a
+ * Otherwise a node that was paused could serve a read from an expired lease, or process a
  * queued heartbeat and then all missed ticks, and campaign during the lease that it has just
  * confirmed.
  */

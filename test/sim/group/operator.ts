@@ -18,7 +18,7 @@ const rebuiltVoters = 3;
 export class Operator {
   /** Replicas that were created for a membership change that may have failed. */
   private readonly spare: Member[] = [];
-  /** The ids that were ever in a membership. Once removed, they are never added again (D01). */
+  /** The ids that were ever in a membership. Once removed, they are never added again. */
   private readonly everMember = new Set<ReplicaId>();
   private readonly world: World;
   private readonly random: SimRandom;
@@ -91,7 +91,7 @@ export class Operator {
   ): { readonly change: MembershipChange; readonly intent: Covered } | undefined {
     const { membership, index } = node.status().membership;
     const none = { addVoters: [], addLearners: [], remove: [] };
-    // Occasionally base the change on an outdated membership, which the leader must reject (D06).
+    // Occasionally base the change on an outdated membership, which the leader must reject.
     const basedOn = this.random.chance(0.05) ? Math.max(0, index - 1) : index;
     const voters = membership.incoming;
     const removable = this.removable([...voters, ...membership.learners]);

@@ -86,7 +86,7 @@ export class SimDisk implements DurableState {
     return this.keep(batch, Infinity);
   }
 
-  /** Applies a forced recovery to this stopped replica, as `quorate recover apply` does (D07). */
+  /** Applies a forced recovery to this stopped replica, as `quorate recover apply` does. */
   recover(member: Member, generation: Generation): void {
     const { lastIndex } = this;
     const state = { ...this, lastIndex, termRuns: this.termRuns(), restoring: false };
@@ -144,16 +144,13 @@ export class SimDisk implements DurableState {
     this.entries.push(entry);
   }
 
-  /** Empties the log so that it starts after a restored snapshot (D15). */
+  /** Empties the log so that it starts after a restored snapshot. */
   resetLog(at: SnapshotMeta): void {
     this.base = { index: at.index, term: at.term, membership: at.membership };
     this.entries = [];
   }
 
-  /**
-   * Drops the entries up to and including `through`, which the state machine has applied durably
-   * (D13).
-   */
+  /** Drops the entries up to and including `through`, which the state machine has applied durably. */
   compact(through: LogIndex): void {
     const term = this.termAt(through);
     if (term === undefined) throw new Error(`no entry ${through} to compact through`);

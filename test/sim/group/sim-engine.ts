@@ -24,7 +24,7 @@ const empty: EngineState = { index: 0, term: 0, hash: 0 };
 export class SimEngine {
   /** The states since the last flush, from the durable one to the current one. */
   private states: EngineState[] = [empty];
-  /** True, durably, while a snapshot is overwriting the old state (D15). */
+  /** True, durably, while a snapshot is overwriting the old state. */
   restoringMarker = false;
   /** True if durable state was lost and no snapshot has replaced it yet. */
   isDamaged = false;
@@ -73,7 +73,7 @@ export class SimEngine {
     return rolledBack;
   }
 
-  /** Simulates corruption of the engine's files, which loses durable state too (D13). */
+  /** Simulates corruption of the engine's files, which loses durable state too. */
   damage(): void {
     this.states = [empty];
     this.isDamaged = true;

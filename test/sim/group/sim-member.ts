@@ -172,7 +172,7 @@ export class SimMember implements CheckedMember {
   }
 
   /**
-   * Makes this stopped member the only voter by forced recovery (D07). Returns false if its state
+   * Makes this stopped member the only voter by forced recovery. Returns false if its state
    * is unusable.
    */
   recover(self: Member, generation: Generation): boolean {
@@ -325,9 +325,7 @@ export class SimMember implements CheckedMember {
     });
   }
 
-  /**
-   * Wakes a quiet group if another member is unreachable, which only the driver can notice (D05).
-   */
+  /** Wakes a quiet group if another member is unreachable, which only the driver can notice. */
   private watchOthers(node: RawNode): void {
     if (!node.isQuiet) return;
     const away = node.membership.membership.members.some(

@@ -1,6 +1,6 @@
 /**
  * The snapshot handling of a simulated driver: sending, receiving and installing snapshots, and
- * compacting the log (D13 to D15).
+ * compacting the log.
  */
 import type { LogIndex, RawNode, ReplicaId, SnapshotMeta } from '../../../raft/index.js';
 import type { Coverage } from '../coverage.js';
@@ -71,7 +71,7 @@ export class SimSnapshots {
     this.cachedImage = undefined;
   }
 
-  /** Reconciles the engine and the log at startup, before the core is created (D12, D13, D15). */
+  /** Reconciles the engine and the log at startup, before the core is created. */
   recover(): void {
     const { id, disk, engine } = this.member.checked;
     const { index, term } = engine.state;
@@ -138,7 +138,7 @@ export class SimSnapshots {
   /* ---- Installing ----------------------------------------------------------------------- */
 
   /**
-   * Restores a snapshot in the order of D15: restoring marker, data, applied index, then the log
+   * Restores a snapshot in the order of a real one: restoring marker, data, applied index, then the log
    * reset.
    */
   beginRestore(wanted: SnapshotMeta): void {
@@ -194,7 +194,7 @@ export class SimSnapshots {
 
   /* ---- The durable mark and log compaction ---------------------------------------------- */
 
-  /** Syncs the engine and compacts the log, but only up to the durably applied index (D14). */
+  /** Syncs the engine and compacts the log, but only up to the durably applied index. */
   flush(node: RawNode): void {
     const { disk, engine } = this.member.checked;
     if (engine.restoringMarker || this.isRestoring) return;

@@ -182,7 +182,7 @@ function drawOptions(random: SimRandom): GroupOptions {
     uncommittedBytesMax: small ? random.integer(64, 600) : 65536,
     windowBytesMax: random.chance(0.4) ? random.integer(1, 300) : 65536,
     stalledTicksMax: random.integer(2 * electionTicks, 6 * electionTicks),
-    // A lease may rely on a reply that a member sent before it crashed (D03).
+    // A lease may rely on a reply that a member sent before it crashed.
     silentTicks: lease || random.chance(0.1) ? electionTicks : 0,
     promoteLagMax: random.integer(0, 20),
     quietTicks: random.chance(0.3) ? random.integer(1, 3 * electionTicks) : 0,

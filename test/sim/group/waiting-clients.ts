@@ -1,6 +1,6 @@
 /**
  * The clients that wait for one member: proposals by log index and term, and reads by read index.
- * Each is notified exactly once (D04, D08).
+ * Each is notified exactly once.
  */
 import type { EntryId, LogIndex, ReadState, Term } from '../../../raft/index.js';
 import type { WriteOutcome } from './history.js';

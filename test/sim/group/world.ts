@@ -18,7 +18,7 @@ export interface World {
   readonly members: ReadonlyMap<ReplicaId, SimMember>;
   /** True during the fault phase, and false once the run heals. */
   readonly isStormy: boolean;
-  /** The generation of the latest forced recovery, or 0 if there was none (D07). */
+  /** The generation of the latest forced recovery, or 0 if there was none. */
   readonly generation: Generation;
   /** Returns the history of client operations in this generation. */
   historyOf(generation: Generation): History;

@@ -216,7 +216,7 @@ export class NodeChecks {
       );
   }
 
-  /** Checks that only one shard serves a slot at each epoch (R71, R75). */
+  /** Checks that only one shard serves a slot at each epoch. */
   private checkSlots(node: SimNode, group: GroupId): void {
     const { shards, view } = node.port?.components ?? {};
     const shard = shards?.get(group)?.shard;

@@ -196,7 +196,7 @@ function groupsOf({ port }: SimNode): readonly HostedGroup[] {
   return port?.components.infrastructure.host.allGroups() ?? [];
 }
 
-/** Throws if a replica has keys outside the slots that its shard owns (R73). */
+/** Throws if a replica has keys outside the slots that its shard owns. */
 async function requireNoOrphans(node: SimNode, { id, replica }: HostedGroup): Promise<void> {
   const shard = node.port?.components.shards.get(id)?.shard;
   if (shard === undefined) return;

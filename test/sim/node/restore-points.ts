@@ -1,7 +1,7 @@
 /**
  * Takes restore points during the faults of any simulation, with the code of `quorate backup run`.
  * While a point's cut is open, all its records are also read as a full backup reads them. After the
- * run, each point is merged as for a restore, and must equal those records byte for byte (D680). The
+ * run, each point is merged as for a restore, and must equal those records byte for byte. The
  * shards' content checksums must match those records too, and no journal may be distrusted.
  */
 import { deepStrictEqual } from 'node:assert/strict';

@@ -244,7 +244,7 @@ export class SimNode {
   }
 
   /**
-   * Flips a bit in a sealed segment, where it cannot be mistaken for a torn write (D11). Returns
+   * Flips a bit in a sealed segment, where it cannot be mistaken for a torn write. Returns
    * false if there is none.
    */
   flipBit(): boolean {

@@ -1,6 +1,6 @@
 /**
- * Checks that no job is repeated without bound, neither because of the other jobs of its rounds (D241)
- * nor because its keys expire (T11). It also counts how the rounds use the two lanes.
+ * Checks that no job is repeated without bound, neither because of the other jobs of its rounds
+ * nor because its keys expire. It also counts how the rounds use the two lanes.
  */
 import { isHeavyRound } from '../../../src/shard/apply/transactions/part.js';
 import { sharedConflictsMax } from '../../../src/shard/transactions/coordinator/job-queue.js';
@@ -14,7 +14,7 @@ import type { TxnWorld } from './txn-world.js';
 const ownConflictsMax = conflictsBeforeLock + 3;
 /** Limits the rounds of one job whatever ends them, which reveals a retry that does not wait. */
 const attemptsMax = 100;
-/** Local reads may cost a job one round in each lane (T20). */
+/** Local reads may cost a job one round in each lane. */
 const unconfirmedMax = 2;
 
 interface Conflicts {

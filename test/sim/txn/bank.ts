@@ -1,6 +1,6 @@
 /**
  * Transfers between accounts that begin empty. Every read of all accounts, and every backup, must add
- * up to 0. Each transfer also increments its teller's counter, which shows that it counts once (T7).
+ * up to 0. Each transfer also increments its teller's counter, which shows that it counts once.
  */
 import type { TxnReply } from '../../../proto/messages.js';
 import { takeClusterSnapshot } from '../../../src/backup/cut/cut.js';
@@ -72,7 +72,7 @@ export class Teller {
     }
   }
 
-  /** Takes a backup, and returns its records if that has succeeded (T9). */
+  /** Takes a backup, and returns its records if that has succeeded. */
   async backUp(operator: NodeOperator): Promise<ReadonlyMap<string, Buffer> | undefined> {
     const { sim, coverage } = this.world;
     try {

@@ -1,7 +1,7 @@
 /**
  * Plays a node that forwards pipelines of increments, which a leader may commit in one phase. Each
- * pipeline is a transfer between the bank's accounts, so the tellers check that it is atomic (T10). It
- * also increments a counter, which shows that it counts exactly when its receipt says so (D141).
+ * pipeline is a transfer between the bank's accounts, so the tellers check that it is atomic. It
+ * also increments a counter, which shows that it counts exactly when its receipt says so.
  */
 import { isOnePhase } from '../../../src/shard/apply/commands/write-slot.js';
 import { rpc } from '../../../src/wire/rpc.js';

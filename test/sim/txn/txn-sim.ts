@@ -43,7 +43,7 @@ export const txnKind = {
   run: async (options: NodeRunOptions) => {
     const coverage = new Coverage(txnCovered);
     const plan = addForms(drawTxnPlan(options.seed));
-    // This limit sends the backlog of a single slot from that slot's executor to a staged round (D285).
+    // This limit sends the backlog of a single slot from that slot's executor to a staged round.
     const { records } = lightJob;
     if (plan.roundLimits !== undefined) Object.assign(lightJob, { records: 7 });
     let stopObserving: (() => void) | undefined;

@@ -1,6 +1,6 @@
 /**
  * Grants leases, attaches keys and renews for a while, and then revokes the lease or lets it expire.
- * A lease must not end early (L1), and all its keys must vanish in one log entry.
+ * A lease must not end early, and all its keys must vanish in one log entry.
  */
 import type { LeaseId } from '../../../proto/messages.js';
 import type { RpcMethod } from '../../../proto/definitions.js';
@@ -61,7 +61,7 @@ export class LeaseHolder {
 
   /**
    * Stays silent until the lease has a checkpoint, may then renew it while a transaction holds its slot,
-   * and moves the leadership. The next leader must not use a checkpoint from before the renewal (D567).
+   * and moves the leadership. The next leader must not use a checkpoint from before the renewal.
    */
   private async outlastLeader(held: HeldLease, lease: LeaseId): Promise<void> {
     const { random, calls } = this;

@@ -1,7 +1,7 @@
 /**
  * Competes for a lock with the lock RPCs, and sends copies of its calls to several nodes. The change log
- * must show that a lock was granted only after all earlier tickets were gone (K1), and that it then lasted
- * for its TTL or until its Unlock (K2).
+ * must show that a lock was granted only after all earlier tickets were gone, and that it then lasted
+ * for its TTL or until its Unlock.
  */
 import type { LockRequest } from '../../../proto/messages.js';
 import type { RpcMethod } from '../../../proto/rpc-method.js';

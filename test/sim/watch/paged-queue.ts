@@ -2,7 +2,7 @@
  * A queue whose keys are spread over the shards. One producer commits them in the order in which they
  * are read, and each consumer starts its range after the last key that it has seen.
  *
- * Invariant (D550, D553): no consumer passes an acknowledged job without seeing it.
+ * Invariant: no consumer passes an acknowledged job without seeing it.
  */
 import { prefixInterval, resumeInterval } from '../../../src/slots/key-interval.js';
 import { rpc } from '../../../src/wire/rpc.js';

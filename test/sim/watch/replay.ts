@@ -1,5 +1,5 @@
 /**
- * Checks the replies of one watch, across its connections, against the change log (W1 to W3).
+ * Checks the replies of one watch, across its connections, against the change log.
  *
  * The exact start of a watch is unknown, so each key has a set of versions that the watcher may
  * hold. Every event must be the next change after one of them. For example, if a key had versions 3
@@ -134,7 +134,7 @@ export class Replay {
     if (this.keys.prefix) for (const entry of counts.keys()) this.requireLaterPieces(entry, counts);
   }
 
-  /** No token divides what a staged round writes on one shard (D295). */
+  /** No token divides what a staged round writes on one shard. */
   private requireLaterPieces(
     { id, hasNextPiece, nextPiece }: LoggedEntry,
     received: ReadonlyMap<LoggedEntry, number>,

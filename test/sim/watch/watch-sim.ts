@@ -134,7 +134,7 @@ class WatchScript implements Script {
     this.checkStoredHistories();
   }
 
-  /** The simulator damages no engine, so no read may find a record missing above a floor (H1). */
+  /** The simulator damages no engine, so no read may find a record missing above a floor. */
   private checkStoredHistories(): void {
     const { coverage } = this.world;
     for (const retention of this.retentions) {

@@ -132,7 +132,7 @@ export class WatchWorld {
     return prefix && key.includes('}') && operations.has('keys pinned');
   }
 
-  /** A small ring buffer has no room for the final value of a string in chunks that is replaced or removed (D437). */
+  /** A small ring buffer has no room for the final value of a string in chunks that is replaced or removed. */
   private mayHaveLostString(prefix: string): boolean {
     const { log, sim } = this;
     if (sim.plan.historyKib === wholeHistoryKib) return false;

@@ -6,7 +6,7 @@
  * A failed sync simulates the worst case: the file reads back as written and the next sync
  * succeeds, but the bytes never become durable unless they are written again.
  *
- * The disk also uses the other freedoms of `Disk`, at random from a seed (D542). A listing has any
+ * The disk also uses the other freedoms of `Disk`, at random from a seed. A listing has any
  * order. A process may die in the middle of a write, or between a truncation and its sync. As with
  * O_DSYNC, a write makes only its own bytes durable.
  */

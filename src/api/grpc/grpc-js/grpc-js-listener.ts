@@ -3,9 +3,9 @@
  * every stream to grpc-js after the checks that the library cannot make:
  *
  * - grpc-js shows neither handlers nor interceptors a message until it is complete, so it cannot
- *   bound the memory of partially received requests (rule D75).
+ *   bound the memory of partially received requests.
  * - grpc-js gives no access to a call's connection, so it cannot close one whose certificate has
- *   expired (rule D78), or whose client reads no replies.
+ *   expired, or whose client reads no replies.
  */
 import {
   constants,

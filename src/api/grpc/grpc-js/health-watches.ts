@@ -1,7 +1,7 @@
 /**
  * Limits the streams of grpc.health.v1.Health/Watch.
  *
- * Invariant (D404): every connection may have one health watch, even before it authenticates. A
+ * Invariant: every connection may have one health watch, even before it authenticates. A
  * channel with client-side health checking (gRFC A17) sends no call on a connection whose watch is
  * refused. The connection budget bounds these first watches, and all further ones share one limit.
  */

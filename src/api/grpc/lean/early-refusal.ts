@@ -3,7 +3,7 @@
  * reservation. An overloaded node refuses most of its calls, so their cost decides how much time is
  * left for the others.
  *
- * Invariant (D821): a call is refused early only if its headers pass every check, and the admission
+ * Invariant: a call is refused early only if its headers pass every check, and the admission
  * queue would refuse it. For example, a put with a malformed timeout gets `KV_INVALID`, however busy
  * its connection is. The body of a refused call is never examined.
  */
@@ -32,7 +32,7 @@ export function refuseEarly(
   { queue, terms }: ReplyFlowControl,
 ): Refusal | undefined {
   // A forwarded call may be exempt from admission. A retried call cannot use the shared response,
-  // because its error has a longer retry delay and, for a write, an unknown outcome (D400).
+  // because its error has a longer retry delay and, for a write, an unknown outcome.
   if (forwarded || previousAttempts > 0) return undefined;
   if (queue?.mayRefuse !== true || !admittedPaths.has(path)) return undefined;
   let timeoutMs: number;

@@ -1,5 +1,5 @@
 /**
- * Bounds the new calls that the lean listener parses in one event-loop tick (D302). Even refusing a
+ * Bounds the new calls that the lean listener parses in one event-loop tick. Even refusing a
  * call takes time, and 100 connections may each send 1,024 at once. Beyond the limit, a socket keeps its
  * input until a later tick, and the waiting sockets take turns.
  */

@@ -1,7 +1,7 @@
 /**
  * Exports a consistent cut, which is either taken from a running cluster or stored in a backup.
  *
- * Invariant: the file holds the state of one moment, whatever is written or expires meanwhile (D607). A job
+ * Invariant: the file holds the state of one moment, whatever is written or expires meanwhile. A job
  * that moves between two lists is in exactly one of them.
  */
 import { AttachedKeys } from '../../../backup/values/attached-keys.js';

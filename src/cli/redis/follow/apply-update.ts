@@ -27,7 +27,7 @@ export interface KeyPair {
 const fieldsPerStep = 250;
 
 /**
- * Applies an update, and resolves to false if the key must be copied again in full (rule D462). That
+ * Applies an update, and resolves to false if the key must be copied again in full. That
  * is necessary if Quorate refused a command, if its copy had expired, or if a transaction ran twice
  * because its reply was lost. To detect the last case, each transaction increments a temporary
  * counter.

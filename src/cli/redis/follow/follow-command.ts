@@ -169,7 +169,7 @@ async function followUntilFinished(source: FollowedSource, user: UserConsole): P
   }
 }
 
-/** Resolves once the user has asked to finish, Quorate has every write, and no more arrive (rule D464). */
+/** Resolves once the user has asked to finish, Quorate has every write, and no more arrive. */
 async function waitForFinish(servers: readonly FollowedServer[], user: UserConsole): Promise<void> {
   const catchUp = (): Promise<number[]> => Promise.all(servers.map((server) => server.catchUp()));
   for (let state = 'following'; ;) {

@@ -120,7 +120,7 @@ export class ReplicaLink {
       if (input !== undefined && reply.startsWith('+')) {
         // After a failover, the new primary may accept a partial resynchronization. That is unsafe here:
         // keys are also read with DUMP, ahead of the stream, so Quorate may have writes that the failover
-        // has lost (rule D463).
+        // has lost.
         if (id !== this.replicationId) throw new HistoryLost(this.name, failoverCause);
         if (status === '+CONTINUE') return input;
         throw new HistoryLost(

@@ -5,7 +5,7 @@
  * A changed key is normally copied again, with DUMP, instead of replaying its commands. A copy is safe to
  * repeat, works for any command, restores a key that expired in Quorate while the import lagged, and
  * turns many writes into one. Only large values are updated in place (`key-update.ts`). The offset at which
- * such a value was copied is recorded, so that earlier commands are not applied to it again (rule D461).
+ * such a value was copied is recorded, so that earlier commands are not applied to it again.
  */
 import { copyBytes, MiB } from '../../../runtime/bytes.js';
 import { runWorkers } from '../../../runtime/parallel.js';
@@ -74,7 +74,7 @@ export class ServerMirror {
   }
 
   /**
-   * Copies the streams again that may differ from the source (rule D829). It must not run during a round.
+   * Copies the streams again that may differ from the source. It must not run during a round.
    * Rounds do not copy them, because a client may trim with every write, and each DUMP blocks the source.
    */
   copyInexactKeys(): Promise<void> {

@@ -54,7 +54,7 @@ const createTtlHandler =
     const expiresAtMs = keyspace.getExpiry(key);
     if (expiresAtMs === 0) return integer(-1);
     // The result is clamped to 0, because a key may have expired by the round's clock but not yet by
-    // its own shard's (D176).
+    // its own shard's.
     return integer(Math.round(Math.max(0, expiresAtMs - getOriginMs(keyspace)) / unitMs));
   };
 

@@ -45,7 +45,7 @@ export function checkKeysReplySize(bytes: number): void {
 /** The placeholder key that picks the coordinator of a job that lists database 0 before it uses any key. */
 const startKey = Buffer.from('keys');
 
-/** Throws unless the job can list its database. A job that needs a round starts again in one (D177). */
+/** Throws unless the job can list its database. A job that needs a round starts again in one. */
 function requireListing(
   name: string,
   keyspace: TransactionKeyspace,
@@ -140,7 +140,7 @@ function toPosition(last: Uint8Array, database: number): ScanPosition {
 
 /**
  * Handles SCAN. COUNT is only a hint, and is ignored here: a read costs nearly the same for 10 keys as
- * for a full page, and other writers may be waiting for the job (rule D809).
+ * for a full page, and other writers may be waiting for the job.
  */
 export const scanInJob: SlotHandler = async ([cursorArg, ...options], keyspace, job) => {
   requireListing('scan', keyspace, job);

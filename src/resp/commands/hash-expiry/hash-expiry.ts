@@ -97,7 +97,7 @@ function defineTtlCommand(name: string, form: ExpiryFormat): SlotCommand {
       const expiresAtMs = await command.hash.getExpiry(field);
       if (expiresAtMs === undefined) return fieldReplies.noField;
       if (expiresAtMs === 0) return fieldReplies.noExpiry;
-      // Even an absolute expiry needs the leader, which alone can convert it from log time (D72).
+      // Even an absolute expiry needs the leader, which alone can convert it from log time.
       const { nowMs } = keyspace;
       const ms = form.endsWith('AT') ? expiresAtMs : Math.max(0, expiresAtMs - nowMs);
       return integer(Math.ceil(ms / unitMs));

@@ -1,6 +1,6 @@
 /**
  * Executes the commands that a script calls. Each call is checked against the permissions of the
- * script's user, and then loads its keys (rule D111). For example, a user who may write only `a:*`
+ * script's user, and then loads its keys. For example, a user who may write only `a:*`
  * cannot reach `b:1` by building that name in Lua.
  */
 import { allPermissions } from '../../../auth/access.js';

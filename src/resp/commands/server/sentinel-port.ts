@@ -12,7 +12,7 @@ const define = createCommandBuilder('server');
 const role: NodeHandler = (_, { sentinel }) =>
   array([bulk('sentinel'), array([bulk(sentinel?.masterName ?? '')])]);
 
-/** Nobody can publish on this port, so every subscription needs only a login (rule D818). */
+/** Nobody can publish on this port, so every subscription needs only a login. */
 const subscriptionCommands = pubSubCommands
   .filter(({ allowedWhileSubscribed }) => allowedWhileSubscribed)
   .map((command): Command => ({ ...command, permission: 'user' }));

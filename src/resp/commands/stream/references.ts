@@ -6,7 +6,7 @@
  * |---------|------------------------------------------------|
  * | KEEPREF | It is deleted and stays pending, as with XDEL. |
  * | DELREF  | It is deleted, and is no longer pending.       |
- * | ACKED   | It is kept (rule D454).                        |
+ * | ACKED   | It is kept.                        |
  */
 import { noBytes } from '../../../runtime/bytes.js';
 import { requireWithinBudget } from '../../../config/job-budget.js';

@@ -1,6 +1,6 @@
 /**
  * Builds the reply to a read of many elements. Each page is encoded as soon as it is read, so a job
- * holds only the bytes that its client will receive, and is charged only those (rule D423).
+ * holds only the bytes that its client will receive, and is charged only those.
  */
 import type { StoredElements } from '../../../shard/values/stored-elements.js';
 import { cheapStepUnits, type WorkMeter } from '../../../shard/values/work-meter.js';

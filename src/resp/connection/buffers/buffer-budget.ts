@@ -1,5 +1,5 @@
 /**
- * The memory budget that all Redis connections of a node share by use (rule D251).
+ * The memory budget that all Redis connections of a node share by use.
  *
  * Redis clients do not retry, so the budget applies backpressure instead of rejecting commands. As it
  * fills, the node first stops reading large input, and then stops starting commands. That order
@@ -53,7 +53,7 @@ export interface BufferBudgetOptions {
   readonly replyMemory?: ReplyMemory | undefined;
 }
 
-/** A connection may hold this much whatever the others do, so small requests are always served (D77). */
+/** A connection may hold this much whatever the others do, so small requests are always served. */
 export const allowanceBytes = 64 * KiB;
 /** A small budget may be overdrawn briefly, so that it holds the largest request, or 128 replies of 1 MiB. */
 const ceilingBytesMin = 160 * MiB;

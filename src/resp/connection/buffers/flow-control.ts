@@ -3,7 +3,7 @@
  * node's budget.
  *
  * While commands wait for the node, the socket is paused, so that TCP slows the client. While they
- * wait for the client to read its replies, the node reads ahead instead (rule D250). Synchronous
+ * wait for the client to read its replies, the node reads ahead instead. Synchronous
  * clients write a whole pipeline before they read, so a pause would be a deadlock.
  */
 import type { Socket } from 'node:net';
@@ -53,7 +53,7 @@ const runningBytesMax = 40 * MiB;
 const contendedRunningBytesMax = MiB;
 /** A turn starts at least this many commands, so that a short pipeline stays in one batch. */
 const turnCommandsMin = 4;
-/** After this many commands, a connection must pass the admission queue again (rule D302). */
+/** After this many commands, a connection must pass the admission queue again. */
 export const turnCommandsMax = 128;
 /**
  * Commands that have had no reply for this long give up their reservation, so that the clients of an
@@ -266,7 +266,7 @@ export class FlowControl implements BudgetUser, AdmissionWaiter {
 
   private mayRead(): boolean {
     const { isBlocked, admission } = this.connection;
-    // A paused socket would hide the disconnect of a blocked client (rule D66).
+    // A paused socket would hide the disconnect of a blocked client.
     if (isBlocked) return true;
     if (this.input.isExhausted) return !this.hasLargeInput || this.request('complete');
     return this.socket.writableNeedDrain && admission.isAdmitted && this.request('readAhead');

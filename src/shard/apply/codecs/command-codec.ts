@@ -167,9 +167,7 @@ export type Command =
   | { readonly kind: 'expire'; readonly logTimeMs: number; readonly due: readonly DueRecord[] }
   /** Only advances log time, the shard's replicated clock. */
   | { readonly kind: 'time'; readonly logTimeMs: number }
-  /**
-   * Bootstraps the shard with its initial slots, at epoch 1. Only the first one counts (rule D30).
-   */
+  /** Bootstraps the shard with its initial slots, at epoch 1. Only the first one counts. */
   | { readonly kind: 'found'; readonly logTimeMs: number; readonly slots: readonly SlotSpan[] }
   /** Makes every replica hash its state at this log index. Changes only the log time. */
   | { readonly kind: 'hash'; readonly logTimeMs: number }

@@ -30,7 +30,7 @@ export function readChangeNumber(kind: RecordKind, stored: Uint8Array): number {
   }
 }
 
-/** Throws RangeError if `apply` could not decode or index a record from another node (D16). */
+/** Throws RangeError if `apply` could not decode or index a record from another node. */
 export function checkRecord({ kind, key, change, stored }: MigrationRecord): void {
   if (stored === undefined) return;
   const found = readChangeNumber(kind, stored);

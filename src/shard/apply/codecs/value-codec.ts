@@ -172,7 +172,7 @@ export function getCollectionId(value: StoredValue | undefined): Uint8Array | un
   return value?.isExpanded === true ? value.bytes.subarray(0, collectionIdBytes) : undefined;
 }
 
-/** The stored result of one completed write, used to answer its retries (rule D21). */
+/** The stored result of one completed write, used to answer its retries. */
 export interface SessionEntry {
   readonly sequence: number;
   /** The operation's CRC-32, which with `length` detects a sequence reused for another write. */
@@ -184,7 +184,7 @@ export interface SessionEntry {
 
 /** The deduplication state of one client in one slot. */
 export interface SessionRecord {
-  /** The slot's change number when this record was written, which orders its versions (D20). */
+  /** The slot's change number when this record was written, which orders its versions. */
   readonly change: number;
   /** Writes with a lower sequence number are complete, and their results may have been dropped. */
   readonly floor: number;

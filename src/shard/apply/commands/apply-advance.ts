@@ -10,8 +10,8 @@ import type { WorkingState } from '../state/working-state.js';
 
 /**
  * Advances the given hash slots and pins, and returns those that it has advanced. It leaves out a
- * moving slot, because a migration's target expects a record for every change number (rule D160). It
- * also leaves out a locked slot, because a prepared round has already assigned its next revisions (T2).
+ * moving slot, because a migration's target expects a record for every change number. It
+ * also leaves out a locked slot, because a prepared round has already assigned its next revisions.
  */
 export function applyAdvance(state: WorkingState, spans: readonly SlotSpan[]): readonly SlotSpan[] {
   const advanced = [...iterateSlots(spans)].filter((slot) => {

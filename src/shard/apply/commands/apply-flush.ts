@@ -1,9 +1,9 @@
 /**
  * Applies FLUSHALL and FLUSHDB with range deletes. Session records stay, so that a retry is still deduplicated,
- * and change numbers keep rising (D20). For example, a shard without sessions needs one range
+ * and change numbers keep rising. For example, a shard without sessions needs one range
  * delete, however many keys it has.
  *
- * Invariant (D87): a range delete cannot be part of a batch, so a flush is an apply batch of its own
+ * Invariant: a range delete cannot be part of a batch, so a flush is an apply batch of its own
  * and deletes before its applied index is written. It reads only slot states, session records and
  * keys of other databases, which it leaves unchanged until then. A replay after a crash therefore has the same result.
  * Each slot loses its values first and at once, so no value is ever without its elements.
@@ -96,7 +96,7 @@ export async function applyFlush(
 /**
  * Returns those of the hash slots that have no key left. A slot without a state or a lock of its own
  * is empty if the shard has owned it since its bootstrap, so such slots are handled as spans. Visiting
- * all 16,384 slots would cost every replica several milliseconds, even in an empty shard (D819).
+ * all 16,384 slots would cost every replica several milliseconds, even in an empty shard.
  */
 function listEmptiedSlots(
   { state, storedSlots }: FlushContext,
@@ -117,7 +117,7 @@ function listEmptiedSlots(
  * Removes the flushed keys from the key index. The entries of a database other than 0 form one
  * range, which is deleted. In other flushes, the entries are interleaved with those of keys that
  * remain, such as the keys of a migrating slot. Usually few keys remain, so the whole index is
- * deleted and rebuilt (D374).
+ * deleted and rebuilt.
  */
 async function dropIndexEntries({ engine, state }: FlushContext, database: number): Promise<void> {
   const { keyIndex } = state;
@@ -132,7 +132,7 @@ async function dropIndexEntries({ engine, state }: FlushContext, database: numbe
   await engine.clear(keyIndex.range);
 }
 
-/** Tells watchers which hash slots lose keys, because these keys get no events (W2). */
+/** Tells watchers which hash slots lose keys, because these keys get no events. */
 function markFlush(state: WorkingState, flushed: ReadonlySet<Slot>, database: number): void {
   const hashSlots = new Set<Slot>();
   for (const slot of flushed) {
@@ -162,7 +162,7 @@ async function findDatabaseSpans(
 
 /**
  * Returns false for a slot whose records are being copied or moved. Range deletes bypass the change
- * index, so a migration's target would keep the keys (D88). A locked slot stays too (T2).
+ * index, so a migration's target would keep the keys. A locked slot stays too.
  */
 function isFlushable(
   state: WorkingState,

@@ -1,12 +1,12 @@
 /**
  * Applies the steps of a live slot migration. Only the source's `handover` step gives a slot away,
- * so at most one shard serves it at any time (rules D25, D30, D32).
+ * so at most one shard serves it at any time.
  *
  * Steps are idempotent: a step for another ownership state or migration id changes nothing. For
  * example, a `freeze` that is retried after the handover is ignored.
  *
  * From cluster level 8, a handover does not depend on a replica's records or totals, so that a
- * damaged replica agrees with the others on who owns the slot (D750).
+ * damaged replica agrees with the others on who owns the slot.
  */
 import { groupId } from '../../../../raft/index.js';
 import { isPin } from '../../../slots/pins.js';
@@ -115,7 +115,7 @@ function applyExportBegin(target: StepContext): undefined {
 }
 
 function applyFreeze(target: StepContext): undefined {
-  // A locked slot must not migrate (T2). The steps before a freeze change no data, so they ignore locks.
+  // A locked slot must not migrate. The steps before a freeze change no data, so they ignore locks.
   if (target.state.locks.has(target.slot)) return;
   const found = editIfInMigration(target, SlotOwnership.exporting);
   if (found === undefined) return;
@@ -171,7 +171,7 @@ function applyIndexedHandover(target: StepContext, args: SlotStepArgs): undefine
 
 /**
  * Transfers ownership below cluster level 8. A replica whose totals differ keeps the slot, because
- * an entry must have the effect that it has on the nodes of earlier releases (D16).
+ * an entry must have the effect that it has on the nodes of earlier releases.
  */
 function applyHandover(target: StepContext, args: SlotStepArgs): undefined {
   const found = editIfInMigration(target, SlotOwnership.frozen);
@@ -265,7 +265,7 @@ function importChunkPart(target: StepContext, { progress, records }: ChunkPart):
 
 /**
  * Moves the slot's cursor past a part of a packed chunk. Returns false if the part must be ignored.
- * Its records are written without a look at existing ones, so it must precede all changes (D84).
+ * Its records are written without a look at existing ones, so it must precede all changes.
  */
 export function acceptPackedPart(target: StepContext, part: PackedPart): boolean {
   const found = editIfInMigration(target, SlotOwnership.importing);
@@ -287,7 +287,7 @@ function advanceScan(
   return true;
 }
 
-/** Imports a record. The higher change number wins, whatever the order of arrival (R70, R78). */
+/** Imports a record. The higher change number wins, whatever the order of arrival. */
 function importRecord({ state, slot }: StepContext, record: MigrationRecord): void {
   const { kind, key, change, stored } = record;
   const old = state.get(slot, kind, key);
@@ -303,7 +303,7 @@ function importRecord({ state, slot }: StepContext, record: MigrationRecord): vo
   replaceRecord(state, slot, record);
 }
 
-/** Writes or removes a record of an importing slot, and updates the slot's indexes (D725). */
+/** Writes or removes a record of an importing slot, and updates the slot's indexes. */
 export function replaceRecord(
   state: WorkingState,
   slot: Slot,
@@ -390,7 +390,7 @@ function endUnstartedMigration(target: StepContext): void {
   if (slot !== undefined) slot.lastEndedMigration = target.id;
 }
 
-/** Tells watchers on which shard the slot's events continue, or where the earlier ones are (W1). */
+/** Tells watchers on which shard the slot's events continue, or where the earlier ones are. */
 function markTransfer(
   { state, slot }: StepContext,
   kind: 'handover' | 'activate',

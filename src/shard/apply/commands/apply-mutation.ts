@@ -28,7 +28,7 @@ interface MutationContext extends Pick<StoredValue, 'revision' | 'ordinal'> {
 
 /**
  * Applies a mutation to a key. Even a change of only the expiry gets a new revision, because a
- * migration orders a record's versions by revision (D20).
+ * migration orders a record's versions by revision.
  */
 export function applyKeyMutation(
   values: StoredValues,

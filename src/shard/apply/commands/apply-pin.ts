@@ -8,7 +8,7 @@
  *
  * Each value is removed and rewritten within one log entry, after its elements. Elements of deleted
  * collections are not moved. Session records are copied to the pin and merged back on unpinning, so
- * that no retry is applied twice (R76).
+ * that no retry is applied twice.
  */
 import { KeyKind } from '../../../../storage/index.js';
 import { pinsOverlap } from '../../../slots/pins.js';
@@ -29,7 +29,7 @@ import type { WorkingState } from '../state/working-state.js';
 import { raiseToFloor } from './apply-floor.js';
 
 export function applyPinStep(state: WorkingState, step: PinStep): void {
-  // The step may change both slots, so neither may be locked (T2).
+  // The step may change both slots, so neither may be locked.
   if (listStepSlots(step).some((slot) => state.locks.has(slot))) return;
   // A record keeps its change number when it moves, so a restore point copies both slots whole.
   for (const slot of listStepSlots(step)) state.keyJournalBatch?.markReplaced(slot);
@@ -81,7 +81,7 @@ function beginPin(state: WorkingState, step: Extract<PinStep, { kind: 'pin' }>):
     ...absentSlotState,
     ownership: SlotOwnership.filling,
     instance: id,
-    // Continue from the hash slot's change number, so that key revisions keep rising (rule D20).
+    // Continue from the hash slot's change number, so that key revisions keep rising.
     change,
     pins: [pin],
     migration: createMigrationState({ id, peer: 0 }, 0),

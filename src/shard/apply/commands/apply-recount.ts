@@ -3,8 +3,8 @@
  * derives the totals and the indexes from its own records, so an intact one keeps them. For example, a
  * slot whose value has changed silently gets the checksum of the changed value.
  *
- * Invariant (D760): the command deletes only records that cannot be decoded, and no ownership depends on
- * it. It is a batch of its own, and writes ahead of that batch, in steps that a replay can repeat (D87).
+ * Invariant: the command deletes only records that cannot be decoded, and no ownership depends on
+ * it. It is a batch of its own, and writes ahead of that batch, in steps that a replay can repeat.
  */
 import {
   decodeSlotKey,

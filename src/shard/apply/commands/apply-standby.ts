@@ -35,7 +35,7 @@ export function* applyStandbyStep(state: WorkingState, step: MigrationStep): App
 
 /**
  * Returns the slot's import, unless the step is late. A step is late if the slot has been promoted,
- * or has applied a step of a later target (D723).
+ * or has applied a step of a later target.
  */
 function findOpenImport({ state, slot, id }: StepContext): SlotMigration | undefined {
   const { ownership, migration } = state.slot(slot);
@@ -56,7 +56,7 @@ function restartImport(context: StepContext, args: SlotStepArgs): void {
 
 /**
  * Applies the records of a part that follow the slot's replay cursor. Each record is thus applied
- * once and in order, so a removal needs no tombstone (D724). A part without records still moves
+ * once and in order, so a removal needs no tombstone. A part without records still moves
  * the cursor to its target, which fences off the steps of earlier targets.
  */
 function* replayPart(
@@ -82,7 +82,7 @@ function* replayPart(
 
 /**
  * Seals and activates a complete copy. The change number jumps, because the primary may have issued
- * more revisions and fencing tokens after the point (D726).
+ * more revisions and fencing tokens after the point.
  */
 function promoteSlot(
   context: StepContext,
@@ -92,7 +92,7 @@ function promoteSlot(
   const { state, slot, id } = context;
   const migration = findOpenImport(context);
   if (migration?.copied !== true) return;
-  // The step of cluster level 7 must have the effect that it has on the nodes of 0.5.0 (D16).
+  // The step of cluster level 7 must have the effect that it has on the nodes of 0.5.0.
   if (kind === 'promote' && state.slot(slot).keys !== args.keys) return;
   const sealed = state.getMutableSlotState(slot);
   sealed.ownership = SlotOwnership.ready;

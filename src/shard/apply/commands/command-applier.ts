@@ -1,6 +1,6 @@
 /**
  * The transition function of a shard's replicated state machine. Its outcome depends only on the
- * commands and the previous state, so all replicas agree (R41). For example, a TTL counts from the
+ * commands and the previous state, so all replicas agree. For example, a TTL counts from the
  * log time, not from a clock. A rejection is a result; an exception is a bug and stops the node.
  */
 import { KeyKind } from '../../../../storage/index.js';
@@ -70,7 +70,7 @@ export class CommandApplier {
    * Applies one command. `reserveResult` limits the bytes of the values that its results return.
    */
   *apply(command: Command, reserveResult: ResultBudget): ApplySteps<CommandResult> {
-    // Log time is monotonic, even if a new leader's clock is behind (rule D22).
+    // Log time is monotonic, even if a new leader's clock is behind.
     this.state.logTimeMs = Math.max(this.state.logTimeMs, command.logTimeMs);
     const { logTimeMs } = this.state;
     this.state.sessionBuffer.dropExpired(logTimeMs, this.state.batch);
@@ -111,7 +111,7 @@ export class CommandApplier {
         applyClosure(this.state, command.closure);
         return { logTimeMs, results: [] };
       case 'found':
-        // Only the first bootstrap command counts, even if a later leader proposes it again (D30).
+        // Only the first bootstrap command counts, even if a later leader proposes it again.
         this.state.initialSlots ??= command.slots;
         raiseAllToFloor(this.state);
         return { logTimeMs, results: [] };
@@ -184,14 +184,14 @@ export class CommandApplier {
   }
 
   private *applyWrite(write: DecodedWrite, reserveBytes: ReserveBytes): ApplySteps<WriteResult> {
-    // Ownership is checked at apply time, never against a cached map (R75). A routing rejection
+    // Ownership is checked at apply time, never against a cached map. A routing rejection
     // writes no session record, so the client can retry at the owner with the same session.
     const { slot, rejection: routingRejection } = resolveWriteSlot(write, this.state);
     const { session, operation } = write;
     const isAcrossPin =
       routingRejection?.refusal === 'tooManySlots' && findHashSlot(write) === slot;
     if (routingRejection !== undefined && !isAcrossPin) return routingRejection;
-    // A prepared round has locked the slot, and has already assigned its next revisions (rule T2).
+    // A prepared round has locked the slot, and has already assigned its next revisions.
     if (this.state.locks.has(slot)) return refuseInSlot(slot, 'moving');
     // A write without keys has no slot and was rejected above, so `noKey` is never used.
     const [key = noKey] = listWriteKeys(operation);
@@ -228,7 +228,7 @@ export class CommandApplier {
     const { instance } = state.slot(slot);
     const id = { slot, instance, kind: KeyKind.session, key: receipt.sessionId };
     yield { kind: 'record', id };
-    // An inquiry or another attempt came first. The leader then runs the job, which finds that receipt (D141).
+    // An inquiry or another attempt came first. The leader then runs the job, which finds that receipt.
     if (isSettled(state, slot, receipt)) return refused('tooManySlots');
     const result = yield* evaluateTransaction(store, commit, reserveBytes);
     // A rejection stores no receipt, because the job must still be able to commit.
@@ -239,7 +239,7 @@ export class CommandApplier {
     return result;
   }
 
-  /** Returns the store for a one-phase commit, or undefined if it cannot have all its slots (rule T10). */
+  /** Returns the store for a one-phase commit, or undefined if it cannot have all its slots. */
   private openShardStore(transaction: Transaction, keepsLeases: boolean): ShardStore | undefined {
     const { state } = this;
     const keys = listWriteKeys(transaction);
@@ -302,9 +302,7 @@ export class CommandApplier {
     return 'applied';
   }
 
-  /**
-   * Removes a due record after rechecking it: an overwritten key or renewed session stays (D22).
-   */
+  /** Removes a due record after rechecking it: an overwritten key or renewed session stays. */
   private removeIfExpired(due: DueRecord): void {
     const slot = due.slot as Slot;
     if (!isServing(this.state.slot(slot)) || due.dueMs > this.state.logTimeMs) return;
@@ -360,7 +358,7 @@ export class CommandApplier {
 
 /**
  * Returns whether a write set repairs a sorted set. No other write stores a sorted set's metadata
- * and changes nothing else (D524).
+ * and changes nothing else.
  */
 function isSortedSetRepair([first, second]: OptimisticCommit['writeSet']): boolean {
   const isSortedSet = first?.kind === 'store' && first.type === 'zset' && first.isExpanded === true;

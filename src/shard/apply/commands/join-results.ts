@@ -3,7 +3,7 @@
  *
  * That happens after the write, and only for values that fit its reply, so a replica without a waiting
  * client reads no chunks. The chunks of a replaced string still exist, because only a later log entry collects
- * them (D434).
+ * them.
  */
 import { awaitRead, type ApplySteps } from '../apply-steps.js';
 import type { KeyValue, OperationResult, WriteResult } from '../command.js';

@@ -3,7 +3,7 @@
  * names each record once, so a worker thread writes the records and their index entries without
  * reading anything. The result equals that of an ordinary chunk with the same records.
  *
- * The worker's write is not atomic with the applied index (R40). Two rules make that safe (D84):
+ * The worker's write is not atomic with the applied index. Two rules make that safe:
  * - Ownership, migration id and cursor are checked first, and a rejected part writes nothing.
  * - The cursor, counters and checksum follow in the batch with the applied index. After a crash in
  *   between, the replay accepts the same parts, overwrites the same records, and counts them once.
@@ -144,7 +144,7 @@ function storePart(store: TaskStore, request: ImportRequest, part: AcceptedPart)
   return totals;
 }
 
-/** Throws RangeError if a chunk could not be applied. Called before the chunk is proposed (D16). */
+/** Throws RangeError if a chunk could not be applied. Called before the chunk is proposed. */
 export function checkPackedChunk({ parts, records }: PackedChunk): void {
   const chunk = new ByteReader(records);
   for (const { length } of parts)

@@ -67,7 +67,7 @@ export class LeaseApplier {
     const { store } = this;
     const { key, ifRenewal } = operation;
     const lease = this.find(operation);
-    // An expiry loses against a renewal that its leader had not yet applied (rule L1).
+    // An expiry loses against a renewal that its leader had not yet applied.
     if (lease === undefined || (ifRenewal !== 0 && ifRenewal !== lease.renewal))
       return refused('leaseGone');
     const members = yield* this.listMembers(lease);
@@ -124,7 +124,7 @@ export class LeaseApplier {
     this.store.storeLease(lease.key, encodeLease(lease, this.store.ensureChangeNumber(lease.key)));
   }
 
-  /** Returns undefined if a member is in a slot that the store does not hold (rule D174). */
+  /** Returns undefined if a member is in a slot that the store does not hold. */
   private *listMembers(lease: FoundLease): ApplySteps<readonly Member[] | undefined> {
     const members: Member[] = [];
     for (const bucket of listUsedBuckets(lease))

@@ -3,7 +3,7 @@
  * machine that belong to no slot, so writing one changes no revision and waits for no transaction. Raft
  * snapshots include them. Backups do not, because a lease may be renewed after the backup was taken.
  *
- * Invariant (D569): a shard never uses a checkpoint from before another shard could renew the lease. For
+ * Invariant: a shard never uses a checkpoint from before another shard could renew the lease. For
  * example, a slot that leaves and returns does not find its earlier checkpoints.
  */
 import { stateMachineKey, type Engine, type EngineBatch } from '../../../../storage/index.js';

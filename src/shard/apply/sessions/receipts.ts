@@ -1,5 +1,5 @@
 /**
- * Stores receipts, which give Redis jobs exactly-once semantics (rule D140). A receipt is a job's
+ * Stores receipts, which give Redis jobs exactly-once semantics. A receipt is a job's
  * result in a session record, so it migrates and expires like the sessions of gRPC clients. Such a
  * session runs one job at a time, and its record holds only the latest result.
  */

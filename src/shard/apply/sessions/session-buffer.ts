@@ -4,8 +4,8 @@
  * client stay in one record for the whole shard, from which acknowledged ones are dropped.
  *
  * Invariant: before a slot's records can leave it, in a migration or a pin, the buffer is written
- * back to that slot (D192). The buffer depends only on the commands, not on their batching, so all
- * replicas store the same bytes (R41).
+ * back to that slot. The buffer depends only on the commands, not on their batching, so all
+ * replicas store the same bytes.
  *
  *   buffered session = version u8, floor u64, highest sequence u64, last not_after u64, count u32,
  *                      then each: slot u16, sequence u64, hash u32 and length u32 of the operation,
@@ -84,7 +84,7 @@ export class BufferedSession {
   /**
    * Merges this session with the slot's stored `record`, but keeps only what `classifyWrite` needs to
    * recognize a retry of the write `sequence`. A full merge gives the same answer, but would encode and
-   * sort all results for every write (D590).
+   * sort all results for every write.
    */
   mergeForWrite(slot: Slot, record: SessionRecord | undefined, sequence: number): SessionRecord {
     const buffered = this.results.filter((each) => each.slot === slot && each.sequence >= sequence);
@@ -190,7 +190,7 @@ export class SessionBuffer {
     return session;
   }
 
-  /** Drops the sessions whose writes would all be rejected as expired anyway (R53). */
+  /** Drops the sessions whose writes would all be rejected as expired anyway. */
   dropExpired(logTimeMs: number, batch: EngineBatch): void {
     for (const session of this.sessions) {
       if (session.lastNotAfterMs >= logTimeMs) continue;

@@ -1,5 +1,5 @@
 /**
- * Client sessions, which deduplicate retries for exactly-once semantics (rule D21). A write with a
+ * Client sessions, which deduplicate retries for exactly-once semantics. A write with a
  * given client id and sequence number is applied at most once. For example, if the reply to
  * increment 7 is lost, the retry of 7 returns the stored result and does not increment again. A
  * retry whose result has been dropped is rejected.
@@ -87,7 +87,7 @@ export function classifyWrite(
   return { kind: 'new' };
 }
 
-/** Returns whether a session record can keep a result whole, even beyond `resultBytesMax` (D242). */
+/** Returns whether a session record can keep a result whole, even beyond `resultBytesMax`. */
 export function hasRoomForResult(
   record: SessionRecord | undefined,
   session: Session,
@@ -217,7 +217,7 @@ function reconstructResult(
 
 /**
  * Builds the reply to a retry whose original result was too large to store. It still reports
- * whether the write's conditions held (D62).
+ * whether the write's conditions held.
  */
 function summarizeLostResult(result: WriteResult): WriteResult {
   const refusal = { kind: 'refused', refusal: 'resultForgotten' } as const;
@@ -297,7 +297,7 @@ export function countValueBytes(result: WriteResult): number {
 
 /**
  * Returns the length of a value. An expanded string counts in full even before its chunks are read, so it
- * exceeds `resultBytesMax`, and no session stores it with an empty value (D434).
+ * exceeds `resultBytesMax`, and no session stores it with an empty value.
  */
 function measureValue(kv: KeyValue | undefined): number {
   return kv?.unjoined === undefined ? (kv?.value.length ?? 0) : readStringLength(kv.unjoined);

@@ -103,7 +103,7 @@ export function listSlotsToWriteBack(command: Command): readonly Slot[] {
 }
 
 /**
- * Merges every buffered session into the slot's session record (D192). A session without results
+ * Merges every buffered session into the slot's session record. A session without results
  * for the slot counts too, because its floor rejects late duplicates of acknowledged writes.
  *
  * No change number is allocated, because a prepared round may have assigned the slot's next ones.

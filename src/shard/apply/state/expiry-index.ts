@@ -66,7 +66,7 @@ export function listValueExpiries(
   return entries;
 }
 
-/** Builds the entry of a hash with expiring fields. It stays due while expired fields are stored (D442). */
+/** Builds the entry of a hash with expiring fields. It stays due while expired fields are stored. */
 export function buildFieldsExpiry(
   key: Uint8Array,
   value: StoredValue,

@@ -5,7 +5,7 @@
  * Raft snapshots, state hashes or backups, and no result of `apply` depends on it.
  *
  * Invariant: once the index is complete, every stored value has an entry, whether its slot is served
- * or not (D374). The index may also have stale entries, whose values are gone, and readers skip those.
+ * or not. The index may also have stale entries, whose values are gone, and readers skip those.
  * For example, a migration drops a slot with one range delete, and a later sweep removes its entries.
  *
  * This class updates the index during `apply`, and keeps its state in a replica marker. The background

@@ -3,7 +3,7 @@
  * Without that, a prefix with ten keys costs one seek in each of 16,384 slots. Scans
  * need this because they return keys slot by slot, and ranges while the key index is incomplete.
  *
- * Invariant: the bit of a slot that has a matching key is set (D157). A bitmap starts full, a reader
+ * Invariant: the bit of a slot that has a matching key is set. A bitmap starts full, a reader
  * clears the bits of the slots that it has found to lack the prefix, and inserts and arriving
  * slots set them again. A reader's finding is ignored if the slot has changed since the reader's snapshot.
  */

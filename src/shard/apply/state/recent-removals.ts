@@ -1,6 +1,6 @@
 /**
  * A bounded cache of the revisions of recently removed values. It solves the ABA problem for WATCH:
- * a key that is absent, then set, then deleted must count as changed (rule D67).
+ * a key that is absent, then set, then deleted must count as changed.
  *
  * Every replica fills this in-memory table while applying the log, and `apply` never reads it. For
  * evicted entries only the highest revision per slot is kept, so a lookup may overestimate a

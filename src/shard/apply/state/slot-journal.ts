@@ -6,7 +6,7 @@
  * A slot's current state is its newest state in the journal, or else its own record. Compaction
  * drops the oldest journal record and writes the states that are still current to their own
  * records. The outcome depends only on the commands, not on their batching, so all replicas store
- * the same bytes (R41).
+ * the same bytes.
  *
  *   journal record = version u8, then for each state: slot u16, state as in slot-state.ts
  */
@@ -32,7 +32,7 @@ import {
 
 const formatVersion = 1;
 /**
- * Slot states are never deleted (D30), so their keys lie outside the slots' data ranges, which may
+ * Slot states are never deleted, so their keys lie outside the slots' data ranges, which may
  * be cleared.
  */
 const slotKeyPrefix = 'slot/';

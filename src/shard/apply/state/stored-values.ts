@@ -3,7 +3,7 @@
  * overwriting a large hash removes its expiry entry and marks its elements as garbage.
  *
  * Every change of a key also becomes an event here. Migrations and pins move records without this
- * class, so a key that only moves causes none (W1).
+ * class, so a key that only moves causes none.
  */
 import { KeyKind } from '../../../../storage/index.js';
 import { copyBytes, toMapKey } from '../../../runtime/bytes.js';

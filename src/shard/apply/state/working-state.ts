@@ -151,7 +151,7 @@ export class WorkingState {
   readonly sessionBuffer: SessionBuffer;
   readonly sessionChecksums: SessionChecksums;
   readonly leaseCheckpoints: StoredCheckpoints;
-  /** The locked slots, including the changes of this batch. No command may change one (T2). */
+  /** The locked slots, including the changes of this batch. No command may change one. */
   readonly locks: Locks;
   /** The slots assigned at bootstrap, or undefined if the shard is not bootstrapped yet. */
   initialSlots: readonly SlotSpan[] | undefined;
@@ -277,7 +277,7 @@ export class WorkingState {
     return { slot, instance: this.slot(slot).instance };
   }
 
-  /** Allocates the slot's next change number. Call it before each change to the data (rule D20). */
+  /** Allocates the slot's next change number. Call it before each change to the data. */
   nextChange(slot: Slot): number {
     return ++this.getMutableSlotState(slot).change;
   }
@@ -313,11 +313,11 @@ export class WorkingState {
   }
 
   /**
-   * Lists the key ranges to clear after this batch is written and before the next one (D26).
+   * Lists the key ranges to clear after this batch is written and before the next one.
    *
    * Clearing a range blocks the event loop for 0.1 ms, and hundreds of slots can leave at once, so
    * adjacent absent slots are merged into one range. That is safe because they hold no live data,
-   * and a dropped copy of a slot is never written again (D25).
+   * and a dropped copy of a slot is never written again.
    */
   listRangesToClear(): readonly KeyRange[] {
     const ranges = [...this.obsoleteRanges];
@@ -531,7 +531,7 @@ export class WorkingState {
 
   /**
    * Replaces a session record. A record has up to 1,024 results, and a command may change it as
-   * often, so it is encoded only when its bytes are needed (D590).
+   * often, so it is encoded only when its bytes are needed.
    */
   putSession(slot: Slot, clientId: Uint8Array, session: SessionRecord): void {
     const record = this.lookUp(slot, KeyKind.session, clientId);
@@ -555,7 +555,7 @@ export class WorkingState {
     this.changedSessions.clear();
   }
 
-  // ---- Tombstones. In a migration, they stop a delayed chunk from restoring a deleted record (R78)
+  // ---- Tombstones. In a migration, they stop a delayed chunk from restoring a deleted record
 
   /** Returns the number of the change that removed the record, or 0 if it has no tombstone. */
   readTombstone(slot: Slot, kind: RecordKind, key: Uint8Array): number {

@@ -30,7 +30,7 @@ export function encodeFinishCommand(finishes: readonly Finish[], logTimeMs: numb
   return writer.finish();
 }
 
-/** Deletes the decision records of rounds that every participant has finished (T6). */
+/** Deletes the decision records of rounds that every participant has finished. */
 export function encodeForgetCommand(rounds: readonly RoundId[], logTimeMs: number): Uint8Array {
   const writer = beginCommand(commandKind.forget, logTimeMs);
   writer.u32(rounds.length);

@@ -1,6 +1,6 @@
 /**
  * A lock's *footprint* is the set of keys that its round has read or written. Reads of other keys
- * pass the lock (T2). Keys that were only read belong to it, because nobody may see them expire.
+ * pass the lock. Keys that were only read belong to it, because nobody may see them expire.
  *
  * It holds hashes, so that the footprint of the largest job fits in one log entry. A collision
  * merely makes a read wait.

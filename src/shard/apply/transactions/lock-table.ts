@@ -1,4 +1,4 @@
-/** The rounds that a shard has prepared, and the slots that they have locked (rule T2). */
+/** The rounds that a shard has prepared, and the slots that they have locked. */
 import type { Slot } from '../../../slots/slot.js';
 import { TransientMap } from '../../../runtime/transient-map.js';
 import type { Footprint } from './footprint.js';

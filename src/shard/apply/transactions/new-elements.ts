@@ -5,7 +5,7 @@
  *
  *   packed = for each element: key, type u8, content
  *
- * Invariant (D296): no packed key has a record, and none occurs twice in its round.
+ * Invariant: no packed key has a record, and none occurs twice in its round.
  */
 import type { Pair } from '../../../../storage/index.js';
 import { ByteReader, ByteWriter } from '../../../runtime/bytes.js';

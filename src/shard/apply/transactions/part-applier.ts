@@ -61,7 +61,7 @@ function load(state: WorkingState, slot: Slot, { kind, key }: RecordName): Recor
   return { kind: 'record', id: { slot, instance: state.slot(slot).instance, kind, key } };
 }
 
-/** Returns whether the slot is served here, is unlocked, and is as the round has read it (T1). */
+/** Returns whether the slot is served here, is unlocked, and is as the round has read it. */
 export function* isPartValid(state: WorkingState, part: Part): ApplySteps<boolean> {
   const { slot, readSet } = part;
   if (!isServing(state.slot(slot))) return false;
@@ -78,7 +78,7 @@ export function* isPartValid(state: WorkingState, part: Part): ApplySteps<boolea
   return yield* areRequestsNew(state, part);
 }
 
-/** Returns whether each request with a session occurs once in the part, and was not applied before (T7). */
+/** Returns whether each request with a session occurs once in the part, and was not applied before. */
 export function* areRequestsNew(state: WorkingState, { slot, changes }: Part): ApplySteps<boolean> {
   const requests: string[] = [];
   for (const { receipts = [], sessionResult } of changes) {
@@ -106,7 +106,7 @@ function* readSession(
 }
 
 /**
- * The values of a slot as the part's round saw them: nothing expires after the validation (T4). For
+ * The values of a slot as the part's round saw them: nothing expires after the validation. For
  * example, a PERSIST takes effect even if its key's TTL runs out before the finish, and watchers
  * see no expiry.
  */

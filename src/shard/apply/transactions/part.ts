@@ -38,7 +38,7 @@ export function formatRoundId({ shard, generation, term, counter }: RoundId): st
   return `${shard}.${generation}.${term}.${counter}`;
 }
 
-/** What a round has read from a slot. It is valid while the slot is unlocked and unchanged (T1). */
+/** What a round has read from a slot. It is valid while the slot is unlocked and unchanged. */
 export interface SlotRead {
   readonly slot: Slot;
   /** The slot's change number when it was read. */
@@ -47,7 +47,7 @@ export interface SlotRead {
   readonly readSet: OptimisticCommit['readSet'];
 }
 
-/** The result of a transaction, to be added to its client's session record (T7). */
+/** The result of a transaction, to be added to its client's session record. */
 export interface SessionResult {
   readonly session: Session;
   readonly fingerprint: Fingerprint;

@@ -42,9 +42,9 @@ function* applyPrepare(state: WorkingState, prepare: DecodedPrepare): ApplySteps
 }
 
 function* applyCommit(state: WorkingState, commit: Commit): ApplySteps<Vote> {
-  // A leader of an intervening term may have told a participant that the round is aborted (T3).
+  // A leader of an intervening term may have told a participant that the round is aborted.
   if (commit.round.term !== state.entryTerm) return 'changed';
-  // A shard without slots may be removed at any time, so it must not gain a decision record (T6).
+  // A shard without slots may be removed at any time, so it must not gain a decision record.
   if (commit.parts.length === 0) return 'changed';
   if (!(yield* areValid(state, commit.parts))) return 'changed';
   for (const part of commit.parts) yield* applyPart(state, part, state.logTimeMs);
@@ -52,7 +52,7 @@ function* applyCommit(state: WorkingState, commit: Commit): ApplySteps<Vote> {
   return 'valid';
 }
 
-/** A finish validates nothing, since the lock has kept its slots as they were prepared (T4). */
+/** A finish validates nothing, since the lock has kept its slots as they were prepared. */
 function* applyFinish(state: WorkingState, { round, decision }: Finish): ApplySteps<void> {
   const prepared = state.locks.find(round);
   if (prepared === undefined || prepared.progress !== undefined) return;

@@ -1,7 +1,7 @@
 /**
  * Applies the commands of staged rounds (stage.ts).
  *
- * Invariant (T14): a shard that has applied one piece applies all, whatever decision a later entry
+ * Invariant: a shard that has applied one piece applies all, whatever decision a later entry
  * names, and its slots stay locked until the last one.
  */
 import { isServing } from '../../migration/slot-state.js';
@@ -58,7 +58,7 @@ function* applyStage(state: WorkingState, stage: Stage, encoded: Uint8Array): Ap
   return 'valid';
 }
 
-/** Unlike a prepare, a lock ignores expiry, because the round adopts the lock's time (T11). */
+/** Unlike a prepare, a lock ignores expiry, because the round adopts the lock's time. */
 function canLock(state: WorkingState, { slot, change, lastPin }: SlotVersion): boolean {
   const found = state.slot(slot);
   if (!isServing(found) || state.locks.has(slot)) return false;
@@ -66,7 +66,7 @@ function canLock(state: WorkingState, { slot, change, lastPin }: SlotVersion): b
 }
 
 function applyDecide(state: WorkingState, { round, participants }: Decide): Vote {
-  // A leader of an intervening term may have told a participant that the round is aborted (T3).
+  // A leader of an intervening term may have told a participant that the round is aborted.
   if (round.term !== state.entryTerm) return 'changed';
   if (state.locks.find(round)?.progress?.isComplete !== true) return 'changed';
   state.rounds.commit(state.batch, { round, participants, parts: [] }, state.logTimeMs);

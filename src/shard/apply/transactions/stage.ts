@@ -6,7 +6,7 @@
 import type { Slot } from '../../../slots/slot.js';
 import type { Commit, Finish, Part, RoundId } from './part.js';
 
-/** A slot as the round has read it. The lock is valid only if the slot still has this state (T11). */
+/** A slot as the round has read it. The lock is valid only if the slot still has this state. */
 export interface SlotVersion {
   readonly slot: Slot;
   readonly change: number;
@@ -51,7 +51,7 @@ export type StageStep =
 
 /**
  * One step of a round on one shard. Steps are numbered from 0, which is the lock, and are accepted only
- * in order (T12).
+ * in order.
  */
 export interface Stage {
   readonly round: RoundId;
@@ -59,7 +59,7 @@ export interface Stage {
   readonly step: StageStep;
 }
 
-/** The commit point of a staged round. The participants include the coordinator's own shard (T13). */
+/** The commit point of a staged round. The participants include the coordinator's own shard. */
 export type Decide = Pick<Commit, 'round' | 'participants'>;
 
 export type StagedCommand =

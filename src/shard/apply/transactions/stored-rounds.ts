@@ -5,7 +5,7 @@
  *   prepared/ID = version u8, log time u64, round, parts
  *   decided/ID  = version u8, log time u64, round, participants
  *
- * `apply` sees its own changes at once. Readers see them when the batch is in the engine (D23), so a
+ * `apply` sees its own changes at once. Readers see them when the batch is in the engine, so a
  * lock lasts until the data of its finish can be read.
  */
 import type { GroupId } from '../../../../raft/index.js';
@@ -27,7 +27,7 @@ import { formatRoundId, type Commit, type Decision, type Part, type RoundId } fr
 import type { Piece } from './stage.js';
 import { StoredStages, type EncodedLock, type StagedRound } from './stored-stages.js';
 
-/** Says that a round has committed. It stays until all participants have finished (T6). */
+/** Says that a round has committed. It stays until all participants have finished. */
 export interface DecisionRecord {
   readonly round: RoundId;
   readonly participants: readonly GroupId[];

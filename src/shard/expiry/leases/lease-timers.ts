@@ -1,7 +1,7 @@
 /**
  * Times the leases of a shard on its leader, and proposes their expiry.
  *
- * Invariant (L1): a lease never ends early. A timer runs on the monotonic clock for a full TTL. It
+ * Invariant: a lease never ends early. A timer runs on the monotonic clock for a full TTL. It
  * starts only when this leader sees the grant or renewal applied, which is after the client sent it.
  * The expiry names that renewal, and has no effect if another one precedes it in the log.
  *
@@ -170,7 +170,7 @@ export class LeaseTimers {
 
   /**
    * Gives a lease a full TTL from now, for a renewal that is not logged. Returns false on a follower,
-   * or if the lease's expiry has already been submitted, because such a renewal could not stop it (L2).
+   * or if the lease's expiry has already been submitted, because such a renewal could not stop it.
    */
   restart({ key, revision }: LeaseId): boolean {
     const name = toMapKey(key);
@@ -189,7 +189,7 @@ export class LeaseTimers {
   /**
    * Lets an inherited timer run for `remainingMs` from its start, or for the grace period if that is longer.
    * Checkpoints are computed from `endMs`, which omits the grace period, so that it does not add up over
-   * several leaders (D570).
+   * several leaders.
    */
   shorten(timer: LeaseTimer, remainingMs: number): void {
     if (timer.deadlineMs <= this.options.clock.monotonicMs()) return;

@@ -2,10 +2,10 @@
  * Renews leases whose slot takes no writes at the moment, so that a long transaction or script on
  * other keys of the slot cannot end them.
  *
- * Invariant (L2): the leader acknowledges such a renewal only if it has restarted the lease's timer
+ * Invariant: the leader acknowledges such a renewal only if it has restarted the lease's timer
  * while no expiry was under way, has then confirmed its term, and has then found the lease outside
  * the footprint of any lock. Every later leader or owner of the slot starts a full TTL unless it finds a
- * lease checkpoint, so the renewal needs a log entry only if it must clear one (D567).
+ * lease checkpoint, so the renewal needs a log entry only if it must clear one.
  * test/models/renewal.pml checks that each of these steps is necessary.
  */
 import type { Group } from '../../../group/group.js';

@@ -3,7 +3,7 @@
  * the shard for them. It is stored as one chain of linked records (chain-store.ts), and holds no values.
  * Its *floor* is the log index after which it is complete.
  *
- * Invariant (D680): if a log entry after the floor changes a record that backups contain, the journal
+ * Invariant: if a log entry after the floor changes a record that backups contain, the journal
  * either names that record or marks its slot as replaced. For example, a put adds an entry, a flush
  * marks its slots, and an installed snapshot raises the floor to its index.
  */

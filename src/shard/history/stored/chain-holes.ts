@@ -6,7 +6,7 @@
  *
  * For example, a replica has recorded up to entry 90, and installs a snapshot of entry 120. Its chain
  * gets the hole (90, 120] and the floor 120. Copies from another replica shrink the hole from its end,
- * and once it is gone, the floor falls back to the base (D572).
+ * and once it is gone, the floor falls back to the base.
  */
 import type { LogIndex } from '../../../../raft/index.js';
 import type { Chain, Hole } from './history-codec.js';

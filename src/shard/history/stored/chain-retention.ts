@@ -31,7 +31,7 @@ const overdueMsMax = 60_000;
 const trimmedTimeFraction = 1 / 16;
 /**
  * When free space falls below this multiple of the disk reserve, the rule with the most data is
- * suspended: its chains are deleted and no longer recorded (D417).
+ * suspended: its chains are deleted and no longer recorded.
  */
 const suspendBelowReserves = 2;
 /** The next rule is suspended if space stays low for this long, which gives compactions time to free some. */

@@ -2,7 +2,7 @@
  * Stores what the log entries of one replica have changed, in linked sequences of records called chains.
  * The watch history and the key journal both build on this class.
  *
- * Invariant (H1): a chain covers every log entry after its `floor`. Records join the engine batch
+ * Invariant: a chain covers every log entry after its `floor`. Records join the engine batch
  * that holds the applied index, so a crash loses both or neither, and the replay writes them again.
  */
 import type { LogIndex } from '../../../../raft/index.js';
@@ -93,7 +93,7 @@ export abstract class ChainStore<Host extends ChainHost = ChainHost> {
     this.isLoaded = true;
   }
 
-  /** Gives the chains a hole for the entries that they have missed, and deletes those that cannot continue (H2). */
+  /** Gives the chains a hole for the entries that they have missed, and deletes those that cannot continue. */
   private async loadChains(appliedIndex: LogIndex): Promise<void> {
     const { engine, prefixes, generation } = this.host;
     const isBeingDropped = this.runningRangeDeletes > 0;
@@ -231,7 +231,7 @@ export abstract class ChainStore<Host extends ChainHost = ChainHost> {
   // ---- Trimming
 
   /**
-   * Deletes some of a chain's oldest records, and raises its floor in the same batch (H1). It uses
+   * Deletes some of a chain's oldest records, and raises its floor in the same batch. It uses
    * point deletes, because a range delete would empty the record cache. Returns the bytes freed.
    */
   async trim(chain: Chain, limits: TrimLimits): Promise<number> {

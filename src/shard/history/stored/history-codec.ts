@@ -36,7 +36,7 @@ const activationTag = 0x61;
 export interface Chain {
   /** The chain holds the events of the user keys with this prefix. */
   readonly prefix: Uint8Array;
-  /** The chain has every event after this log index (H1). */
+  /** The chain has every event after this log index. */
   floor: LogIndex;
   /** The events up to this log index are gone for good. It equals `floor` unless there are holes. */
   base: LogIndex;

@@ -1,6 +1,6 @@
 /**
  * Turns another replica's events into the records that fill the end of a hole. Each record names the last
- * log index of the one before it, so that readers notice a missing record (H1). Replicas divide the same
+ * log index of the one before it, so that readers notice a missing record. Replicas divide the same
  * events into different records, so these links are computed again for this replica.
  */
 import type { ReadHistoryReply } from '../../../../proto/messages.js';

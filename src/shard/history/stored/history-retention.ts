@@ -36,7 +36,7 @@ export class HistoryRetention extends ChainRetention<StoredHistory> {
     return this.options.rules.length > 0;
   }
 
-  /** True while any replica expects events from other replicas (D574). */
+  /** True while any replica expects events from other replicas. */
   get isBackfilling(): boolean {
     return [...this.stores].some(({ isBackfilling }) => isBackfilling);
   }

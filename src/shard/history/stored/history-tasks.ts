@@ -47,7 +47,7 @@ type PageResult =
 
 /**
  * Reads the events after a log index, without the changes of keys that are not watched. It also
- * checks that no record is missing (H1).
+ * checks that no record is missing.
  */
 export const readHistoryPage: EngineTask<PageRequest, PageResult> = {
   module: import.meta.url,
@@ -96,7 +96,7 @@ interface CopyResult {
 
 /**
  * Reads the newest events of a span for another replica, by following the links of the records backwards.
- * It stops at a record that is missing or damaged (H1).
+ * It stops at a record that is missing or damaged.
  */
 export const readCopiedRecords: EngineTask<CopyRequest, CopyResult> = {
   module: import.meta.url,

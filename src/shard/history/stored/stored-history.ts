@@ -3,10 +3,10 @@
  * them. Each retention rule has its own sequence of records, called a chain. It holds the key changes
  * under the prefix of the rule, and all other kinds of events, such as flushes and slot transfers.
  *
- * Invariant (H2): a watch never reads across entries that a chain has not seen. For example, if the
+ * Invariant: a watch never reads across entries that a chain has not seen. For example, if the
  * history has recorded up to entry 90 and the replica loads a snapshot of entry 120, the floor is 120
  * until that hole is filled from another replica (chain-holes.ts). A forced recovery deletes the chains,
- * because it may have lost entries that followed the recorded ones (D416).
+ * because it may have lost entries that followed the recorded ones.
  */
 import type { ReadHistoryReply, ReadHistoryRequest } from '../../../../proto/messages.js';
 import type { LogIndex } from '../../../../raft/index.js';
@@ -51,7 +51,7 @@ export interface StoredPage {
   readonly entries: readonly EntryEvents[];
   /** The page is complete up to this log index. */
   readonly through: LogIndex;
-  /** The page is complete only for the requested watches within this prefix (H3). */
+  /** The page is complete only for the requested watches within this prefix. */
   readonly retainedPrefix: Uint8Array;
 }
 
@@ -99,7 +99,7 @@ export class StoredHistory extends ChainStore<HistoryHost> {
 
   // ---- Backfill
 
-  /** True while the replica expects events from other replicas, which should stay available until then (D574). */
+  /** True while the replica expects events from other replicas, which should stay available until then. */
   get isBackfilling(): boolean {
     const isExpected = (chain: Chain): boolean => this.findHole(chain)?.isPostponed !== true;
     return this.isSyncing || this.listIncompleteChains().some(isExpected);
@@ -119,7 +119,7 @@ export class StoredHistory extends ChainStore<HistoryHost> {
     return this.isCurrent(chain) && this.host.hasRoomForCopies() ? chain.holes.at(-1) : undefined;
   }
 
-  /** Writes copied records, and lowers the floor in the same batch (H1). Does nothing if the hole has changed. */
+  /** Writes copied records, and lowers the floor in the same batch. Does nothing if the hole has changed. */
   async fillHole(chain: Chain, hole: Hole, { records, rest, bytes }: HistoryCopy): Promise<void> {
     // Trimming would pass over records that were inserted after its listing, and never delete them.
     while (this.trimListing !== undefined) await this.trimListing;
@@ -248,7 +248,7 @@ export class StoredHistory extends ChainStore<HistoryHost> {
     return undefined;
   }
 
-  /** Lists the chains that hold all keys of a watch, the one with the longest prefix first (H3). */
+  /** Lists the chains that hold all keys of a watch, the one with the longest prefix first. */
   private listChains({ key }: Pick<WatchedKeys, 'key'>): readonly Chain[] {
     return this.chains
       .filter(({ prefix }) => startsWith(key, prefix))

@@ -1,7 +1,7 @@
 /**
  * Reads a view in key order by the key index: it seeks once in the index, and then looks up the value
  * of each entry. It skips the entries of slots that the view does not own, such as a slot that is being
- * imported. Ownership, index and values are all those of the moment at which the view was opened (D156).
+ * imported. Ownership, index and values are all those of the moment at which the view was opened.
  */
 import {
   getNextKey,

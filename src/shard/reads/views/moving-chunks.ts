@@ -2,7 +2,7 @@
  * Finds the chunks of an expanded string that is moving between a hash slot and a pin. The chunks move
  * first, over several log entries, and the value record follows (apply-pin.ts).
  *
- * Invariant (D433): a view joins all chunks of such a string. For example, while a bitmap is being
+ * Invariant: a view joins all chunks of such a string. For example, while a bitmap is being
  * pinned, its value record and its last chunks are in the hash slot, and its first chunks are in the pin.
  */
 import {

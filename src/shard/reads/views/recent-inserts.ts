@@ -54,7 +54,7 @@ type Commit = number | string;
 
 /**
  * Yields the keys that an entry has created, and records its deletions. A key that one commit deletes
- * and puts again does not count, because it was never absent, and so no range may omit it (D551).
+ * and puts again does not count, because it was never absent, and so no range may omit it.
  */
 function* listCreatedKeys(
   { index, events }: EntryEvents,

@@ -3,7 +3,7 @@
  * index. Keys are stored slot by slot, so the view follows the key index, or else merges the slots.
  *
  * Invariant: a view's position, slot states and engine snapshot are taken together between two apply
- * batches, after waiting for a read index and for the locks held at that point (D156). For example, it
+ * batches, after waiting for a read index and for the locks held at that point. For example, it
  * holds every write that was acknowledged before it was opened, and no part of a later entry.
  */
 import { EngineClosed, isStateDamaged } from '../../../../storage/index.js';
@@ -63,7 +63,7 @@ export interface ViewPage {
   readonly done: boolean;
   /**
    * An empty page before the end may name the last key that it has left out, such as a collection or
-   * an expired key. The view has no further key up to that one, so a reader can continue after it (D815).
+   * an expired key. The view has no further key up to that one, so a reader can continue after it.
    */
   readonly passedKey?: Uint8Array | undefined;
 }

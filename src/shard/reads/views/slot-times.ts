@@ -9,7 +9,7 @@ export function getSlotTime(machine: ShardMachine, slot: Slot): number {
   // continues from that time.
   const frozenAtMs = ownership === SlotOwnership.frozen ? migration?.logTimeMs : undefined;
   // A locked slot uses the time at which its transaction was prepared, because that transaction may
-  // still remove a TTL (D173).
+  // still remove a TTL.
   return frozenAtMs ?? machine.locks.get(slot)?.preparedAtMs ?? machine.logTimeMs;
 }
 

@@ -1,7 +1,7 @@
 /**
  * Finds an expanded string by its collection id, so that a watch can send the values of its events.
  *
- * Invariant (D436): the string is found for a while after it was renamed, replaced, deleted or expired.
+ * Invariant: the string is found for a while after it was renamed, replaced, deleted or expired.
  * For example, a watcher gets the value of an APPEND that a DEL follows at once.
  */
 import { instanceRange, KeyKind, slotKey } from '../../../../storage/index.js';

@@ -2,7 +2,7 @@
  * Describes which keys of an interval a shard holds at one log index, and decides whether the views
  * of several shards add up to the interval.
  *
- * Invariant: views are used together only if each slot has exactly one owner among them (D155). For
+ * Invariant: views are used together only if each slot has exactly one owner among them. For
  * example, if a slot migrates between the opening of two views, both or neither have it.
  */
 import {

@@ -3,7 +3,7 @@
  * Forget: the coordinator deletes its decision record.
  *
  * Invariant: a record is deleted only after every participant has applied `finish`, because a round
- * without a record counts as aborted (T6). Every leader takes over the records that it finds.
+ * without a record counts as aborted. Every leader takes over the records that it finds.
  */
 import type { GroupId } from '../../../../raft/index.js';
 import type { Group } from '../../../group/group.js';

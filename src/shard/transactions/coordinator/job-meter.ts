@@ -1,6 +1,6 @@
 /**
  * Watches the jobs of a light round while they execute, and interrupts the round for one that turns
- * out to be large or slow. That job restarts in the heavy lane, and the others go on without it (T15).
+ * out to be large or slow. That job restarts in the heavy lane, and the others go on without it.
  */
 import { MiB } from '../../../runtime/bytes.js';
 import type { Clock } from '../../../runtime/clock.js';

@@ -4,7 +4,7 @@
  * together afterwards, which *confirms* the reads. For example, a script that visits 100 keys on three
  * shards needs three further `reserve` calls instead of 100.
  *
- * Invariant (T19, T20): until its reads are confirmed, a round may have seen a state that never existed,
+ * Invariant: until its reads are confirmed, a round may have seen a state that never existed,
  * so it neither prepares nor decides anything about its jobs. Afterwards it holds the same reservations
  * and values as if it had asked the leaders in the first place.
  */
@@ -53,7 +53,7 @@ export class LocalReads {
 
   /**
    * Allows local reads of a shard, once its leader has granted a reservation. That reply has the shard's
-   * time, which a follower does not know (D176).
+   * time, which a follower does not know.
    */
   addShard(shard: GroupId): void {
     this.newShards.add(shard);

@@ -1,4 +1,4 @@
-/** Validates a round that writes nothing, after its last read. All values were then current at once (T8). */
+/** Validates a round that writes nothing, after its last read. All values were then current at once. */
 import type { GroupId } from '../../../../raft/index.js';
 import type { RoundId, SlotRead } from '../../apply/transactions/part.js';
 import type { TransactionLink } from '../calls.js';

@@ -17,12 +17,12 @@ export type Setback =
   | { readonly kind: 'conflict' }
   /** An older round has taken a reservation. The jobs run again at once. */
   | { readonly kind: 'wounded' }
-  /** The round has ended before its local reads were confirmed. The jobs run again without such reads (T20). */
+  /** The round has ended before its local reads were confirmed. The jobs run again without such reads. */
   | { readonly kind: 'unconfirmed' }
   | Blockage
   /** The jobs that need these keys wait until their slots are vacant, and the others run again. */
   | { readonly kind: 'occupied'; readonly shard: GroupId; readonly keys: readonly Uint8Array[] }
-  /** Two shards disagree on whether an expiry has passed, so the jobs that read this key wait (T17). */
+  /** Two shards disagree on whether an expiry has passed, so the jobs that read this key wait. */
   | { readonly kind: 'skewed'; readonly key: Uint8Array; readonly waitMs: number }
   /** A job is too large or slow for a light round. */
   | { readonly kind: 'heavy'; readonly job: RoundJob }

@@ -36,7 +36,7 @@ export class RoundTimes {
   /**
    * Records the expiry of a key that was read. With clock skew, two keys with the same expiry can be
    * expired on one shard and live on another. In that case this returns the time until both have
-   * expired, and otherwise 0 (T17).
+   * expired, and otherwise 0.
    */
   noteExpiry(shard: GroupId, expiresAtMs: number): number {
     if (expiresAtMs === 0) return 0;

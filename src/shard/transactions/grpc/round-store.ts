@@ -64,7 +64,7 @@ export class RoundStore implements WriteStore {
     return this.read(key)?.type === 'lease';
   }
 
-  /** TTLs count from the coordinator's wall-clock time, so that equal ones end together (T17). */
+  /** TTLs count from the coordinator's wall-clock time, so that equal ones end together. */
   computeExpiry(key: Uint8Array, ttlMs: number): number {
     const { scale } = this.records.getSlot(key).time;
     return computeExpiry(scale.toLogTime(this.records.reader.time.wallMs), ttlMs);

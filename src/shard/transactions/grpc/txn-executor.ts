@@ -2,7 +2,7 @@
  * Executes gRPC writes that span slots as jobs of a round: a Txn, a put with a lease of another slot,
  * and the end of such a lease. They are evaluated by the same code that `apply` uses for one slot.
  *
- * Invariant (T7): a write with a session takes effect once. Its session record is in the slot of its
+ * Invariant: a write with a session takes effect once. Its session record is in the slot of its
  * first key, as if all its keys were there. So a retry finds the result even after a pin has split or
  * joined the keys.
  */

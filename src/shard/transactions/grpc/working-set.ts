@@ -41,7 +41,7 @@ export class WorkingSet {
   /** The values that were read, or written since. */
   private readonly values = new Map<string, StoredValue | undefined>();
   private readonly otherRecords = new Map<string, Uint8Array | undefined>();
-  /** The session records that were read, or written since. Each is decoded once per round (D590). */
+  /** The session records that were read, or written since. Each is decoded once per round. */
   private readonly sessions = new Map<string, SessionRecord | undefined>();
   /** The loads of `otherRecords`, which the writes of one client share. */
   private readonly loads = new Map<string, Promise<void>>();
@@ -144,7 +144,7 @@ export class WorkingSet {
   }
 
   /**
-   * Returns the positions of the keys' slots after the round, for a session token (rule D175). The
+   * Returns the positions of the keys' slots after the round, for a session token. The
    * shards' clocks differ, so a position has only a time that its own shard has validated.
    */
   listPositions(keys: readonly Uint8Array[]): readonly SlotPosition[] {

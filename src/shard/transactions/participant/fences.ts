@@ -3,8 +3,8 @@
  * backup, a migration or a pin. They live in the leader's memory, and expire unless they are renewed.
  *
  * A new fence stops only heavy rounds, and awaits the running ones. That can take many seconds, in
- * which small requests go on (D293). A flush then *closes* its fence, after which nothing moves data
- * between keys. Invariant (D291): `release` returns true only if the fence has been in force without
+ * which small requests go on. A flush then *closes* its fence, after which nothing moves data
+ * between keys. Invariant: `release` returns true only if the fence has been in force without
  * interruption since `close`.
  */
 import { overloadedError, type KvError } from '../../../runtime/errors.js';

@@ -1,7 +1,7 @@
 /**
  * Asks coordinators for the decisions that have not arrived.
  *
- * Invariant (T4): a participant never decides alone. For example, if the coordinator's shard has no
+ * Invariant: a participant never decides alone. For example, if the coordinator's shard has no
  * leader for a minute, the slots stay locked for that minute. No timer runs without a lock.
  */
 import { KvError } from '../../../runtime/errors.js';
@@ -93,7 +93,7 @@ export class LockResolver {
     this.asked.add(prepared);
     try {
       if (prepared.isFinishing) {
-        // The first piece has stored the decision here, so the rest needs no coordinator (T14).
+        // The first piece has stored the decision here, so the rest needs no coordinator.
         await finish({ round, decision: 'committed' });
         return;
       }

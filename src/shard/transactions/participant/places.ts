@@ -2,7 +2,7 @@
  * Remembers the *places* of rounds that have stopped waiting for a slot, so that wound-wait stays fair
  * when a lock lasts longer than a round may wait.
  *
- * Invariant (D810): no younger round of another lane takes a slot at which a lane has a place. For
+ * Invariant: no younger round of another lane takes a slot at which a lane has a place. For
  * example, a round is refused after 200 ms behind a lock. When the lock ends, the slot stays free until
  * that round's jobs are back. A place holds back neither reads nor single-slot writes.
  *

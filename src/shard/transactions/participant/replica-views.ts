@@ -2,7 +2,7 @@
  * Lets the coordinators on this node read this replica without a reservation, even if it is a follower.
  * coordinator/local-reads.ts explains how they validate those reads.
  *
- * Invariant (T18): a view returns exactly the records that a slot had at one change number, or nothing.
+ * Invariant: a view returns exactly the records that a slot had at one change number, or nothing.
  * That change may be outdated. For example, a view returns nothing while the replica installs a snapshot.
  */
 import type { Group } from '../../../group/group.js';

@@ -90,7 +90,7 @@ export class RoundLog {
     });
   }
 
-  /** A full queue delays a finish but never refuses it, because its locks hold up other work (T4). */
+  /** A full queue delays a finish but never refuses it, because its locks hold up other work. */
   private async retryWhileFull(
     propose: () => Promise<ProposeOutcome<Vote>>,
   ): Promise<ProposeOutcome<Vote>> {

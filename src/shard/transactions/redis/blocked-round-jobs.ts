@@ -80,13 +80,13 @@ export class BlockedRoundJobs {
     }) as Promise<T>;
   }
 
-  /** Runs a waiter in a round. It is not blocked meanwhile, so it cannot time out (rule D66). */
+  /** Runs a waiter in a round. It is not blocked meanwhile, so it cannot time out. */
   private async run(waiter: Waiter): Promise<void> {
     const { blocking, call } = waiter;
     const isEmpty = (result: unknown): boolean => result === undefined || blocking.isEmpty(result);
     let observations: readonly Observation[] | undefined;
     let mayRun = false;
-    // If the last attempt skipped the command, its messages are from an aborted attempt (rule D112).
+    // If the last attempt skipped the command, its messages are from an aborted attempt.
     const onCommitted: Waiter['onCommitted'] = (position) => {
       if (mayRun) waiter.onCommitted?.(position);
     };
@@ -235,7 +235,7 @@ function findValue(keyspace: TransactionKeyspace, key: Uint8Array): Value | unde
 }
 
 /**
- * A call that also counts as ended when its client stops waiting, so that its round does not commit it (D66).
+ * A call that also counts as ended when its client stops waiting, so that its round does not commit it.
  * Rounds read `ended` for that, because the listeners of `onEnded` are not called.
  */
 class BlockingCall extends Call {

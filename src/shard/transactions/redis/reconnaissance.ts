@@ -4,7 +4,7 @@
  * absent, and its result is discarded. For example, a script that deletes every key named in a list
  * still asks for all of them.
  *
- * Invariant (D186): a wrong prediction costs only time, because the real run loads whatever it lacks.
+ * Invariant: a wrong prediction costs only time, because the real run loads whatever it lacks.
  */
 import { noKey } from '../../../slots/slot.js';
 import type { LoadedKey, RoundJob, RoundReader } from '../job.js';

@@ -125,7 +125,7 @@ export class RedisRoundExecutor implements RoundExecutor<RedisRoundJob> {
     const yieldToLoop = async (): Promise<void> => {
       await nextTick(this.options);
       if (reader.signal.aborted) throw new RoundInterrupted('the round was interrupted');
-      // One caller's timeout must not make the other jobs run again (D240).
+      // One caller's timeout must not make the other jobs run again.
       if (jobs.every(({ call }) => call.ended)) throw abandonedError();
     };
     const source = new RoundSource({
@@ -224,7 +224,7 @@ class Batch {
   }
 }
 
-/** Interrupts a read that depends on the time of a follower, which trails the leader's (rule D72). */
+/** Interrupts a read that depends on the time of a follower, which trails the leader's. */
 function requireCurrentTime(
   keyspace: RoundKeyspace,
   entries: Iterable<RoundEntry>,

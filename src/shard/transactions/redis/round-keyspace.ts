@@ -48,7 +48,7 @@ export class RoundKeyspace extends TransactionKeyspace {
     return this.round.job?.isInSlot === undefined ? 'anySlot' : 'oneSlot';
   }
 
-  /** A page of database 0 comes from all shards, and includes the changes of this round (rule D185). */
+  /** A page of database 0 comes from all shards, and includes the changes of this round. */
   override async scan(range: KeyPageRange): Promise<KeyPage> {
     if (this.database !== 0) return super.scan(range);
     const { keys, last } = await this.round.listKeys(range);
@@ -69,7 +69,7 @@ export class RoundKeyspace extends TransactionKeyspace {
   }
 
   /**
-   * Chooses the time of the next command (D176). Jobs that write use the round's, so that keys with one
+   * Chooses the time of the next command. Jobs that write use the round's, so that keys with one
    * TTL expire together. Reads use the time of the key's shard, and so do streams, because they compare
    * it with the times that earlier commands have stored.
    */

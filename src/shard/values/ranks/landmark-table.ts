@@ -3,7 +3,7 @@
  * the recent changes in a log, so that jobs with older snapshots can both read and extend it. A
  * landmark is an id whose rank is known, and an *interval* holds the entries between two landmarks.
  *
- * Invariant (D420): a job gets the ranks of its own snapshot. For example, if change 8 adds a member
+ * Invariant: a job gets the ranks of its own snapshot. For example, if change 8 adds a member
  * below a landmark of rank 128, the table stores 129, and a snapshot of change 7 still gets 128.
  */
 import { countKeysBelow, fromKeyText } from '../../../../storage/index.js';

@@ -2,7 +2,7 @@
  * The rank cache keeps landmarks for the large sorted sets whose ranks a replica was asked for; see
  * rank-search.ts. It lives only in memory, so migrations and backups know nothing of it.
  *
- * Invariant (D421): a table has seen every change of its score index since it was created. Flushes,
+ * Invariant: a table has seen every change of its score index since it was created. Flushes,
  * imports and snapshot installs write to the engine directly, so they drop the tables of their slots.
  */
 import { asBuffer, MiB, toMapKey } from '../../../runtime/bytes.js';

@@ -3,7 +3,7 @@
  *
  * One commit can delete only a limited number of records, so removal is lazy. For example, a trim of
  * a million entries only moves the first id and marks their range as *garbage*. This and later
- * writes each delete a part of the garbage, and no read sees it in between (rule D131).
+ * writes each delete a part of the garbage, and no read sees it in between.
  */
 import { KiB } from '../../../runtime/bytes.js';
 import type { CollectionMetadata, CollectionValue, ElementChange } from '../collection-value.js';

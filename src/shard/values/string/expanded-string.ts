@@ -2,7 +2,7 @@
  * A string that is stored in chunks (chunk-codec.ts), as a job sees it. Like an expanded collection,
  * the object buffers the job's changes and reads other chunks on demand.
  *
- * Invariant (D430): reading or writing a range touches only the chunks in that range. For example,
+ * Invariant: reading or writing a range touches only the chunks in that range. For example,
  * SETBIT logs one chunk and the metadata, however long the bitmap is.
  */
 import { noBytes } from '../../../runtime/bytes.js';

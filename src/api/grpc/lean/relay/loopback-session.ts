@@ -4,7 +4,7 @@
  *
  * nghttp2 closes a session whose client resets more than 1,000 streams in a burst, and Node.js 20
  * cannot raise that limit. A server may reset any number of streams, so a cancelled call is reset
- * from the server's end (D74).
+ * from the server's end.
  */
 import { connect, constants, type ClientHttp2Session, type ClientHttp2Stream } from 'node:http2';
 import type { OutgoingHttpHeaders, ServerHttp2Stream } from 'node:http2';

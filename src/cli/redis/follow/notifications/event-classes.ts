@@ -1,5 +1,5 @@
 /**
- * Finds out whether a server sends notifications for all writes (rule D618). Its setting
+ * Finds out whether a server sends notifications for all writes. Its setting
  * `notify-keyspace-events` has a letter for each class of events. Where CONFIG is forbidden, a *probe*
  * causes an event of each class instead, and checks that they arrive.
  */

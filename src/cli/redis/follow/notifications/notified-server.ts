@@ -5,7 +5,7 @@
  * copies a limited number of keys.
  *
  * Consumer groups are the exception, because XREADGROUP, XACK and XCLAIM send no notification. If one of
- * them has run, `catchUp` reads all streams with groups again, and copies those that differ (rule D619).
+ * them has run, `catchUp` reads all streams with groups again, and copies those that differ.
  */
 import { setTimeout } from 'node:timers/promises';
 import { formatAddress } from '../../../../config/address.js';

@@ -1,7 +1,7 @@
 /**
  * Finds the changes for which Redis sends no keyspace notification, by comparing two replies to INFO.
  * Its section `commandstats` counts the calls of every command, also within scripts and transactions,
- * and under the original name if the command was renamed (rule D617).
+ * and under the original name if the command was renamed.
  */
 import { describeFlush, failoverCause, reshardingCause } from '../followed-server.js';
 

@@ -1,6 +1,6 @@
 /**
  * Receives the keyspace notifications of one server. Redis keeps none for a subscriber that is away, so
- * this connection is never opened again: if it closes, the import fails (rule D616).
+ * this connection is never opened again: if it closes, the import fails.
  */
 import { Redis } from 'ioredis';
 import { formatAddress } from '../../../../config/address.js';
