@@ -198,6 +198,17 @@ describe('choosing a restore point', () => {
       expect([await choose(), await choose(at('20:00'))]).to.deep.equal(['3', '3']);
     });
 
+  it('D908: prefers a point that is one write ahead of a manual backup in a restored cluster', async () => {
+    model.lastChange = 1.8e15;
+    for (let n = 0; n < 200; n++) model.put(`key-${n}`, 'restored');
+    await take('B.');
+    model.nowMs += hourMs;
+    await model.put('n', 'manual').manualBackup();
+    model.nowMs -= hourMs;
+    await take('.');
+    expect(await choose()).to.equal('3');
+  });
+
   it('uses a newer manual backup, although a point before it is damaged', async () => {
     await take('B..');
     await model.put('n', 'manual').manualBackup();
