@@ -16,6 +16,7 @@ import {
   otherSlotMessage,
   removeActiveTimes,
   temporaryKeyExpiredMessage,
+  temporaryKeyTtlMs,
   writeAttemptsMax,
   type Batch,
 } from '../kv/collection-steps.js';
@@ -269,10 +270,12 @@ export class RedisStore {
     const copy = createTemporaryKey(key);
     const interrupted = new KeyRejected('interrupted', temporaryKeyExpiredMessage);
     let offset = 0;
+    let copyKeptUntilMs = 0;
     let lastFieldExpiryMs = type === 'hash' ? 1 : Infinity;
     try {
       for await (const batch of listBatches(value)) {
         const step = buildAppendCommands(copy, type, this.adaptBatch(type, batch), offset);
+        copyKeptUntilMs = performance.now() + temporaryKeyTtlMs;
         const [found] = await connection.executeTransaction(step);
         if (offset > 0 && found !== 1) throw interrupted;
         offset += batch.length;
@@ -293,7 +296,9 @@ export class RedisStore {
       // The copy is gone because the value has expired, or because an earlier attempt has renamed it.
       const isExpired = hasExpired(value.expiresAtMs) || mayHaveExpired(lastFieldExpiryMs);
       if (isExpired && replaces) await this.delete(key);
-      if (!isExpired && !(await this.has(key))) throw interrupted;
+      // If the copy may have expired, a key that exists need not be its result.
+      const wasRenamed = performance.now() < copyKeptUntilMs && (await this.has(key));
+      if (!isExpired && !wasRenamed) throw interrupted;
       return true;
     }
   }
