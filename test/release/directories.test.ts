@@ -130,8 +130,9 @@ async function expectRestore({ recorded, directory }: Opened): Promise<void> {
     const backups = join(directory, 'backup');
     expect(await command.json(argv`backup list ${backups}`)).to.have.length(2);
     await command.expect(argv`backup verify ${backups}`, 0, /complete/);
+    // The node has the clock of the recording, and the command that of this machine.
     await command.expect(
-      argv`backup restore ${backups} --shards 3 --replicas 1 --with-tokens --timeout 45s`,
+      argv`backup restore ${backups} --shards 3 --replicas 1 --with-tokens --trust-clock --timeout 45s`,
       0,
       /restored/,
     );
