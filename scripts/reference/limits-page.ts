@@ -329,6 +329,11 @@ const scripts: readonly Row[] = [
     '`ERR`',
   ],
   [
+    'keys that expire within a minute, among those that a script or transaction reads with KEYS and DBSIZE in database 0',
+    count(jobBudget.keys),
+    '`ERR`',
+  ],
+  [
     'messages that a script publishes',
     `${count(outboxMessagesMax)}, ${size(defaultLimits.redisRequestBytesMax)}`,
     '`ERR`',

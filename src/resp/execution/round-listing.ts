@@ -9,9 +9,9 @@ import { unavailableError, type KvError } from '../../runtime/errors.js';
 import type { Clock } from '../../runtime/clock.js';
 import type { Router } from '../../router/router.js';
 import type { Call } from '../../shard/base/call.js';
+import type { ListedKey } from '../../shard/transactions/redis/isolated-listings.js';
 import type { KeyLister } from '../../shard/transactions/redis/round-source.js';
 import type { ScanPage } from '../../shard/shard.js';
-import type { ScannedKey } from '../../shard/values/key-source.js';
 import { findGiveUpMs } from '../../wire/give-up-time.js';
 import {
   allSlots,
@@ -74,14 +74,16 @@ export function createKeyLister(
 
   return async ({ prefix, after, lengthMax, slot }, call) => {
     const store = confineToSlot({ scan: (request) => scanInRound(request, call) }, slot);
-    const keys: ScannedKey[] = [];
+    const keys: ListedKey[] = [];
     let cursor = after;
     // The page is filled across shards, because scripts often assume that a large COUNT finds all keys.
     do {
       const range = { prefix, cursor, lengthMax: lengthMax - keys.length };
       const page = await readKeyPage({ store }, { ...range, slots: allSlots, database: 0 });
-      for (const { key, type } of page.kvs)
-        keys.push({ key, type: (type || 'string') as ScannedKey['type'] });
+      for (const { key, type, expiresAtMs } of page.kvs) {
+        const ttlMs = expiresAtMs === 0 ? Infinity : expiresAtMs - page.logTimeMs;
+        keys.push({ key, type: (type || 'string') as ListedKey['type'], ttlMs });
+      }
       cursor = page.done ? undefined : page.cursor;
     } while (cursor !== undefined && keys.length < lengthMax);
     return { keys, last: cursor };

@@ -86,7 +86,7 @@ export function confineToSlot(
   return slot === undefined ? store : { scan: (request) => store.scan({ ...request, slot }) };
 }
 
-type KeyPage = Pick<ScanPage, 'kvs' | 'cursor' | 'done'>;
+type KeyPage = Pick<ScanPage, 'kvs' | 'cursor' | 'done' | 'logTimeMs'>;
 
 export async function readKeyPage(context: ScanContext, scan: KeyScan): Promise<KeyPage> {
   const { database, cursor, lengthMax, prefix = noBytes } = scan;
@@ -122,7 +122,7 @@ async function readStoredKeys(
   position: ScanPosition,
 ): Promise<KeyPage> {
   const span = slots.find(({ last }) => last >= position.slot);
-  if (span === undefined) return { kvs: [], cursor: noBytes, done: true };
+  if (span === undefined) return { kvs: [], cursor: noBytes, done: true, logTimeMs: 0 };
   const start =
     span.first <= position.slot ? position : { slot: slotNumber(span.first), from: noBytes };
   return store.scan({ prefix, slot: undefined, lengthMax, cursor: encodeCursor(start) });

@@ -5,6 +5,7 @@
  */
 import type { RemoteReplicas } from '../../cluster/cluster-view.js';
 import { KvError } from '../../runtime/errors.js';
+import { toPinRule } from '../../meta/topology/pins.js';
 import { findShard } from '../../meta/topology/topology.js';
 import type { Clock } from '../../runtime/clock.js';
 import { Call } from '../../shard/base/call.js';
@@ -15,6 +16,7 @@ import {
   type TransactionCalls,
   type TransactionLink,
 } from '../../shard/transactions/calls.js';
+import type { KnownPins } from '../../slots/covering-keys.js';
 import type { Slot } from '../../slots/slot.js';
 import { Deadlines, type DeadlineWaiter } from '../calls/deadlines.js';
 import { noLeaderError, unreadableReplyError } from '../forwarding/delivery-errors.js';
@@ -56,6 +58,11 @@ export class NodeTransactionLink implements TransactionLink {
     const slot = view.findKeySlot(key);
     const owner = view.findOwner(slot);
     return owner && { slot, shard: groupId(owner.shard) };
+  }
+
+  listPins(): KnownPins {
+    const { pins, next } = this.options.view.topology;
+    return { rules: pins.map(toPinRule), next: next.pin };
   }
 
   leaderOf(shard: GroupId): TransactionCalls {

@@ -1,6 +1,7 @@
 /** The calls between a round's coordinator and its participants, which are all shard leaders. */
 import type { GroupId } from '../../../raft/index.js';
 import { KeyKind, type Pair } from '../../../storage/index.js';
+import type { KnownPins } from '../../slots/covering-keys.js';
 import type { Slot } from '../../slots/slot.js';
 import type {
   Decision,
@@ -237,6 +238,8 @@ export interface LocalTransactionCalls extends TransactionCalls {
 export interface TransactionLink {
   /** Returns the slot and shard of a key as far as this node knows, or undefined before bootstrap. */
   locate(key: Uint8Array): { readonly slot: Slot; readonly shard: GroupId } | undefined;
+  /** Returns the pins that this node knows. A shard may already have newer ones. */
+  listPins(): KnownPins;
   /**
    * Returns the calls of a shard's leader. Each call is one attempt, ends within a bounded time, and
    * corrects what this node knows of leaders and owners. A removed shard answers `status` with

@@ -1,4 +1,5 @@
 /** Assembles the two roles that a replica has in transactions: coordinator and participant. */
+import { noPins } from '../../slots/covering-keys.js';
 import { unavailableError } from '../../runtime/errors.js';
 import type { LocalTransactionCalls, TransactionCalls, TransactionLink } from './calls.js';
 import { Coordinator, type CoordinatorOptions } from './coordinator/coordinator.js';
@@ -43,6 +44,7 @@ export class ShardTransactions implements LocalTransactionCalls, RoundRunner {
 /** The link of a shard that runs alone, and so takes part in no transaction. */
 export const noLink: TransactionLink = {
   locate: () => undefined,
+  listPins: () => noPins,
   leaderOf: () => {
     throw unavailableError('this shard has no link to other shards');
   },

@@ -46,6 +46,8 @@ export interface KeyPage {
 export interface KeyPageRange {
   /** Confines a listing of database 0 to this hash slot, in which `after` must lie. */
   readonly slot?: Slot | undefined;
+  /** True if a listing of database 0 must be isolated from other clients. One of a single slot always is. */
+  readonly isIsolated?: boolean | undefined;
   readonly prefix: Uint8Array;
   /** The `last` of the previous page, or undefined for the first page. */
   readonly after: Uint8Array | undefined;

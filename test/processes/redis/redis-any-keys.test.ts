@@ -152,6 +152,31 @@ describe('Redis scripts and commands over any keys, on three nodes with four sha
     expect(await redis.zrank(pinned, 'm2999')).to.equal(2999);
   });
 
+  it('D949: counts a key once while it is renamed, pinned and unpinned', async () => {
+    const [a, , , d] = createKeys('roaming');
+    const [writer, reader] = [connect(1), connect(2)];
+    await writer.set(a, 1, 'EX', 3600);
+    const move = `local from = redis.call("exists", KEYS[1]) == 1 and 1 or 2
+      return redis.call("rename", KEYS[from], KEYS[3 - from])`;
+    const quorate = new QuorateCommand(fixture.cluster.endpoints);
+    const count = 'return #redis.call("keys", "roaming*")';
+    for (const command of [`slot pin ${a} --shard 3 --wait`, `slot unpin ${a} --wait`]) {
+      const state = { isChanging: true };
+      const changed = quorate
+        .expect(command, 0, /pin|ok/)
+        .finally(() => (state.isChanging = false));
+      do {
+        const replies = await Promise.all([
+          reader.eval_ro(count, 0),
+          writer.eval(move, 2, a, d),
+          reader.eval(count, 0),
+        ]);
+        expect(replies).to.deep.equal([1, 'OK', 1]);
+      } while (state.isChanging);
+      await changed;
+    }
+  });
+
   it('notifies subscribers and invalidates cached keys of every shard that a script writes', async () => {
     const [a, b, c] = createKeys('cached');
     const [cache, writer] = [connectRaw(findPort(1)), connect(2)];

@@ -40,14 +40,12 @@ describe('jobs that list or visit many keys of three shards', function () {
         for _, key in ipairs(page[2]) do table.insert(found, key) end
         cursor = page[1]
       until cursor == '0'
-      return {found, redis.call('keys', '*'), redis.call('keys', '{redis.db1}*')}`);
+      return {found, redis.call('keys', '{redis.db1}*')}`);
     await earlier;
     const expected = [a, ...numbers(40).map((n) => `${n < 10 ? 'new' : 'old'}${n}`)].sort();
-    expect((found as RedisValue[]).map(sorted)).to.deep.equal([
-      expected,
-      expected,
-      ['{redis.db1}hidden'],
-    ]);
+    expect((found as RedisValue[]).map(sorted)).to.deep.equal([expected, ['{redis.db1}hidden']]);
+    const [, , all] = await redis.run(`DEL ${a}`, 'SET own 1', 'KEYS *');
+    expect(sorted(all)).to.deep.equal([...expected.filter((key) => key !== a), 'own'].sort());
   });
 
   it('let RANDOMKEY pick keys far into a slot', async () => {
@@ -74,8 +72,10 @@ describe('jobs that list or visit many keys of three shards', function () {
     world.link.hold('finish', 3);
     world.link.hold('status');
     await redis.run(`MSET ${b} 1 ${c} 1`);
-    const listing = redis.submit([`SET ${a} 1`, 'KEYS *']).catch((error: unknown) => error);
-    expect(await world.resolve(listing)).to.be.instanceOf(ListingStalled);
+    const list = (command: string): Promise<unknown> =>
+      redis.run(`SET ${a} 1`, command).catch((error: unknown) => error);
+    expect(await list('SCAN 0')).to.be.instanceOf(ListingStalled);
+    expect(await list('KEYS *')).to.include({ code: 'KV_MOVING', outcome: 'notApplied' });
     expect(await redis.run(`EXISTS ${a} ${b}`)).to.deep.equal([1]);
   });
 

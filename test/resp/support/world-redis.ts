@@ -16,6 +16,7 @@ import {
 } from '../../../src/shard/transactions/redis/redis-round-executor.js';
 import type { Router } from '../../../src/router/router.js';
 import { findScanStart } from '../../../src/shard/reads/scan-cursor.js';
+import type { RoundRunner } from '../../../src/shard/transactions/job.js';
 import { noKey } from '../../../src/slots/slot.js';
 import { findFirstOwner, type World } from '../../shard/transactions/world.js';
 import { parse, type RedisValue } from '../../support/redis-client.js';
@@ -40,6 +41,8 @@ export class WorldRedis {
   readonly messages: string[] = [];
   permissions: UserPermissions = allPermissions;
   readonly notifier: KeyspaceNotifier;
+  /** A listing calls this before each request for a page, and waits for the result. */
+  beforeScan: (shard: number) => Promise<void> | undefined = () => undefined;
   private readonly scanCursors = createLoneCursors();
   private readonly world: World;
   private readonly executor: RedisRoundExecutor;
@@ -51,8 +54,9 @@ export class WorldRedis {
     const atEndOfTick = world.clock.atEndOfTick.bind(world.clock);
     this.world = world;
     const scan: Router['scan'] = ({ page, call }, done) => {
-      const { shard } = world.leader(findFirstOwner(findScanStart(page).slot));
-      shard.scan(page, call, done);
+      const owner = findFirstOwner(findScanStart(page).slot);
+      const send = (): void => world.leader(owner).shard.scan(page, call, done);
+      if (this.beforeScan(owner)?.then(send) === undefined) send();
     };
     const listKeys = createKeyLister({ scan, mapVersion: () => 1 }, world.clock);
     this.executor = new RedisRoundExecutor({ random: createSeededRandom(), atEndOfTick, listKeys });
@@ -60,8 +64,12 @@ export class WorldRedis {
     this.notifier = new KeyspaceNotifier({ broker: this.broker, atEndOfTick, storeFlags });
   }
 
-  /** Submits one job to the coordinator of its first key. */
-  submit(lines: readonly CommandText[], fields: Partial<SlotJob> = {}): Promise<RedisValue[]> {
+  /** Submits one job, by default to the coordinator of its first key. */
+  submit(
+    lines: readonly CommandText[],
+    fields: Partial<SlotJob> = {},
+    runner?: RoundRunner,
+  ): Promise<RedisValue[]> {
     const { world, broker, notifier, scanCursors } = this;
     const commands = lines.map((line) =>
       (typeof line === 'string' ? line.split(' ') : line).map((word) => Buffer.from(String(word))),
@@ -89,7 +97,7 @@ export class WorldRedis {
         resolve: (replies) => resolve((replies as Reply[]).map(decode)),
         reject,
       };
-      shard.transactions.submit(roundJob, this.executor);
+      (runner ?? shard.transactions).submit(roundJob, this.executor);
     });
   }
 

@@ -56,6 +56,8 @@ function createReader(setups: Readonly<Record<string, KeySetup>>): RoundReader {
     load,
     loadHeads: load,
     prefetch: load,
+    holdSlots: load,
+    holdsSlots: load,
     signal: new AbortController().signal,
     beginJob: () => undefined,
     listOnce: <T>(_: string, list: () => Promise<T>) => list(),

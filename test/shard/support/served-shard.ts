@@ -64,6 +64,7 @@ export class ServedShard {
   /** Locates all keys in this shard. Other shards cannot be reached, so their locks stay. */
   readonly link: TransactionLink = {
     locate: (key) => ({ slot: this.replica.machine.findSlot(key), shard: this.group.id }),
+    listPins: () => noLink.listPins(),
     leaderOf: (id) => (id === this.group.id ? this.shard.transactions : noLink.leaderOf(id)),
     nearestOf: () => this.shard.transactions,
     openView: () => this.shard.transactions.openView(),

@@ -2,6 +2,7 @@
 import type { GroupId } from '../../../raft/index.js';
 import { KvError } from '../../../src/runtime/errors.js';
 import type { TransactionCalls, TransactionLink } from '../../../src/shard/transactions/calls.js';
+import { noPins, type KnownPins } from '../../../src/slots/covering-keys.js';
 
 export type CallName = keyof TransactionCalls;
 
@@ -48,6 +49,7 @@ export class Trap {
 
 export class MemoryLink implements TransactionLink {
   readonly locate: TransactionLink['locate'];
+  pins = noPins;
   /** All calls so far, such as `prepare 2`. */
   readonly history: string[] = [];
   /** Handles the calls that no trap holds. */
@@ -70,6 +72,10 @@ export class MemoryLink implements TransactionLink {
     );
     this.traps.push(trap);
     return trap;
+  }
+
+  listPins(): KnownPins {
+    return this.pins;
   }
 
   leaderOf(shard: GroupId): TransactionCalls {

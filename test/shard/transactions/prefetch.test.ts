@@ -15,6 +15,7 @@ describe('the prefetch of predicted keys', () => {
       claim: undefined,
       now: () => ({ wallMs: 1, logMs: 1, scale: TimeScale.identity }),
       locate: (key) => ({ shard: groupId(1), slot: slotOf(key) }),
+      listPins: () => expect.fail('a listing'),
       reach: () => ({
         reserve: ({ keys }) => {
           lengths.push(keys.length);

@@ -251,6 +251,7 @@ export class World {
     const { clock, onFatal } = this;
     const link: TransactionLink = {
       locate: (key) => this.link.locate(key),
+      listPins: () => this.link.listPins(),
       leaderOf: (shard) => this.link.leaderOf(shard),
       nearestOf: (shard) => this.link.nearestOf(shard),
       openView: async (shard) =>

@@ -1,7 +1,8 @@
 /**
  * KEYS, SCAN, RANDOMKEY and DBSIZE inside a script or transaction. The result includes the job's own
  * writes. A numbered database is one slot, so the job's snapshot covers it. Database 0 spans all
- * shards, so the job runs in a round, and the listing is no snapshot (see round-listing.ts).
+ * shards, so the job runs in a round. KEYS and DBSIZE then hold the slots that they list
+ * (isolated-listings.ts), whereas SCAN and RANDOMKEY show no snapshot.
  */
 import { MiB, noBytes, startsWith } from '../../../runtime/bytes.js';
 import { crossSlotError } from '../../../shard/base/shard-errors.js';
@@ -63,10 +64,10 @@ async function* scanPages(
   keyspace: TransactionKeyspace,
   range: Partial<KeyPageRange> = {},
 ): AsyncGenerator<readonly ScannedKey[]> {
-  const { prefix = noBytes, lengthMax = keysPerPage, slot } = range;
+  const { prefix = noBytes, lengthMax = keysPerPage, slot, isIsolated } = range;
   let { after } = range;
   do {
-    const { keys, last } = await keyspace.scan({ prefix, after, lengthMax, slot });
+    const { keys, last } = await keyspace.scan({ prefix, after, lengthMax, slot, isIsolated });
     await keyspace.work.yieldIfDue();
     yield keys;
     after = last;
@@ -78,7 +79,7 @@ export const keysInJob: SlotHandler = async ([pattern = noBytes], keyspace, job)
   const glob = compileGlob(pattern);
   const found: Uint8Array[] = [];
   let bytes = 0;
-  for await (const page of scanPages(keyspace, { prefix: glob.prefix }))
+  for await (const page of scanPages(keyspace, { prefix: glob.prefix, isIsolated: true }))
     for (const { key } of await glob.filter(page, (each) => each.key, keyspace.work)) {
       found.push(key);
       bytes += key.length + entryOverheadBytes;
@@ -90,7 +91,7 @@ export const keysInJob: SlotHandler = async ([pattern = noBytes], keyspace, job)
 export const dbsizeInJob: SlotHandler = async (_, keyspace, job) => {
   requireListing('dbsize', keyspace, job);
   let count = 0;
-  for await (const page of scanPages(keyspace)) count += page.length;
+  for await (const page of scanPages(keyspace, { isIsolated: true })) count += page.length;
   return integer(count);
 };
 

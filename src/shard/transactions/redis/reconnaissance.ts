@@ -36,6 +36,9 @@ export async function predictKeys(
     time: reader.time,
     isFull: false,
     listOnce: (name, list) => reader.listOnce(name, list),
+    // A wrong prediction must not stop the writers of all slots.
+    holdSlots: (hashSlot) => (reader.holdsSlots(hashSlot) ? Promise.resolve([]) : refuse()),
+    holdsSlots: (hashSlot) => reader.holdsSlots(hashSlot),
     signal: reader.signal,
     beginJob: () => undefined,
     pause: () => reader.pause(),

@@ -22,10 +22,17 @@ import {
 } from '../job.js';
 import { JobReceipts } from '../../executor/job-receipts.js';
 import type { Job } from '../../executor/job.js';
+import { IsolatedListings } from './isolated-listings.js';
 import { PredictionDue, predictKeys } from './reconnaissance.js';
+import type { RoundEntry } from './round-entry.js';
 import { RoundKeyspace } from './round-keyspace.js';
 import { buildParts, type PlacedReceipt } from './round-parts.js';
-import { RoundSource, type ConfinedJob, type KeyLister, type RoundEntry } from './round-source.js';
+import {
+  RoundSource,
+  type ConfinedJob,
+  type KeyLister,
+  type RoundSourceOptions,
+} from './round-source.js';
 import { BatchSize } from '../../executor/job-size.js';
 import { sizeChecks } from '../../executor/write-set.js';
 import { cheapStepUnits } from '../../values/work-meter.js';
@@ -76,16 +83,17 @@ export class RedisRoundExecutor implements RoundExecutor<RedisRoundJob> {
     reader: RoundReader,
   ): Promise<Execution<RedisRoundJob>> {
     const entries = new Map<string, RoundEntry>();
+    const listings = new IsolatedListings(reader);
     const receipts = await readReceipts(jobs, reader);
     let count = jobs.length;
     let failure: Failure | undefined;
     let fetchesMax = firstFetchesMax;
     for (;;) {
-      const keyspace = this.createKeyspace(jobs, reader, entries, fetchesMax);
+      const keyspace = this.createKeyspace(jobs, { reader, entries, listings }, fetchesMax);
       const batch = new Batch(keyspace, receipts);
       // A failure may depend on all jobs before it, so those must not stop early.
       const failed = await batch.run(jobs.slice(0, count), failure === undefined);
-      requireCurrentTime(keyspace, entries.values(), reader);
+      requireCurrentTime(keyspace, listings.listReads(entries), reader);
       if (failed?.error instanceof PredictionDue) {
         // End the round before this job. If it is the first, prefetch its keys and run it alone.
         [count, failure] = [Math.max(1, batch.results.size), undefined];
@@ -99,7 +107,8 @@ export class RedisRoundExecutor implements RoundExecutor<RedisRoundJob> {
       }
       try {
         const parts = await buildParts(keyspace, {
-          entries: entries.values(),
+          entries: listings.listReads(entries),
+          listedSlots: listings.slots,
           receipts: batch.buildReceipts(),
           checkSize: batch.results.size > 1 ? sizeChecks.batch : sizeChecks.budget,
           areWritesBlind: failure === undefined && batch.areWritesBlind,
@@ -117,8 +126,7 @@ export class RedisRoundExecutor implements RoundExecutor<RedisRoundJob> {
 
   private createKeyspace(
     jobs: readonly RedisRoundJob[],
-    reader: RoundReader,
-    entries: Map<string, RoundEntry>,
+    { reader, entries, listings }: Pick<RoundSourceOptions, 'reader' | 'entries' | 'listings'>,
     fetchesMax: number,
   ): RoundKeyspace {
     const { random, thresholds, listKeys } = this.options;
@@ -131,6 +139,7 @@ export class RedisRoundExecutor implements RoundExecutor<RedisRoundJob> {
     const source = new RoundSource({
       reader,
       entries,
+      listings,
       yieldToLoop,
       thresholds,
       listKeys,
@@ -143,7 +152,9 @@ export class RedisRoundExecutor implements RoundExecutor<RedisRoundJob> {
   private async prefetchKeys(job: RedisRoundJob, reader: RoundReader): Promise<void> {
     reader.discardQueries();
     const keys = await predictKeys(reader, job, async (guessing) => {
-      const keyspace = this.createKeyspace([job], guessing, new Map(), Infinity);
+      const listings = new IsolatedListings(guessing);
+      const reads = { reader: guessing, entries: new Map<string, RoundEntry>(), listings };
+      const keyspace = this.createKeyspace([job], reads, Infinity);
       await keyspace.beginRoundJob(job);
       return job.job.execute(keyspace);
     });

@@ -68,6 +68,8 @@ export class ReplicaRounds implements RoundRunner {
       prefetch: () => Promise.resolve(),
       signal: new AbortController().signal,
       beginJob: () => undefined,
+      holdSlots: () => Promise.reject(new Error('gRPC writes list no keys')),
+      holdsSlots: () => false,
       listOnce: (_, list) => list(),
       pause: () => Promise.resolve(),
       discardQueries: () => undefined,
