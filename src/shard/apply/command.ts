@@ -115,8 +115,8 @@ export interface Write {
    */
   readonly namesLeases?: boolean;
   /**
-   * Set by the leader from cluster level 9, to make each increment keep the lease of its key. Like
-   * `namesLeases`, it is not a part of the operation.
+   * Set by the leader from cluster level 9, to make each increment keep the lease of its key, and refuse
+   * the value `-0`. Like `namesLeases`, it is not a part of the operation.
    */
   readonly keepsLeases?: boolean;
 }

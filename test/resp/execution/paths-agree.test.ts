@@ -282,11 +282,11 @@ describe('the paths of Redis commands', function () {
     expect(transactionCounts.local_queries).to.be.above(before.local_queries);
   });
 
-  it('differ for a counter that holds -0, because the increment of the log is a released format', async () => {
+  it('both refuse to increment a counter that holds -0', async () => {
     const steps = ['SET c -0', 'INCR c'].map((each) => ({ afterMs: 0, pipeline: [each] }));
     const increment = async (forcing: Forcing): Promise<unknown> =>
       (await observe({ database: 0, notifies: false, steps }, forcing, new Set()))[1]?.replies[0];
-    expect(await increment(onlyJobs)).to.equal('-ERR value is not an integer or out of range');
-    expect(await increment({ choose: choosePath })).to.equal(1);
+    for (const forcing of [onlyJobs, { choose: choosePath }])
+      expect(await increment(forcing)).to.equal('-ERR value is not an integer or out of range');
   });
 });

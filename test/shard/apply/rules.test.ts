@@ -200,6 +200,15 @@ describe('state machine of a shard: counters', () => {
     ['-0', 1, 1],
     ['0', -1, -1],
   ];
+  it('refuses -0 in a write that has the mark of level 9', async () => {
+    const replica = Replica.fresh();
+    await replica.one(write(put('k', '-0')));
+    for (const operation of [increment('k', 1), transaction([], [increment('k', 1)])]) {
+      const result = await replica.one({ ...write(operation), keepsLeases: true });
+      expect(result).to.deep.equal({ kind: 'refused', refusal: 'notInteger' });
+    }
+  });
+
   for (const [stored, delta, expected] of bounds) {
     it(`answers ${JSON.stringify(stored)} + ${delta} with ${expected}`, async () => {
       const replica = Replica.fresh();

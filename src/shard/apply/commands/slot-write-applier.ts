@@ -124,13 +124,17 @@ function* findRejection(
     if (store.holdsLease(operation.key)) return 'holdsLease';
     if (!mayRepeatCounter) {
       if (operation.kind !== 'increment') continue;
-      const sum = addToCounter(store.read(operation.key), operation.delta);
+      const sum = addToCounter(store, store.read(operation.key), operation.delta);
       if (typeof sum !== 'number') return sum;
       continue;
     }
     const name = toMapKey(operation.key);
     if (operation.kind === 'increment') {
-      const sum = addToCounter(pending.get(name) ?? store.read(operation.key), operation.delta);
+      const sum = addToCounter(
+        store,
+        pending.get(name) ?? store.read(operation.key),
+        operation.delta,
+      );
       if (typeof sum !== 'number') return sum;
       pending.set(name, sum);
     } else if (operation.condition.kind === 'none')
@@ -257,7 +261,7 @@ function increment(
 ): ResultOrRejection {
   const { key, delta, ttlMs } = operation;
   const old = store.read(key);
-  const sum = addToCounter(old, delta);
+  const sum = addToCounter(store, old, delta);
   if (typeof sum !== 'number') return refused(sum);
   const revision = store.ensureChangeNumber(key);
   const bytes = encodeAscii(String(sum));
@@ -318,6 +322,7 @@ type CounterValue = Pick<StoredValue, 'type' | 'bytes'>;
 
 /** Returns the counter plus `delta`, or the reason for rejection. A missing key counts as 0. */
 function addToCounter(
+  store: WriteStore,
   counter: CounterValue | number | undefined,
   delta: number,
 ): number | 'notInteger' | 'outOfRange' | 'wrongType' {
@@ -325,6 +330,8 @@ function addToCounter(
     return counter.type === 'string' ? 'notInteger' : 'wrongType';
   const value = typeof counter === 'object' ? parseCounter(counter.bytes) : (counter ?? 0);
   if (!Number.isSafeInteger(value)) return 'notInteger';
+  // Redis refuses `-0`. Log entries without the mark of level 9 have treated it as 0.
+  if (store.keepsLeases && Object.is(value, -0)) return 'notInteger';
   const sum = value + delta;
   return Number.isSafeInteger(sum) ? sum : 'outOfRange';
 }
