@@ -55,9 +55,9 @@ describe('the operator commands', function () {
         quorate.expect('slot show --key a', 0, /^slot 15495: shard 2 at epoch 1, on nodes /),
         quorate.expect('slot show 0', 0, /^slot 0: shard 1 /),
         quorate.expect(
-          'node add --host 10.0.0.9 --insecure --labels host=d',
+          'node add --host 10.0.0.9 --labels host=d',
           0,
-          /^npx quorate server --cluster-id local --seeds \S+,\S+,\S+ .* --advertise-host 10.0.0.9 --labels host=d\n$/,
+          /^npx quorate server --cluster-id local --seeds \S+,\S+,\S+ .* --advertise-host 10.0.0.9 --insecure --labels host=d\n$/,
         ),
       ]);
       const status = await quorate.json('cluster status');
