@@ -191,6 +191,9 @@ export interface ScanOptions {
 /** The engine calls this whenever it meets damage, and throws the result, whose `cause` must be the damage. */
 export type DamageHandler = (damage: StateDamaged) => Error;
 
+/** For each key: its value, undefined if it is absent, or null if it was not read. */
+export type LookupResults = readonly (Uint8Array | undefined | null)[];
+
 /** A read-only engine keeps unsynced writes in memory until they have this size. */
 export const heldBytesMax = 16 * 1024 * 1024;
 
@@ -209,15 +212,15 @@ export interface Engine {
    * Like `getMany`, but stops after about `bytesMax` bytes of values, or sooner. `null` marks a key that was
    * not read and may or may not exist. At least one key is read, but that need not be the first.
    *
-   * On a slow disk this call waits for worker threads, and writes can happen meanwhile. The values are
-   * those of the moment at which the promise resolves, so check preconditions after the call.
-   * An urgent read overtakes those that are waiting.
+   * It returns a promise only if it fails, or if it waits for worker threads because the disk is slow.
+   * Writes can happen meanwhile. The values are those of the moment at which the promise resolves, so
+   * check preconditions after the call. An urgent read overtakes those that are waiting.
    */
   getManyWithinBytes(
     keys: readonly Uint8Array[],
     bytesMax: number,
     isUrgent?: boolean,
-  ): Promise<readonly (Uint8Array | undefined | null)[]>;
+  ): LookupResults | Promise<LookupResults>;
   /**
    * Counts the keys that reader threads have loaded for calls with `isUrgent`. A rising count shows that
    * the disk is slow rather than hung. An engine without a disk omits it.
@@ -303,6 +306,11 @@ export function findStateDamage(error: unknown): StateDamaged | undefined {
 
 export const isStateDamaged = (error: unknown): error is Error =>
   findStateDamage(error) !== undefined;
+
+/** Turns the exception of a synchronous call into the rejection that the interface promises. */
+export function rejectWith(error: unknown): Promise<never> {
+  return Promise.reject(error instanceof Error ? error : new Error(String(error)));
+}
 
 /** Thrown when an engine, iterator or engine snapshot is used after `close()`. */
 export class EngineClosed extends Error {

@@ -11,6 +11,7 @@ import {
   EngineFailure,
   heldBytesMax,
   fullPageBytesMin,
+  rejectWith,
   StateDamaged,
   type DamageHandler,
   type Engine,
@@ -23,6 +24,7 @@ import {
   type TaskOptions,
   type TaskStore,
   type KeyRange,
+  type LookupResults,
   type Pair,
   type SnapshotOptions,
   type SnapshotPageOptions,
@@ -202,19 +204,26 @@ export class MemoryEngine implements Engine {
   }
 
   async getMany(keys: readonly Uint8Array[]): Promise<readonly (Uint8Array | undefined)[]> {
+    return Promise.resolve(this.lookUp(keys));
+  }
+
+  private lookUp(keys: readonly Uint8Array[]): (Uint8Array | undefined)[] {
     this.assertUsable();
     if (this.hasBadBlocks)
       for (const key of keys) this.assertReadable({ start: key, end: getNextKey(key) });
-    return Promise.resolve(
-      keys.map((key) => this.currentState.values.get(keyToString(key))?.value),
-    );
+    return keys.map((key) => this.currentState.values.get(keyToString(key))?.value);
   }
 
-  async getManyWithinBytes(
+  getManyWithinBytes(
     keys: readonly Uint8Array[],
     bytesMax: number,
-  ): Promise<readonly (Uint8Array | undefined | null)[]> {
-    const values: (Uint8Array | undefined | null)[] = [...(await this.getMany(keys))];
+  ): LookupResults | Promise<LookupResults> {
+    let values: (Uint8Array | undefined | null)[];
+    try {
+      values = this.lookUp(keys);
+    } catch (error) {
+      return rejectWith(error);
+    }
     const plan = this.variation?.planLookup(keys.length, bytesMax) ?? { first: 0, bytesMax };
     let bytes = 0;
     for (let n = 0; n < values.length; n++) {

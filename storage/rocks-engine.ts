@@ -15,6 +15,7 @@ import {
   EngineClosed,
   heldBytesMax,
   isStateDamaged,
+  rejectWith,
   StateDamaged,
   type DamageHandler,
   type Engine,
@@ -27,6 +28,7 @@ import {
   type IterateOptions,
   type TaskOptions,
   type KeyRange,
+  type LookupResults,
   type ReclaimOptions,
   type ScanOptions,
   type SnapshotOptions,
@@ -40,7 +42,7 @@ import { OperationList } from './operation-list.js';
 import type { KeyCount } from './reads/disk-monitor.js';
 import { EmptyRanges } from './reads/empty-ranges.js';
 import { PagePacer } from './reads/page-pacer.js';
-import { RocksReads, type LookupResult } from './reads/rocks-reads.js';
+import { RocksReads } from './reads/rocks-reads.js';
 import { SampleFile } from './reads/sample-file.js';
 import { SnapshotIterator } from './reads/snapshot-iterator.js';
 import { TombstoneSamples } from './reads/tombstone-samples.js';
@@ -220,14 +222,15 @@ export class RocksEngine implements Engine {
     keys: readonly Uint8Array[],
     bytesMax: number,
     isUrgent = false,
-  ): Promise<readonly LookupResult[]> {
-    return this.runAsPromise(
-      'read',
-      () =>
-        this.reads.readUnlessDiskIsSlow(keys, bytesMax) ??
-        this.reads.readAfterPrefetch(keys, bytesMax, isUrgent),
-      keys[0],
-    );
+  ): LookupResults | Promise<LookupResults> {
+    const read = (): LookupResults | Promise<LookupResults> =>
+      this.reads.readUnlessDiskIsSlow(keys, bytesMax) ??
+      this.reads.readAfterPrefetch(keys, bytesMax, isUrgent);
+    try {
+      return this.runSync('read', read, keys[0]);
+    } catch (error) {
+      return rejectWith(error);
+    }
   }
 
   get urgentKeysLoaded(): number {
@@ -516,7 +519,7 @@ export class RocksEngine implements Engine {
     try {
       return Promise.resolve(this.runSync(operation, call, readKey));
     } catch (error) {
-      return Promise.reject(error instanceof Error ? error : new Error(String(error)));
+      return rejectWith(error);
     }
   }
 

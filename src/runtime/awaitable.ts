@@ -3,7 +3,10 @@
  */
 export type Awaitable<T> = T | Promise<T>;
 
-/** Applies `convert` to a value or to a promise's result. Returns a promise only if it was given one. */
-export function mapAwaitable<T, U>(value: Awaitable<T>, convert: (value: T) => U): Awaitable<U> {
+/** Applies `convert` to a value or to a promise's result. Returns a promise only if one of them must wait. */
+export function mapAwaitable<T, U>(
+  value: Awaitable<T>,
+  convert: (value: T) => Awaitable<U>,
+): Awaitable<U> {
   return value instanceof Promise ? value.then(convert) : convert(value);
 }

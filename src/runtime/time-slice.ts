@@ -31,15 +31,28 @@ export type SliceClock = Pick<Clock, 'monotonicMs' | 'atEndOfTick'>;
 /** Holds, for each clock with waiting loops, a promise of the next slice's start time. */
 const nextSliceStartByClock = new WeakMap<SliceClock, Promise<number>>();
 
-/**
- * Starts a time slice for one loop. After each pause, the caller must revalidate any state that may
- * have changed.
- */
-export function timeSlice(clock: SliceClock): Pause {
-  let startMs = clock.monotonicMs();
-  return async () => {
-    if (clock.monotonicMs() - startMs >= timeSliceMs) startMs = await waitForNextSlice(clock);
+/** The time slice of one loop. After each pause, the loop must revalidate any state that may have changed. */
+export class TimeSlice {
+  private readonly clock: SliceClock;
+  private startMs: number;
+
+  constructor(clock: SliceClock) {
+    this.clock = clock;
+    this.startMs = clock.monotonicMs();
+  }
+
+  get isUsedUp(): boolean {
+    return this.clock.monotonicMs() - this.startMs >= timeSliceMs;
+  }
+
+  readonly pause: Pause = async () => {
+    if (this.isUsedUp) this.startMs = await waitForNextSlice(this.clock);
   };
+}
+
+/** Starts a time slice for a loop that pauses after every step. */
+export function timeSlice(clock: SliceClock): Pause {
+  return new TimeSlice(clock).pause;
 }
 
 /**

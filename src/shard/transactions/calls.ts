@@ -1,5 +1,6 @@
 /** The calls between a round's coordinator and its participants, which are all shard leaders. */
 import type { GroupId } from '../../../raft/index.js';
+import type { Awaitable } from '../../runtime/awaitable.js';
 import { KeyKind, type Pair } from '../../../storage/index.js';
 import type { KnownPins } from '../../slots/covering-keys.js';
 import type { Slot } from '../../slots/slot.js';
@@ -222,10 +223,13 @@ export interface LocalKey {
   readonly record: Uint8Array | undefined;
 }
 
-/** Reads this node's replica of a shard. A result is undefined if only the leader can give it. */
+/**
+ * Reads this node's replica of a shard. A result is undefined if only the leader can give it. A method
+ * returns a promise only if it waits for the disk or yields.
+ */
 export interface ReplicaView {
-  readKeys(keys: readonly Uint8Array[]): Promise<readonly (LocalKey | undefined)[]>;
-  answer(queries: ReadRequest['queries']): Promise<readonly SlotAnswer[] | undefined>;
+  readKeys(keys: readonly Uint8Array[]): Awaitable<readonly (LocalKey | undefined)[]>;
+  answer(queries: ReadRequest['queries']): Awaitable<readonly SlotAnswer[] | undefined>;
 }
 
 /** What a replica offers to its own node, in addition to the calls that other nodes can make. */

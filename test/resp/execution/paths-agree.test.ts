@@ -28,6 +28,8 @@ interface Forcing {
   readonly isForwarded?: boolean;
   /** True if rounds reserve every key before they read it. */
   readonly lacksLocalReplica?: boolean;
+  /** True if no lookup has its result at hand, as on a slow disk. */
+  readonly waitsForDisk?: boolean;
 }
 
 const onlyJobs: Forcing = { choose: () => jobPath };
@@ -141,7 +143,7 @@ interface Observation {
 /** Returns one observation per step, and a last one whose replies hold the final state. */
 async function observe(
   { database, notifies, steps }: Scenario,
-  { choose, usesRounds = false, isForwarded = false, lacksLocalReplica = false }: Forcing,
+  { choose, usesRounds = false, isForwarded = false, ...reading }: Forcing,
   taken: Set<PathName>,
 ): Promise<readonly Observation[]> {
   let [notifications, watched]: [Events, Events] = [{}, {}];
@@ -171,7 +173,11 @@ async function observe(
   const redis = await ShardRedis.open(port);
   const forwarding = isForwarded ? await forwardTo(redis, port, port) : undefined;
   const { served, jobs } = redis;
-  if (lacksLocalReplica) served.link.openView = () => Promise.resolve(undefined);
+  if (reading.lacksLocalReplica === true) served.link.openView = () => Promise.resolve(undefined);
+  const { engine } = served.replica.machine;
+  const lookUp = engine.getManyWithinBytes.bind(engine);
+  if (reading.waitsForDisk === true)
+    engine.getManyWithinBytes = (...args) => Promise.resolve().then(() => lookUp(...args));
   const execute = jobs.execute.bind(jobs);
   if (usesRounds) jobs.execute = (job, done) => execute({ ...job, reach: 'leaves' }, done);
   served.shard.history.observe((entries) => {
@@ -263,7 +269,7 @@ describe('the paths of Redis commands', function () {
       );
   });
 
-  it('give the same for scripts that read locally as for those that reserve each key first', async () => {
+  it('give the same for scripts that read locally, at once or from a slow disk, as for those that reserve each key first', async () => {
     const before = { ...transactionCounts };
     const inRounds = { ...onlyJobs, usesRounds: true };
     const property = fc.asyncProperty(scriptSteps, async (steps) => {
@@ -271,7 +277,11 @@ describe('the paths of Redis commands', function () {
       const { local_keys } = transactionCounts;
       const expected = await observe(scenario, { ...inRounds, lacksLocalReplica: true }, new Set());
       expect(transactionCounts).to.include({ local_keys });
-      deepStrictEqual(await observe(scenario, inRounds, new Set()), expected);
+      for (const waitsForDisk of [false, true])
+        deepStrictEqual(
+          await observe(scenario, { ...inRounds, waitsForDisk }, new Set()),
+          expected,
+        );
     });
     const popOfLongElement = [`RPUSH c ${'x'.repeat(2100)} y`, 'LPOP c'].map((each) => ({
       afterMs: 0,

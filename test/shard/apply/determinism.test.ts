@@ -48,7 +48,7 @@ async function applySplit(
 class ShortSightedEngine extends MemoryEngine {
   override getManyWithinBytes(
     keys: readonly Uint8Array[],
-  ): Promise<readonly (Uint8Array | undefined | null)[]> {
+  ): ReturnType<MemoryEngine['getManyWithinBytes']> {
     return super.getManyWithinBytes(keys, 1);
   }
 }

@@ -15,7 +15,7 @@ class WaitingEngine extends MemoryEngine {
 
   override async getManyWithinBytes(
     ...[keys, bytesMax]: Parameters<MemoryEngine['getManyWithinBytes']>
-  ): ReturnType<MemoryEngine['getManyWithinBytes']> {
+  ): Promise<Awaited<ReturnType<MemoryEngine['getManyWithinBytes']>>> {
     const hook = this.beforeRead;
     this.beforeRead = undefined;
     await hook?.();

@@ -94,12 +94,12 @@ describe('reads during a slot migration (copy, freeze the source, activate the t
       for (const move of [frozen, given]) {
         const { two, source } = await served();
         const { engine } = two.source;
-        const getMany = engine.getMany.bind(engine);
+        const getMany = engine.getManyWithinBytes.bind(engine);
         let moved = false;
         // Migrate the slot after the engine read and before the shard uses its result.
-        engine.getMany = async (keys): Promise<readonly (Uint8Array | undefined)[]> => {
-          engine.getMany = getMany;
-          const values = await getMany(keys);
+        engine.getManyWithinBytes = async (keys, bytesMax) => {
+          engine.getManyWithinBytes = getMany;
+          const values = await getMany(keys, bytesMax);
           await move(two);
           moved = true;
           return values;
@@ -124,7 +124,7 @@ describe('reads during a slot migration (copy, freeze the source, activate the t
       const { two, source } = await served();
       const { engine } = two.source;
       const getSome = engine.getManyWithinBytes.bind(engine);
-      engine.getManyWithinBytes = async (keys, bytesMax): ReturnType<typeof getSome> => {
+      engine.getManyWithinBytes = async (keys, bytesMax) => {
         engine.getManyWithinBytes = getSome;
         const values = await getSome(keys, bytesMax);
         await move(two);

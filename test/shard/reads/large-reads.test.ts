@@ -38,11 +38,8 @@ class CountingEngine extends MemoryEngine {
     ...[wanted, bytesMax]: Parameters<MemoryEngine['getManyWithinBytes']>
   ): Promise<readonly (Uint8Array | undefined | null)[]> {
     if (this.looks.length > 0) await this.between();
-    const { looks } = this;
-    // The in-memory engine reads all values internally. Do not count that read.
-    this.looks = [];
     const values = await super.getManyWithinBytes(wanted, bytesMax);
-    this.looks = [...looks, bytesOf(values)];
+    this.looks.push(bytesOf(values));
     return values;
   }
 

@@ -3,6 +3,7 @@ import {
   MemoryEngine,
   type EngineIterator,
   type IterateOptions,
+  type LookupResults,
   type Pair,
 } from '../../../storage/index.js';
 
@@ -14,11 +15,20 @@ export class HookedEngine extends MemoryEngine {
   iterators = 0;
   opened = 0;
 
-  override async getMany(
+  override getMany(keys: readonly Uint8Array[]): Promise<readonly (Uint8Array | undefined)[]> {
+    return this.finishGet(super.getMany(keys));
+  }
+
+  override getManyWithinBytes(
     keys: readonly Uint8Array[],
-  ): Promise<readonly (Uint8Array | undefined)[]> {
+    bytesMax: number,
+  ): Promise<LookupResults> {
+    return this.finishGet(super.getManyWithinBytes(keys, bytesMax));
+  }
+
+  private async finishGet<T>(reading: T | Promise<T>): Promise<T> {
     this.gets++;
-    const values = await super.getMany(keys);
+    const values = await reading;
     const hook = this.onGet;
     this.onGet = undefined;
     await hook?.();

@@ -92,7 +92,7 @@ describe('the coordinator of transactions', () => {
     const resume = world.leader(1).machine.pause();
     const reads = world.link.hold('reserve', 3);
     const job: TextJob = new TextJob([a, b], async (store) => {
-      store.reader.load([bytes(c)], job).catch(() => undefined);
+      Promise.resolve(store.reader.load([bytes(c)], job)).catch(() => undefined);
       for (const key of [a, b]) await store.set(key, '1');
     });
     world.submit(job);

@@ -138,7 +138,8 @@ describe('a round that reads from local replicas', function () {
 
   for (const [fault, read] of Object.entries({
     hangs: () => new Promise(() => undefined),
-    throws: () => Promise.reject(new Error('a bad block')),
+    fails: () => Promise.reject(new Error('a bad block')),
+    throws: () => expect.fail('a bad block'),
   }))
     it(`T20: asks the leader if its first local read ${fault}`, async () => {
       await setX('new');

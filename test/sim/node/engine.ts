@@ -15,6 +15,7 @@ import {
   type IterateOptions,
   type TaskOptions,
   type KeyRange,
+  type LookupResults,
   type MemoryEngine,
   type SnapshotOptions,
 } from '../../../storage/index.js';
@@ -50,14 +51,13 @@ export class LivedEngine implements Engine {
     return this.inner.getMany(keys);
   }
 
-  async getManyWithinBytes(
+  getManyWithinBytes(
     keys: readonly Uint8Array[],
     bytesMax: number,
-  ): Promise<readonly (Uint8Array | undefined | null)[]> {
-    if (this.life.isOver) return never();
-    if (this.isDiskSlow()) await this.pause();
-    if (this.life.isOver) return never();
-    return this.inner.getManyWithinBytes(keys, bytesMax);
+  ): LookupResults | Promise<LookupResults> {
+    const read = (): LookupResults | Promise<LookupResults> =>
+      this.life.isOver ? never() : this.inner.getManyWithinBytes(keys, bytesMax);
+    return !this.life.isOver && this.isDiskSlow() ? this.pause().then(read) : read();
   }
 
   prefetchPage(): Promise<void> | undefined {

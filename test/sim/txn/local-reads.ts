@@ -5,6 +5,7 @@
  */
 import type { GroupId } from '../../../raft/index.js';
 import { ShardMachine } from '../../../src/shard/apply/shard-machine.js';
+import { mapAwaitable } from '../../../src/runtime/awaitable.js';
 import type { ReplicaView } from '../../../src/shard/transactions/calls.js';
 import { slotCount, slotOf } from '../../../src/slots/slot.js';
 import type { RedisValue } from '../../support/redis-client.js';
@@ -110,30 +111,30 @@ export class LocalReadsWorkload {
     const { nodes, timeline } = this.world.sim;
     const { loadCount } = machine;
     return {
-      readKeys: async (keys) => {
-        const results = await view.readKeys(keys);
-        for (const [n, key] of keys.entries()) {
-          const [found, slot] = [results[n], machine.findSlot(key)];
-          if (found === undefined) {
-            if (machine.loadCount !== loadCount)
-              coverage.count('read refused because of a snapshot install');
-            else if (machine.locks.has(slot)) coverage.count('read refused because of a lock');
-            continue;
+      readKeys: (keys) =>
+        mapAwaitable(view.readKeys(keys), (results) => {
+          for (const [n, key] of keys.entries()) {
+            const [found, slot] = [results[n], machine.findSlot(key)];
+            if (found === undefined) {
+              if (machine.loadCount !== loadCount)
+                coverage.count('read refused because of a snapshot install');
+              else if (machine.locks.has(slot)) coverage.count('read refused because of a lock');
+              continue;
+            }
+            coverage.count('key read from a follower');
+            const replicas = nodes.flatMap(({ port }) => port?.components.shards.get(shard) ?? []);
+            if (replicas.some((each) => each.machine.slotState(slot).change > found.slot.change))
+              coverage.count('outdated key read');
+            const expiry = found.record && this.expiries.get(toText(key));
+            if (expiry && expiry.atMs < timeline.now) coverage.count(`expired ${expiry.kind} read`);
           }
-          coverage.count('key read from a follower');
-          const replicas = nodes.flatMap(({ port }) => port?.components.shards.get(shard) ?? []);
-          if (replicas.some((each) => each.machine.slotState(slot).change > found.slot.change))
-            coverage.count('outdated key read');
-          const expiry = found.record && this.expiries.get(toText(key));
-          if (expiry && expiry.atMs < timeline.now) coverage.count(`expired ${expiry.kind} read`);
-        }
-        return results;
-      },
-      answer: async (queries) => {
-        const answers = await view.answer(queries);
-        if (answers !== undefined) coverage.count('elements read from a follower');
-        return answers;
-      },
+          return results;
+        }),
+      answer: (queries) =>
+        mapAwaitable(view.answer(queries), (answers) => {
+          if (answers !== undefined) coverage.count('elements read from a follower');
+          return answers;
+        }),
     };
   }
 

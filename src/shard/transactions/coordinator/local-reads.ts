@@ -9,7 +9,9 @@
  * and values as if it had asked the leaders in the first place.
  */
 import type { GroupId } from '../../../../raft/index.js';
+import { KeyKind } from '../../../../storage/index.js';
 import { transactionCounts } from '../../../observe/transaction-counts.js';
+import { mapAwaitable, type Awaitable } from '../../../runtime/awaitable.js';
 import type { Clock } from '../../../runtime/clock.js';
 import {
   needsWholeSlot,
@@ -17,6 +19,7 @@ import {
   type ReadRequest,
   type ReplicaView,
   type SlotAnswer,
+  type SlotQuery,
   type TransactionLink,
 } from '../calls.js';
 import type { RoundCalls } from './round-calls.js';
@@ -64,34 +67,37 @@ export class LocalReads {
   }
 
   /** Reads keys of one shard, and passes each that the replica can serve to `accept`, which may decline it. */
-  async readKeys(
+  readKeys(
     shard: GroupId,
     keys: readonly Uint8Array[],
     accept: (key: Uint8Array, found: LocalKey) => boolean,
-  ): Promise<void> {
+  ): Awaitable<void> {
     // A script's further keys may lie on any shard, so the round waits for all read indexes together.
     if (this.newShards.has(shard)) this.opening = this.openViews([...this.newShards]);
-    const results = await this.read(shard, (view) => view.readKeys(keys));
-    for (const [n, key] of keys.entries()) {
-      const found = results?.[n];
-      if (found === undefined || !accept(key, found)) continue;
-      this.unreservedKeys.push(key);
-      this.unconfirmedCount++;
-      transactionCounts.local_keys++;
-    }
+    const reading = this.read(shard, (view) => view.readKeys(keys));
+    return mapAwaitable(reading, (results) => {
+      for (const [n, key] of keys.entries()) {
+        const found = results?.[n];
+        if (found === undefined || !accept(key, found)) continue;
+        this.unreservedKeys.push(key);
+        this.unconfirmedCount++;
+        transactionCounts.local_keys++;
+      }
+    });
   }
 
   /** Answers queries for the elements of loaded keys, or returns undefined if the leader must do so. */
-  async answer(
+  answer(
     shard: GroupId,
     queries: ReadRequest['queries'],
-  ): Promise<readonly SlotAnswer[] | undefined> {
-    if (queries.some(({ query }) => query.kind === 'history' || needsWholeSlot(query)))
-      return undefined;
+  ): Awaitable<readonly SlotAnswer[] | undefined> {
+    if (queries.some(({ query }) => needsLeader(query))) return undefined;
     if (this.newShards.has(shard)) this.opening = this.openViews([shard]);
-    const answers = await this.read(shard, (view) => view.answer(queries));
-    transactionCounts.local_queries += answers?.length ?? 0;
-    return answers;
+    const reading = this.read(shard, (view) => view.answer(queries));
+    return mapAwaitable(reading, (answers) => {
+      transactionCounts.local_queries += answers?.length ?? 0;
+      return answers;
+    });
   }
 
   /** Reserves the locally read keys at their leaders. Rejects with `RoundInterrupted` if one has changed, or cannot be reserved. */
@@ -103,22 +109,26 @@ export class LocalReads {
     }));
   }
 
-  private async read<T>(
+  private read<T>(
     shard: GroupId,
-    use: (view: ReplicaView) => Promise<T>,
-  ): Promise<T | undefined> {
-    if (!this.views.has(shard)) await this.opening;
-    const view = this.views.get(shard);
-    if (view === undefined) return undefined;
-    // If the read fails, the round stays unconfirmed, so its jobs run again and ask the leader.
-    this.unconfirmedCount++;
-    // The read is treated like an RPC: it can time out, and its duration is not charged to the job.
-    const result = await this.options.calls.ask({ shard, send: () => use(view) });
-    this.unconfirmedCount--;
-    return result;
+    use: (view: ReplicaView) => Awaitable<T>,
+  ): Awaitable<T | undefined> {
+    return mapAwaitable(this.views.has(shard) ? undefined : this.opening, () => {
+      const view = this.views.get(shard);
+      if (view === undefined) return undefined;
+      // If the read fails, the round stays unconfirmed, so its jobs run again and ask the leader.
+      this.unconfirmedCount++;
+      // A wait for the disk is treated like an RPC: it can time out, and is not charged to the job.
+      const reading = this.options.calls.askLocally(shard, () => use(view));
+      return mapAwaitable(reading, (result) => {
+        this.unconfirmedCount--;
+        return result;
+      });
+    });
   }
 
-  private async openViews(shards: readonly GroupId[]): Promise<void> {
+  /** Opens the views of these shards, which `addShard` has allowed. */
+  async openViews(shards: readonly GroupId[]): Promise<void> {
     const { clock, calls, openView } = this.options;
     const startMs = clock.monotonicMs();
     const open = async (shard: GroupId): Promise<void> => {
@@ -129,4 +139,10 @@ export class LocalReads {
     await Promise.all(shards.map(open));
     this.waitedMs += clock.monotonicMs() - startMs;
   }
+}
+
+/** Only a leader knows a slot's history and locks for sure, and can log the expiry of a value. */
+function needsLeader(query: SlotQuery): boolean {
+  const isValue = query.kind === 'record' && query.recordKind === KeyKind.value;
+  return isValue || query.kind === 'history' || needsWholeSlot(query);
 }

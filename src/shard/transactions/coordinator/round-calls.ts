@@ -5,6 +5,7 @@
  * no further call except to release what it holds.
  */
 import type { GroupId } from '../../../../raft/index.js';
+import type { Awaitable } from '../../../runtime/awaitable.js';
 import type { KvError } from '../../../runtime/errors.js';
 import { toKvError } from '../../../wire/status.js';
 import type { RoundVote } from '../calls.js';
@@ -122,6 +123,17 @@ export class RoundCalls {
     });
   }
 
+  /** Like `ask`, for a read of this node's replica. A result that is at hand is returned at once. */
+  askLocally<T>(shard: GroupId, read: () => Awaitable<T>): Awaitable<T> {
+    this.throwIfInterrupted();
+    try {
+      const result = read();
+      return result instanceof Promise ? this.ask({ shard, send: () => result }) : result;
+    } catch (error) {
+      return this.fail(toSetback(shard, this.keysByShard.get(shard) ?? [], error));
+    }
+  }
+
   /**
    * Interrupts the round if a call has timed out. Call it every `roundTickMs`. Each call gets two more
    * round trips of `distanceMs`: one to its leader, and one from there to a follower.
@@ -167,4 +179,11 @@ export function toSetback(shard: GroupId, keys: readonly Uint8Array[], thrown: u
   if (error.code === 'KV_UNAVAILABLE' || error.code === 'KV_OVERLOADED')
     return { kind: 'blocked', scope: 'shard', keys, error };
   return { kind: 'failed', error };
+}
+
+/** Returns an item of a shard's reply, or of the request that it answers. */
+export function getAt<T>(items: readonly T[], at: number): T {
+  const item = items[at];
+  if (item === undefined) throw new RangeError(`a shard's reply lacks item ${at}`);
+  return item;
 }

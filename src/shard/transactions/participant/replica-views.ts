@@ -6,6 +6,7 @@
  * That change may be outdated. For example, a view returns nothing while the replica installs a snapshot.
  */
 import type { Group } from '../../../group/group.js';
+import { mapAwaitable, type Awaitable } from '../../../runtime/awaitable.js';
 import { KvError } from '../../../runtime/errors.js';
 import { withTimeout } from '../../../runtime/waits.js';
 import { confirmReadIndex } from '../../reads/read-gate.js';
@@ -44,21 +45,24 @@ export class ReplicaViews {
       !machine.isBeingWritten(version.slot) &&
       reader.isCurrent(version);
     return {
-      readKeys: async (keys) => {
+      readKeys: (keys) => {
         const located = keys.map((key) => ({ key, slot: machine.findSlot(key) }));
         const slots = located.map(({ slot }) => reader.describe(slot));
-        const records = (await reader.readValues(located, false).catch(ignoreRefusal)) ?? [];
+        const reading = readUnlessRefused(() => reader.readValues(located, false));
         // A locked slot is about to change, so a read of it would rarely be valid.
-        return slots.map((slot, n) =>
-          n < records.length && isIntact(slot) && !machine.locks.has(slot.slot)
-            ? { slot, record: records[n] }
-            : undefined,
+        return mapAwaitable(reading, (records = []) =>
+          slots.map((slot, n) =>
+            n < records.length && isIntact(slot) && !machine.locks.has(slot.slot)
+              ? { slot, record: records[n] }
+              : undefined,
+          ),
         );
       },
-      answer: async (queries) => {
-        const answers = await reader.answer({ claim: undefined, queries }).catch(ignoreRefusal);
-        return queries.every(isIntact) ? answers : undefined;
-      },
+      answer: (queries) =>
+        mapAwaitable(
+          readUnlessRefused(() => reader.answer({ claim: undefined, queries })),
+          (answers) => (queries.every(isIntact) ? answers : undefined),
+        ),
     };
   }
 
@@ -73,6 +77,15 @@ export class ReplicaViews {
     };
     const waitMsMax = catchUpMsMax + 2 * group.distanceMs;
     return (await withTimeout(clock, waitMsMax, caughtUp, giveUp)) === true;
+  }
+}
+
+function readUnlessRefused<T>(read: () => Awaitable<T>): Awaitable<T | undefined> {
+  try {
+    const result = read();
+    return result instanceof Promise ? result.catch(ignoreRefusal) : result;
+  } catch (error) {
+    return ignoreRefusal(error);
   }
 }
 

@@ -4,7 +4,7 @@ import { findDatabase } from '../../../slots/databases.js';
 import { slotOf } from '../../../slots/slot.js';
 import { decodeCursor, type ScanPosition } from '../../reads/scan-cursor.js';
 import type { KeyPage, KeyPageRange } from '../../values/key-source.js';
-import type { Awaitable } from '../../../runtime/awaitable.js';
+import { mapAwaitable, type Awaitable } from '../../../runtime/awaitable.js';
 import { TransactionKeyspace } from '../../values/keyspace.js';
 import type { SlotSnapshot } from '../job.js';
 import type { ConfinedJob, RoundSource } from './round-source.js';
@@ -98,7 +98,7 @@ export class RoundKeyspace extends TransactionKeyspace {
     if (position === undefined) return true;
     if (position === slot.historyPosition) return false;
     const answer = slot.query({ kind: 'history', key, position, storedRevision });
-    return answer.then(({ hadValue }) => hadValue);
+    return mapAwaitable(answer, ({ hadValue }) => hadValue);
   }
 }
 

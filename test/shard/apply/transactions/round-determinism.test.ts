@@ -121,7 +121,7 @@ class ForgetfulShard extends WholeShard {
 class ShortSightedEngine extends MemoryEngine {
   override getManyWithinBytes(
     wanted: readonly Uint8Array[],
-  ): Promise<readonly (Uint8Array | undefined | null)[]> {
+  ): ReturnType<MemoryEngine['getManyWithinBytes']> {
     return super.getManyWithinBytes(wanted, 1);
   }
 }
