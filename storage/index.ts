@@ -18,3 +18,4 @@ export * from './key-hash.js';
 export * from './key-text.js';
 export * from './scratch.js';
 export * from './reply-transfers.js';
+export { compareKeys } from './buffers.js';

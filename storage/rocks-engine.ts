@@ -248,7 +248,7 @@ export class RocksEngine implements Engine {
 
   iterate(options: IterateOptions): EngineIterator {
     this.assertUsable();
-    this.flushRange(options);
+    this.flushForRead(options);
     const { start, end, reverse = false, pageBytesMax, keysOnly = false } = options;
     if (this.tombstones.hasAny(options)) {
       const costs = { fillsCache: false, isForwardOnly: !reverse, isLongLived: true };
@@ -288,7 +288,7 @@ export class RocksEngine implements Engine {
     fillCache: boolean,
     parts: PairParts = 'both',
   ): RocksIterator {
-    this.flushRange({ start, end });
+    this.flushForRead({ start, end });
     this.counts['iterators-opened']++;
     return this.db.iterator({
       gte: start,
@@ -375,10 +375,12 @@ export class RocksEngine implements Engine {
     });
   }
 
-  /**
-   * Passes the buffered writes to RocksDB. Iterators, tasks and range deletes bypass the buffer, so
-   * they call this first.
-   */
+  /** Flushes the buffer before an iterator reads `range`, unless no buffered write lies in it. */
+  flushForRead(range: KeyRange): void {
+    if (this.buffer.mayHaveKeyIn(range)) this.flushRange(range);
+  }
+
+  /** Passes the buffered writes to RocksDB. Tasks and range deletes bypass the buffer, so they call this first. */
   flushBuffer(): void {
     if (this.buffer.isEmpty) return;
     this.assertUsable();

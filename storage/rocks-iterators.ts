@@ -1,6 +1,6 @@
 /** The iterators and engine snapshots of the RocksDB engine. */
 import type { RocksIterator } from 'rocksdb';
-import { noBytes } from './buffers.js';
+import { compareKeys, noBytes } from './buffers.js';
 import {
   EngineClosed,
   fullPageBytesMin,
@@ -44,7 +44,7 @@ interface IteratorOwner {
   ): RocksIterator;
   openSeekingIterator(range: KeyRange, reverse: boolean, fillCache: boolean): RocksIterator;
   closeNativeIterator(iterator: RocksIterator): void;
-  flushBuffer(): void;
+  flushForRead(range: KeyRange): void;
   getSync(key: Uint8Array): Uint8Array | undefined;
   runSnapshotRead<T>(keys: KeyCount<T>, read: () => T, readKey: Uint8Array): T;
   runAsPromise<T>(operation: string, call: () => T, readKey: Uint8Array): Promise<T>;
@@ -131,7 +131,7 @@ export class RocksSnapshot implements EngineSnapshot {
   }
 
   covers(key: Uint8Array): boolean {
-    return Buffer.compare(key, this.range.start) >= 0 && Buffer.compare(key, this.range.end) < 0;
+    return compareKeys(key, this.range.start) >= 0 && compareKeys(key, this.range.end) < 0;
   }
 
   /** Returns the new size of the undo log in bytes. */
@@ -225,7 +225,7 @@ export class RocksSnapshot implements EngineSnapshot {
     const held = this.heldIterators?.[reverse ? 1 : 0];
     if (held !== undefined) return this.runRead(countPageKeys, () => readHeldPage(held, options));
     // Flush before the read is timed, so that the flush is not mistaken for a slow disk.
-    this.engine.flushBuffer();
+    this.engine.flushForRead(options);
     return this.runRead(countPageKeys, () => this.readLivePage(options));
   }
 

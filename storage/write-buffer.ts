@@ -3,9 +3,10 @@
  * RocksDB inserts sorted keys faster. A key that every batch rewrites, such as the applied index,
  * is inserted only once.
  */
+import { compareKeys } from './buffers.js';
 import type { KeyRange } from './engine.js';
 import { hasKeyAt, hashKey } from './key-hash.js';
-import { getSlotOrder } from './keys.js';
+import { getSlotOrder, isWithinOneSlot } from './keys.js';
 import type { EngineOperation } from './operation-list.js';
 
 interface BufferedWrite {
@@ -23,12 +24,16 @@ interface BufferedWrite {
 const lengthMax = 3000;
 /** A buffer of large writes is full at this size. */
 const bytesMax = 512 * 1024;
+/** `mayHaveKeyIn` compares at most this many keys, so that it costs less than the read that follows. */
+const comparedKeysMax = 256;
 
 export class WriteBuffer {
   /** The total size of the keys and values that were added, including replaced ones. */
   bytes = 0;
   private writes: BufferedWrite[] = [];
   private writesByHash = new Map<number, BufferedWrite>();
+  /** Lists the keys of the first `length` writes by slot. Range reads extend it, so writes pay nothing. */
+  private slotIndex: { length: number; readonly keys: Map<number, Uint8Array[]> } | undefined;
 
   get isEmpty(): boolean {
     return this.writes.length === 0;
@@ -64,12 +69,28 @@ export class WriteBuffer {
     );
   }
 
+  /** A quick form of `hasKeyIn`, which may also return true for a busy slot or a range of several slots. */
+  mayHaveKeyIn(range: KeyRange): boolean {
+    if (this.isEmpty) return false;
+    if (!isWithinOneSlot(range)) return true;
+    const index = (this.slotIndex ??= { length: 0, keys: new Map<number, Uint8Array[]>() });
+    for (const { key, order } of this.writes.slice(index.length))
+      if (index.keys.get(order)?.push(key) === undefined) index.keys.set(order, [key]);
+    index.length = this.writes.length;
+    const keys = index.keys.get(getSlotOrder(range.start)) ?? [];
+    return (
+      keys.length > comparedKeysMax ||
+      keys.some((key) => compareKeys(key, range.start) >= 0 && compareKeys(key, range.end) < 0)
+    );
+  }
+
   /** Empties the buffer, and returns its writes in the order of their slots. */
   takeSorted(): readonly EngineOperation[] {
     const { writes } = this;
     this.writes = [];
     // A cleared Map would keep the writes alive until a full garbage collection.
     this.writesByHash = new Map();
+    this.slotIndex = undefined;
     this.bytes = 0;
     return writes.sort((a, b) => a.order - b.order);
   }

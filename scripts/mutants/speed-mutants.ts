@@ -33,6 +33,15 @@ export const speedMutants: readonly Mutant[] = [
     checks: [tests('storage/engine/slow-disk')],
   },
   {
+    name: 'page-misses-later-buffered-write',
+    section: 'storage',
+    breaks: 'A range read overlooks the writes that were buffered since the previous one (D97)',
+    file: 'storage/write-buffer.ts',
+    find: 'index.length = this.writes.length;',
+    replace: 'index.length = Infinity;',
+    checks: [tests('storage/engine/engine-comparison', 'D97')],
+  },
+  {
     name: 'buffered-write-outlives-a-range-delete',
     section: 'storage',
     breaks: 'A buffered write reaches RocksDB after the range delete that followed it (D97)',

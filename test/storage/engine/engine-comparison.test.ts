@@ -23,6 +23,7 @@ import {
   type Pair,
   type SnapshotPageOptions,
 } from '../../../storage/index.js';
+import type { WriteBuffer } from '../../../storage/write-buffer.js';
 import { cases, chooseSize } from '../../support/cases.js';
 import { bytes, put } from './engine-contract.js';
 
@@ -112,6 +113,40 @@ describe('D541: the pages of both engines', function () {
       }),
       { numRuns: cases(chooseSize({ small: 100, full: 300 })) },
     ));
+
+  it('D97: agree when reads alternate with buffered writes inside and outside their ranges', () => {
+    const anyStep = fc.tuple(anyKey, fc.option(fc.nat(20), { freq: 3 }), anyPage, fc.boolean());
+    return fc.assert(
+      fc.asyncProperty(fc.array(anyStep, { minLength: 40, maxLength: 40 }), async (steps) => {
+        slot++;
+        const steady = new MemoryEngine('steady');
+        for (const [key, size, { bounds, ...options }, usesIterator] of steps) {
+          for (const engine of [steady, rocks]) await change(engine, [[key, size]]);
+          const page = { ...toRange(Math.min(...bounds), Math.max(...bounds)), ...options };
+          const whole = toRange(0, keyCount);
+          const [view, model] = [rocks.openSnapshot(whole), steady.openSnapshot(whole)];
+          if (usesIterator) expectPairs(await readAll(rocks, page), await readAll(steady, page));
+          else await comparePage(view, model, page);
+          view.close();
+          model.close();
+        }
+      }),
+      { numRuns: cases(30) },
+    );
+  });
+
+  it('leaves writes in the buffer if they lie outside the range of a read', async () => {
+    slot++;
+    rocks.flushBuffer();
+    const buffer = Reflect.get(rocks, 'buffer') as WriteBuffer;
+    await change(rocks, [[5, 1]]);
+    // These steps are synchronous, so the buffer's timer cannot flush it between them.
+    const view = rocks.openSnapshot(toRange(0, keyCount));
+    for (const range of [toRange(0, 5), toRange(6, 9)]) view.page({ ...range, lengthMax: 1 });
+    expect(buffer.isEmpty).to.equal(false);
+    expect(view.page({ ...toRange(5, 6), lengthMax: 1 })).to.have.length(1);
+    view.close();
+  });
 });
 
 describe('D541: the memory engine of tests', () => {
