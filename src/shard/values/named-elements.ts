@@ -8,6 +8,7 @@
  * is at least 1000.
  */
 import { crc32 } from 'node:zlib';
+import { compareKeys } from '../../../storage/index.js';
 import { KiB, MiB, noBytes, toMapKey } from '../../runtime/bytes.js';
 import { type Awaitable, mapAwaitable } from '../../runtime/awaitable.js';
 import type { ElementChange, CollectionMetadata } from './collection-value.js';
@@ -23,6 +24,7 @@ import {
 } from './stored-elements.js';
 import { bytesPerUnit, nonYieldingMeter, cheapStepUnits } from './work-meter.js';
 import { successorId } from './element-codec.js';
+import { isLastElementPage } from './page-end.js';
 import { pageLength, splitIntoPages } from './pages.js';
 
 /** A hash field with its value, a set member, or a sorted set member with its score. */
@@ -61,6 +63,8 @@ const rewrittenLengthMax = 1000;
 const rewrittenBytesMax = 256 * KiB;
 /** A rewrite sizes its pages so that each skips about this many tombstones. */
 const tombstonesPerPage = 5000;
+/** Indexing a packed collection by name costs more than this many linear searches. */
+const linearSearchesMax = 4;
 
 export abstract class NamedElements {
   /** Always 0, because only lists have a first sequence number. */
@@ -76,8 +80,10 @@ export abstract class NamedElements {
   stored: StoredElements | undefined;
   /** The number of elements that were ever removed from `stored`. */
   removedCount: number;
-  /** The elements in memory, by name. An undefined value marks a removed element. */
-  private readonly inMemoryElements = new Map<string, NamedElement | undefined>();
+  /** The elements of a packed collection, until `inMemoryElements` indexes them. Most reads need no index. */
+  private unindexed: readonly NamedElement[] | undefined;
+  private linearSearches = 0;
+  private readonly elementsByName = new Map<string, NamedElement | undefined>();
   /** The names of the elements that exist in memory. The first random pick builds this set. */
   private pickableNames: IndexedSet | undefined;
   /** Caches the last element read from the engine, because an update looks it up again. */
@@ -88,6 +94,23 @@ export abstract class NamedElements {
     this.removedCount = metadata?.removedCount ?? 0;
     this.size = metadata?.size ?? 0;
     this.byteLength = metadata?.byteLength ?? 0;
+  }
+
+  /** The elements in memory, by name. An undefined value marks a removed element. */
+  private get inMemoryElements(): Map<string, NamedElement | undefined> {
+    if (this.unindexed !== undefined) {
+      for (const element of this.unindexed)
+        this.elementsByName.set(toMapKey(element.name), element);
+      this.unindexed = undefined;
+    }
+    return this.elementsByName;
+  }
+
+  /** Fills a new collection with the elements of a packed record of `byteLength` bytes. */
+  protected loadPacked(elements: readonly NamedElement[], byteLength: number): void {
+    this.unindexed = elements;
+    this.size = elements.length;
+    this.byteLength = byteLength;
   }
 
   /** Returns the size of an element in the packed encoding. */
@@ -107,6 +130,8 @@ export abstract class NamedElements {
   }
 
   protected find(name: Buffer): NamedElement | undefined {
+    if (this.unindexed !== undefined && this.linearSearches++ < linearSearchesMax)
+      return this.unindexed.find((element) => compareKeys(element.name, name) === 0);
     const key = toMapKey(name);
     const cached = this.inMemoryElements.get(key);
     if (cached !== undefined || this.stored === undefined || this.inMemoryElements.has(key))
@@ -196,7 +221,7 @@ export abstract class NamedElements {
   protected listInMemory(): Awaitable<NamedElement[]> {
     const elements: NamedElement[] = [];
     const listing = this.work.forEach(
-      this.inMemoryElements.values(),
+      this.unindexed ?? this.inMemoryElements.values(),
       (element) => element && elements.push(element),
       cheapStepUnits,
     );
@@ -442,20 +467,23 @@ function copyElement(element: NamedElement): NamedElement {
   return { ...element, name: Buffer.from(element.name), content: Buffer.from(element.content) };
 }
 
+type PageSource = Pick<StoredElements, 'page' | 'fullPageBytesMin'>;
+
 /** Returns a source of pages that do not count against the job's read limit. */
-function skim(stored: StoredElements): Pick<StoredElements, 'page'> {
-  return { page: (range) => stored.skimPage(range) };
+function skim(stored: StoredElements): PageSource {
+  return { page: (range) => stored.skimPage(range), fullPageBytesMin: stored.fullPageBytesMin };
 }
 
 /** Iterates over a range of stored elements, page by page. */
 async function* iteratePages(
-  stored: Pick<StoredElements, 'page'>,
+  stored: PageSource,
   range: Pick<ElementRange, 'from' | 'to' | 'mayOmitContents'>,
   lengthMax: number,
 ): AsyncGenerator<readonly StoredElement[]> {
   let page = await stored.page({ ...range, lengthMax });
   for (let last = page.at(-1); last !== undefined; last = page.at(-1)) {
     yield page;
+    if (isLastElementPage(stored, page, lengthMax)) return;
     page = await stored.page({ ...range, from: successorId(last.id), lengthMax });
   }
 }

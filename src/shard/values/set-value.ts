@@ -10,9 +10,10 @@ export class SetValue extends NamedElements implements CollectionValue {
 
   static decode(bytes: Uint8Array): SetValue {
     const set = new SetValue();
+    const members: NamedElement[] = [];
     for (const reader = new PackedReader(bytes); !reader.isDone;)
-      set.put({ name: reader.readElement(), content: noBytes });
-    set.changes = 0;
+      members.push({ name: reader.readElement(), content: noBytes });
+    set.loadPacked(members, bytes.length);
     return set;
   }
 

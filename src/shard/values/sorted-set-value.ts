@@ -52,11 +52,15 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
 
   static decode(bytes: Uint8Array): SortedSetValue {
     const set = new SortedSetValue();
+    const elements: NamedElement[] = [];
     for (const reader = new PackedReader(bytes); !reader.isDone;) {
       const score = reader.readScore();
-      set.put(toElement({ member: reader.readElement(), score }));
+      const scored = { member: reader.readElement(), score };
+      // `encode` has written the members in sorted order.
+      set.sortedMembers.insert(elements.length, scored);
+      elements.push(toElement(scored));
     }
-    set.changes = 0;
+    set.loadPacked(elements, bytes.length);
     return set;
   }
 

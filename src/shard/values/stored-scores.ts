@@ -24,6 +24,7 @@ import {
 import type { ElementId, ElementRange, StoredElements } from './stored-elements.js';
 import type { WorkMeter } from './work-meter.js';
 import { StoredRanks } from './ranks/stored-ranks.js';
+import { isLastElementPage } from './page-end.js';
 import { pageLength, splitIntoPages } from './pages.js';
 
 /** The members that the job has set or removed. */
@@ -227,9 +228,10 @@ export class StoredScores {
     let foundCount = this.changedMembers.countAllShadowed();
     let length = Math.max(scan.length, pageLengthMin);
     const readPage = (pageRange: ElementRange): readonly ScoredMember[] => {
-      const page = this.elements.readScorePage(pageRange).map(({ id }) => decodeScoreId(id));
+      const entries = this.elements.readScorePage(pageRange);
+      const page = entries.map(({ id }) => decodeScoreId(id));
       const last = page.at(-1);
-      length = last === undefined ? 0 : 2 * length;
+      length = isLastElementPage(this.elements, entries, pageRange.lengthMax) ? 0 : 2 * length;
       if (last === undefined) return [];
       range[near] = encodeBound({ ...last, isAfter: !isReversed });
       const left = page.filter(({ member }) => !this.changedMembers.has(member));
@@ -244,7 +246,7 @@ export class StoredScores {
       isAtEdge &&= next === undefined;
       return left;
     };
-    // An empty page ends the walk by setting the length to 0.
+    // The last page ends the walk by setting the length to 0.
     while (length > 0) {
       const lengthMax = Math.min(length, pageLength);
       const pageRange = { ...range, reverse: isReversed, lengthMax };

@@ -12,7 +12,10 @@ export interface ValueThresholds {
    * delete. A larger one gets one record per element, and is packed again only by a rewrite.
    */
   readonly packedLengthMax: number;
-  /** A collection with more bytes also gets one record per element. */
+  /**
+   * A collection with more bytes also gets one record per element. The default lets the record cache
+   * hold a packed one. Half of this limit applies to a commit that changes only a few elements.
+   */
   readonly packedBytesMax: number;
   /** A longer string is always stored in chunks. */
   readonly recordStringBytesMax: number;
@@ -40,7 +43,7 @@ export interface ValueThresholds {
 
 export const defaultValueThresholds: ValueThresholds = {
   packedLengthMax: 128,
-  packedBytesMax: 2048,
+  packedBytesMax: 4000,
   recordStringBytesMax: recordValueBytesMax,
   rewrittenStringBytesMax: 64 * KiB,
   sparseRemovalsMin: 512,

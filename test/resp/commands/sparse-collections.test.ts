@@ -47,6 +47,17 @@ describe('a collection with one record per element', function () {
     ['HSET', 'HDEL', 'HSCAN', 'HGETALL k', double],
     ['ZADD', 'ZREM', 'ZSCAN', 'ZRANGE k 0 -1 WITHSCORES', double],
   ] as const) {
+    it(`stays packed at 3 KB while ${add} writes most elements, but not once ${remove} changes one`, async () => {
+      const names = listNumbers(0, 30).map((name) => name.padStart(add === 'HSET' ? 50 : 100, '0'));
+      await run([add, 'k', ...toWords(names)]);
+      await run(['RENAME', 'k', '{k}other']);
+      await run(['RENAME', '{k}other', 'k'], ['EXPIRE', 'k', '1000']);
+      expect(await findLayout()).to.equal('packed');
+      await run([remove, 'k', ...names.splice(0, 1)]);
+      expect(await findLayout()).to.match(/^[\da-f]+$/);
+      expect(await run(list.split(' '))).to.include.members(names);
+    });
+
     it(`returns cursor 0 with the last element of ${scan}`, async () => {
       const words = toWords(listNumbers(0, 600));
       await run([add, 'k', ...words]);

@@ -38,6 +38,18 @@ describe('D540: a read that the engine has ended early', () => {
     fc.assert(isRecognised);
   });
 
+  it('omits no element from a read of a whole collection', async () => {
+    const served = new ServedShard(Replica.fresh(new MemoryEngine(new EngineVariation(1, 500))));
+    served.group.lead();
+    const names = Array.from({ length: 200 }, (_, n) => `m${n}`);
+    await run(served, `sadd s ${names.join(' ')}`);
+    await run(served, `hset h ${names.map((name) => `${name} v`).join(' ')}`);
+    await run(served, `zadd z ${names.map((name) => `1 ${name}`).join(' ')}`);
+    // A read that misses an element contradicts the stored count, and returns an error code.
+    for (const read of ['smembers s', 'hkeys h', 'zrangebyscore z 0 2'])
+      expect(await run(served, read), read).to.be.oneOf(names);
+  });
+
   it('changes no rank in a sorted set, and fails no command with several keys', async () => {
     const served = new ServedShard(Replica.fresh(new MemoryEngine(new EngineVariation(1, 1))));
     served.group.lead();
