@@ -52,7 +52,7 @@ export class IndexReader {
   /** Returns the next entries, of which some may be stale. */
   async readPage(): Promise<readonly IndexEntry[]> {
     const { reverse, unread, pageLength: lengthMax } = this;
-    const page = { ...unread, reverse, lengthMax };
+    const page = { ...unread, reverse, lengthMax, mayOmitValues: true };
     await this.engine.prefetchPage?.(() => page);
     const pairs = await readPageInSteps(this.snapshot, page);
     this.isExhausted = isLastPage(this.snapshot, pairs, lengthMax);

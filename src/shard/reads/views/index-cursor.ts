@@ -9,8 +9,9 @@ import {
   slotKey,
   slotRange,
   type EngineSnapshot,
-  type SlotInstance,
+  type IndexEntry,
 } from '../../../../storage/index.js';
+import type { Awaitable } from '../../../runtime/awaitable.js';
 import type { KeyInterval } from '../../../slots/key-interval.js';
 import type { Slot } from '../../../slots/slot.js';
 import { iterateSlots, type SlotSpan } from '../../../slots/slot-spans.js';
@@ -36,14 +37,6 @@ export interface IndexCursorOptions {
   readonly instances: SlotSurvey['instances'];
 }
 
-/** A lookup locates the value of an index entry, which has yet to be read. */
-interface Lookup {
-  readonly slot: Slot;
-  readonly key: Uint8Array;
-  readonly engineKey: Uint8Array;
-  readonly slotInstance: SlotInstance;
-}
-
 /** Opens a cursor on the replica's current state. It must be called between two apply batches. */
 export function openIndexCursor(options: IndexCursorOptions): RecordSource {
   for (const slot of iterateSlots(options.spans))
@@ -56,8 +49,9 @@ class IndexCursor implements RecordSource {
   private readonly index: IndexReader;
   private readonly values: EngineSnapshot;
   private readonly getSlotTime: (slot: Slot) => number;
-  private lookups: readonly Lookup[] = [];
-  /** `advance` reads the element of `lookups` at this position next. */
+  /** The entries of the current index page that the view owns. */
+  private entries: readonly IndexEntry[] = [];
+  /** `advance` reads the element of `entries` at this position next. */
   private position = 0;
 
   constructor(options: IndexCursorOptions, firstSlotWithKeys: Slot) {
@@ -71,25 +65,15 @@ class IndexCursor implements RecordSource {
   }
 
   get isExhausted(): boolean {
-    return this.index.isExhausted && this.position === this.lookups.length;
+    return this.index.isExhausted && this.position === this.entries.length;
   }
 
-  async advance(): Promise<ViewRecord | undefined> {
-    const lookup = this.lookups[this.position];
-    if (lookup === undefined) {
-      [this.lookups, this.position] = [await this.readLookups(), 0];
-      return undefined;
-    }
-    if (this.position % readsPerPrefetch === 0) await this.prefetchValues();
+  advance(): Awaitable<ViewRecord | undefined> {
+    const entry = this.entries[this.position];
+    if (entry === undefined) return this.readEntries();
+    const loading = this.position % readsPerPrefetch === 0 ? this.prefetchValues() : undefined;
     this.position++;
-    const { slot, key, engineKey, slotInstance } = lookup;
-    return {
-      key,
-      stored: this.values.get(engineKey),
-      logTimeMs: this.getSlotTime(slot),
-      snapshot: this.values,
-      slotInstance,
-    };
+    return loading?.then(() => this.readRecord(entry)) ?? this.readRecord(entry);
   }
 
   close(): void {
@@ -97,23 +81,39 @@ class IndexCursor implements RecordSource {
     this.values.close();
   }
 
-  private async readLookups(): Promise<readonly Lookup[]> {
-    const { machine, instances } = this.options;
-    const lookups: Lookup[] = [];
-    for (const entry of await this.index.readPage()) {
-      const [slot, key] = [entry.slot as Slot, entry.userKey];
-      if (instances.get(slot) !== entry.instance) continue;
-      const engineKey = slotKey(machine.prefix, entry, KeyKind.value, key);
-      lookups.push({ slot, key, engineKey, slotInstance: entry });
-    }
-    return lookups;
+  private async readEntries(): Promise<undefined> {
+    const { instances } = this.options;
+    const page = await this.index.readPage();
+    this.entries = page.filter(({ slot, instance }) => instances.get(slot as Slot) === instance);
+    this.position = 0;
+    return undefined;
   }
 
-  private async prefetchValues(): Promise<void> {
+  private readRecord(entry: IndexEntry): ViewRecord {
+    return {
+      key: entry.userKey,
+      stored: this.values.get(this.locateValue(entry)),
+      logTimeMs: this.getSlotTime(entry.slot as Slot),
+      snapshot: this.values,
+      slotInstance: entry,
+    };
+  }
+
+  private locateValue(entry: IndexEntry): Uint8Array {
+    return slotKey(this.options.machine.prefix, entry, KeyKind.value, entry.userKey);
+  }
+
+  /** Returns a promise only if the disk is slow. */
+  private prefetchValues(): Promise<unknown> | undefined {
     const { engine } = this.options.machine;
-    const next = this.lookups.slice(this.position, this.position + readsPerPrefetch);
-    const prefetch = ({ engineKey: start }: Lookup): Promise<void> | undefined =>
-      engine.prefetchPage?.(() => ({ start, end: getNextKey(start), lengthMax: 1 }));
-    await Promise.all(next.flatMap((lookup) => prefetch(lookup) ?? []));
+    const loading: Promise<void>[] = [];
+    for (const entry of this.entries.slice(this.position, this.position + readsPerPrefetch)) {
+      const prefetch = engine.prefetchPage?.(() => {
+        const start = this.locateValue(entry);
+        return { start, end: getNextKey(start), lengthMax: 1 };
+      });
+      if (prefetch !== undefined) loading.push(prefetch);
+    }
+    return loading.length === 0 ? undefined : Promise.all(loading);
   }
 }

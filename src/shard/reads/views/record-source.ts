@@ -2,6 +2,7 @@
  * A record source supplies a view's records in key order. `IndexCursor` does so from the key index,
  * and `SlotMerge` by merging the slots.
  */
+import type { Awaitable } from '../../../runtime/awaitable.js';
 import type { RecordOrigin } from '../joined-reads.js';
 
 /** A record holds a key and its stored value, which may have expired. */
@@ -15,15 +16,18 @@ export interface ViewRecord extends RecordOrigin {
 
 export interface RecordSource {
   readonly isExhausted: boolean;
-  /** Does a small amount of work, and returns the next record if that work has reached one. */
-  advance(): Promise<ViewRecord | undefined>;
+  /**
+   * Does a small amount of work, and returns the next record if that work has reached one. It returns
+   * a promise only to load further records, because a promise costs as much as a record.
+   */
+  advance(): Awaitable<ViewRecord | undefined>;
   /** Releases the source's engine snapshots. */
   close(): void;
 }
 
 export const noRecords: RecordSource = {
   isExhausted: true,
-  advance: () => Promise.resolve(undefined),
+  advance: () => undefined,
   close: () => undefined,
 };
 

@@ -37,6 +37,8 @@ import { openStringCursor } from './string-cursor.js';
 const keyOverheadBytes = 32;
 /** A page ends after leaving out this many keys, so that a call with a short deadline learns of its progress. */
 export const passedKeysMax = 2048;
+/** A page consults its time slice after its first record and then at this interval, because that costs a promise. */
+const pauseIntervalMs = 0.25;
 
 export interface ViewQuery {
   readonly range: KeyInterval;
@@ -250,10 +252,12 @@ class LocalView implements ShardView {
     const untilMs = clock.monotonicMs() + pageMsMax;
     const kvs: KeyValue[] = [];
     let passedKey: Uint8Array | undefined;
+    let pauseDueMs = -Infinity;
     for (let bytes = 0, passed = 0; bytes < bytesMax && passed < passedKeysMax && !this.isDone;) {
       const { announced } = this;
       this.announced = undefined;
-      const record = announced ?? (await records.advance());
+      const next = announced ?? records.advance();
+      const record = next instanceof Promise ? await next : next;
       const kv = record && decodeVisibleValue(record.key, record.stored, record.logTimeMs).kv;
       if (record && kv !== undefined && (query.collections === true || !kv.type)) {
         let returned = query.keysOnly === true ? { ...kv, value: noBytes } : kv;
@@ -270,8 +274,11 @@ class LocalView implements ShardView {
         passedKey = record.key;
         passed++;
       }
+      if (clock.monotonicMs() < pauseDueMs) continue;
       await pause();
-      if (clock.monotonicMs() >= untilMs) break;
+      const nowMs = clock.monotonicMs();
+      if (nowMs >= untilMs) break;
+      pauseDueMs = nowMs + pauseIntervalMs;
     }
     return { kvs, passedKey };
   }

@@ -3,6 +3,7 @@
  * serves the intervals within one hash tag, and all others while the key index is incomplete.
  */
 import { instanceRange, type EngineSnapshot } from '../../../../storage/index.js';
+import type { Awaitable } from '../../../runtime/awaitable.js';
 import { MiB } from '../../../runtime/bytes.js';
 import type { Pause } from '../../../runtime/time-slice.js';
 import {
@@ -78,19 +79,23 @@ export class SlotMerge implements RecordSource {
     return this.slots.length === 0 && this.heap.isEmpty && this.drainedCursor === undefined;
   }
 
-  async advance(): Promise<ViewRecord | undefined> {
+  advance(): Awaitable<ViewRecord | undefined> {
     // No key can be returned before the first key of every slot is known.
-    if (this.slots.length > 0) {
-      await this.addCursors(this.slots.splice(-readsPerPrefetch));
-      return undefined;
-    }
+    if (this.slots.length > 0)
+      return this.addCursors(this.slots.splice(-readsPerPrefetch)).then(() => undefined);
     const { drainedCursor } = this;
-    if (drainedCursor !== undefined) {
-      await this.prefetch(drainedCursor);
-      await drainedCursor.readPage();
-      this.enqueue(drainedCursor);
-      this.drainedCursor = undefined;
-    }
+    return drainedCursor === undefined ? this.takeRecord() : this.refillAndTake(drainedCursor);
+  }
+
+  private async refillAndTake(cursor: SlotCursor): Promise<ViewRecord | undefined> {
+    await this.prefetch(cursor);
+    await cursor.readPage();
+    this.enqueue(cursor);
+    this.drainedCursor = undefined;
+    return this.takeRecord();
+  }
+
+  private takeRecord(): ViewRecord | undefined {
     const cursor = this.heap.pop();
     const { snapshot } = this;
     if (cursor === undefined || snapshot === undefined) return undefined;

@@ -52,7 +52,7 @@ export function openStringCursor(
     isExhausted: false,
     advance: () => {
       cursor.isExhausted = true;
-      return Promise.resolve(findRecord());
+      return findRecord();
     },
     close: () => {
       for (const { snapshot } of places) snapshot.close();
