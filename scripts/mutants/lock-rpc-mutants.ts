@@ -51,6 +51,14 @@ export const lockRpcMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('locks/lock-service', 'D382')],
   },
   {
+    name: 'unlock-revokes-another-holder',
+    breaks: 'Unlock releases the lock of another contender (D973)',
+    file: 'src/locks/queue-mirrors.ts',
+    find: 'Buffer.compare(lease.key, leaseKey) === 0',
+    replace: 'leaseKey.length > 0',
+    checks: [tests('locks/lock-service', 'D973')],
+  },
+  {
     name: 'one-lock-takes-all-waiters',
     breaks: 'The waiters of one lock keep out those of all others (D383)',
     file: 'src/locks/queue-mirrors.ts',

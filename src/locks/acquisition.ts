@@ -8,6 +8,7 @@
  * another node.
  */
 import { notAppliedError, type KvError } from '../runtime/errors.js';
+import type { Awaitable } from '../runtime/awaitable.js';
 import type { Clock } from '../runtime/clock.js';
 import type { LeaseId } from '../shard/apply/command.js';
 import { describePermanentHolder } from './holder-check.js';
@@ -19,6 +20,10 @@ import type { Waiter } from './waiter.js';
 
 const renewalsPerTtl = 3;
 const renewalBatchesPerTtl = 24;
+/** A lock is returned without a renewal if the call has granted its lease within this time. */
+export const freshLeaseMs = 100;
+/** A call waits this long for the mirror to show its new ticket, before it checks with a read that the ticket exists. */
+export const mirrorLagMsMax = 20;
 
 export interface AcquisitionRequest extends ContenderKeys {
   readonly value: Uint8Array;
@@ -38,8 +43,8 @@ export interface AcquisitionHost {
 export interface HeldLock {
   readonly ticket: Ticket;
   /**
-   * The lease was renewed for this TTL when the lock was acquired. It is 0 if the caller renews the
-   * lease.
+   * The lease was granted or renewed for this TTL when the lock was acquired. It is 0 if the caller
+   * renews the lease.
    */
   readonly ttlMs: number;
 }
@@ -58,6 +63,8 @@ export class Acquisition {
    * once, because its remaining TTL is unknown.
    */
   private renewalDueMs: number;
+  /** The monotonic time at which this call has begun to grant its lease, if it has granted one. */
+  private grantedMs = -Infinity;
 
   constructor(request: AcquisitionRequest, host: AcquisitionHost) {
     this.request = request;
@@ -70,6 +77,7 @@ export class Acquisition {
     const mayBeQueued = mirror.findRevision(this.request.ticketKey) !== undefined;
     const place = (mayBeQueued ? await this.findPlace() : undefined) ?? (await this.joinQueue());
     const { ticket, lease } = place;
+    if (!this.isMirrored(ticket)) await waiter.sleep(clock.monotonicMs() + mirrorLagMsMax);
     while (mirror.first?.revision !== ticket.revision) {
       // Only a read can tell whether the ticket is gone, or the mirror has not received it yet.
       if (!this.isMirrored(ticket)) await store.requireTicket(ticket);
@@ -151,7 +159,10 @@ export class Acquisition {
     const { leaseKey, ttlMs } = this.request;
     const startMs = clock.monotonicMs();
     const granted = await store.grantLease(leaseKey, ttlMs);
-    if (granted !== undefined) this.renewalDueMs = computeRenewalTime(startMs, ttlMs);
+    if (granted !== undefined) {
+      this.grantedMs = startMs;
+      this.renewalDueMs = computeRenewalTime(startMs, ttlMs);
+    }
     const lease = granted ?? (await store.findLease(leaseKey));
     if (lease === undefined) throw ticketGoneError();
     return lease;
@@ -165,13 +176,22 @@ export class Acquisition {
   }
 
   /**
-   * Called once the ticket is first in the mirror. Renews its lease unless the caller does that,
-   * and checks with a linearizable read that the ticket still exists.
+   * Called once the ticket is first in the mirror. Renews its lease if necessary, and checks with a
+   * linearizable read that the ticket still exists.
    */
   private async confirmLock({ ticket, lease }: Place): Promise<HeldLock> {
-    const ttlMs = this.request.callersLease === undefined ? await this.renewLease(lease) : 0;
+    const ttlMs = await this.ensureFreshLease(lease);
     await this.host.store.requireTicket(ticket);
+    this.host.mirror.lastHolderLease = lease;
     return { ticket, ttlMs };
+  }
+
+  /** Returns the `ttlMs` of the held lock. */
+  private ensureFreshLease(lease: LeaseId): Awaitable<number> {
+    const { callersLease, ttlMs } = this.request;
+    if (callersLease !== undefined) return 0;
+    const isFresh = this.host.clock.monotonicMs() - this.grantedMs < freshLeaseMs;
+    return isFresh ? ttlMs : this.renewLease(lease);
   }
 
   private isMirrored({ key, revision }: Ticket): boolean {

@@ -68,12 +68,14 @@ export class LockStore {
     return expectKind(await this.write(key, { kind: 'renew', key, revision }), 'renew').ttlMs;
   }
 
-  /** Ends a lease and deletes its ticket, unless the lease has already ended. */
-  async revokeLease({ key, revision }: LeaseId): Promise<void> {
+  /** Ends a lease and deletes its ticket. Returns false if the lease has already ended. */
+  async revokeLease({ key, revision }: LeaseId): Promise<boolean> {
     try {
       await this.write(key, { kind: 'revoke', key, revision, ifRenewal: 0 });
+      return true;
     } catch (error) {
       if (toKvError(error).code !== 'KV_LEASE_GONE') throw error;
+      return false;
     }
   }
 

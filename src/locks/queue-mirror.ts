@@ -12,7 +12,7 @@ import { KeyEventKind, type KeyEvent } from '../../proto/messages.js';
 import { copyBytes, toMapKey } from '../runtime/bytes.js';
 import type { Clock } from '../runtime/clock.js';
 import { nextTick } from '../runtime/waits.js';
-import type { KeyValue } from '../shard/apply/command.js';
+import type { KeyValue, LeaseId } from '../shard/apply/command.js';
 import { isPermanentHolder } from './holder-check.js';
 import type { LockStore, Ticket } from './lock-store.js';
 import type { Waiter } from './waiter.js';
@@ -37,6 +37,8 @@ export class QueueMirror {
    * Other TryLock calls wait for it.
    */
   runningTryLock: Promise<unknown> | undefined;
+  /** The lease of the last contender to which this node has granted the lock. It may have ended. */
+  lastHolderLease: LeaseId | undefined;
   /** Maps each key to its ticket. Once the mirror is synced, the map's order is that of the queue. */
   private tickets = new Map<string, Ticket>();
   private firstTicket: Ticket | undefined;

@@ -8,6 +8,7 @@ import { KvError, overloadedError } from '../runtime/errors.js';
 import type { Cancel } from '../runtime/clock.js';
 import type { QueueSample } from '../observe/metrics.js';
 import { CallReservation, type CallMemory } from '../router/memory/call-memory.js';
+import type { LeaseId } from '../shard/apply/command.js';
 import { Call } from '../shard/base/call.js';
 import { slotOf } from '../slots/slot.js';
 import type { WatchService } from '../watch/watch-service.js';
@@ -151,6 +152,12 @@ export class QueueMirrors {
   endContenderCalls({ prefix, ticketKey }: ContenderKeys): void {
     const waiters = this.open.get(toMapKey(prefix))?.mirror.listTicketWaiters(ticketKey) ?? [];
     for (const waiter of waiters) waiter.fail(ticketGoneError());
+  }
+
+  /** Returns the contender's lease if it is the last to which this node has granted the lock. It may have ended. */
+  recallLease({ prefix, leaseKey }: ContenderKeys): LeaseId | undefined {
+    const lease = this.open.get(toMapKey(prefix))?.mirror.lastHolderLease;
+    return lease !== undefined && Buffer.compare(lease.key, leaseKey) === 0 ? lease : undefined;
   }
 
   /** Throws KV_OVERLOADED if the node or the queue has no room for a call of this kind. */

@@ -2,6 +2,7 @@ import { expect } from 'chai';
 import type { LockRequest } from '../../proto/messages.js';
 import { Caller } from '../../src/auth/access.js';
 import { KiB, MiB } from '../../src/runtime/bytes.js';
+import { freshLeaseMs, mirrorLagMsMax } from '../../src/locks/acquisition.js';
 import { runningJoinsPerLockMax, stalledJoinMs } from '../../src/locks/join-scheduler.js';
 import { holderCheckMs, idleMirrorMs, lockWaitersMax } from '../../src/locks/queue-mirrors.js';
 import { unavailableError } from '../../src/runtime/errors.js';
@@ -60,6 +61,7 @@ describe('the lock service', () => {
     const waiter = await b.call(rpc.lock, second);
     expect(waiter.status).to.equal('waiting');
     await b.catchUp();
+    await advance(freshLeaseMs);
     b.delayed.add('renew');
     await a.call(rpc.unlock, first);
     world.remove(toTicketKey(second));
@@ -81,11 +83,46 @@ describe('the lock service', () => {
     it(`hands a lock over with four requests among ${count} waiters`, async () => {
       const calls = Array.from({ length: count }, (_, n) => a.send(rpc.lock, createRequest(n)));
       await world.clock.settle();
+      await advance(freshLeaseMs);
       world.requests.length = 0;
       await b.call(rpc.unlock, createRequest(0));
       expect(world.requests).to.deep.equal(['scan', 'revoke', 'renew', 'read']);
       expect(calls.filter(({ status }) => status === 'OK')).to.have.length(2);
     });
+
+  it('acquires a free lock with three requests, and releases it with one', async () => {
+    await freezeMirror(a);
+    world.requests.length = 0;
+    const holder = await a.call(rpc.lock, first);
+    await a.catchUp();
+    expect(holder.reply?.ttlMs).to.equal(10_000);
+    expect(world.requests.splice(0)).to.deep.equal(['grant', 'put', 'read']);
+    await a.call(rpc.unlock, first);
+    expect(world.requests).to.deep.equal(['revoke']);
+    expect(world.list(prefix)).to.deep.equal([]);
+  });
+
+  it('ends a call whose ticket is deleted before its mirror shows it', async () => {
+    await freezeMirror(a);
+    const call = await a.call(rpc.lock, first);
+    world.remove(toTicketKey(first));
+    await advance(mirrorLagMsMax);
+    expect(call.status).to.equal('KV_LEASE_GONE');
+  });
+
+  it('D973: releases no other contender than the one that Unlock names', async () => {
+    await a.call(rpc.lock, first);
+    await a.call(rpc.unlock, second);
+    expect(world.list(prefix)).to.have.length(1);
+  });
+
+  it('D973: releases a lock that its id has acquired again through another node', async () => {
+    await a.call(rpc.lock, first);
+    await b.call(rpc.unlock, first);
+    expect((await b.call(rpc.lock, first)).status).to.equal('OK');
+    await a.call(rpc.unlock, first);
+    expect(world.list(prefix)).to.deep.equal([]);
+  });
 
   it('lets a crowd join a queue in portions, and skips the calls that have ended meanwhile', async () => {
     a.delayed.add('put');
