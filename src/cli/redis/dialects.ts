@@ -79,8 +79,7 @@ const preRedis7Dialect: Dialect = {
 };
 
 /**
- * On Quorate's cluster port, the cursor 0 covers the shards of which the node has a replica. A scan of
- * each primary in turn would therefore return each key several times. From a cursor that
+ * On the cluster port of Quorate 0.6.0, the cursor 0 covers only the shards that the node leads. From a cursor that
  * a node has not issued, it instead restarts the cursor's slot and covers all later slots of the cluster
  * (`resp/store/scan-cursors.ts`). This cursor lies in slot 0.
  */

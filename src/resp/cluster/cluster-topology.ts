@@ -12,7 +12,7 @@ import type { Clock } from '../../runtime/clock.js';
 import { listReplicasAndReaders } from '../../meta/topology/readers.js';
 import type { ShardRecord } from '../../meta/topology/topology.js';
 import { groupBy } from '../../runtime/collections.js';
-import { mergeSpans, type SlotSpan } from '../../slots/slot-spans.js';
+import { formatSpans, mergeSpans, type SlotSpan } from '../../slots/slot-spans.js';
 import type { Slot } from '../../slots/slot.js';
 import { isRedisReplica, type Replication } from './roles.js';
 
@@ -63,6 +63,8 @@ export interface Master extends ClusterNode {
 export class ClusterTopology {
   readonly clock: ClusterTopologyOptions['clock'];
   private readonly options: ClusterTopologyOptions;
+  /** The sets of slots that this node has led lately, by `formatSpans`, with the last time at which it did. */
+  private readonly ledSlots = new Map<string, { slots: readonly SlotSpan[]; atMs: number }>();
 
   constructor(options: ClusterTopologyOptions) {
     this.options = options;
@@ -135,32 +137,36 @@ export class ClusterTopology {
   }
 
   /**
-   * Returns the hash slots for which a client may regard this node as the master: its own, and those of
-   * every shard of which it has a replica. Whichever leader a client's slot map shows, however old that
-   * map is, the node that it names for a slot therefore has the slot in this list.
+   * Remembers the slots of the shards that this node leads, because a slot that migrates, or a replica
+   * that is removed, leaves no other trace. The node calls this every second and at each topology change.
    */
-  listHeldSlots(): readonly SlotSpan[] {
-    return this.listOwnSlotsWith((shard) => this.hasReplica(shard));
+  recordLedShards(shards: ReadonlySet<number>): void {
+    const atMs = this.clock.monotonicMs();
+    const slots = mergeSpans(this.listSlotsOfShards(shards));
+    this.ledSlots.set(formatSpans(slots), { slots, atMs });
+    for (const [name, led] of this.ledSlots)
+      if (led.atMs < atMs - handoverOverlapMs) this.ledSlots.delete(name);
   }
 
   /**
-   * Returns this node's hash slots, and those of the shards that it has just stopped leading. The new leader of
-   * such a shard may have answered a client that asks all masters before it took over.
+   * Returns this node's hash slots, and those that it has just stopped leading. The new leader of such a
+   * slot may have answered a client that asks all masters before it took over.
    */
   listRecentSlots(): readonly SlotSpan[] {
+    const { view, findStepDownMs } = this.options;
     const sinceMs = this.clock.monotonicMs() - handoverOverlapMs;
-    return this.listOwnSlotsWith(
-      (shard) => (this.options.findStepDownMs(shard) ?? -Infinity) >= sinceMs,
+    const left = view.topology.shards.filter(
+      (shard) => (findStepDownMs(shard) ?? -Infinity) >= sinceMs,
     );
+    return mergeSpans([
+      ...this.listOwnSlots(),
+      ...this.listSlotsOfShards(new Set(left.map(({ id }) => id))),
+      ...[...this.ledSlots.values()].flatMap(({ slots, atMs }) => (atMs >= sinceMs ? slots : [])),
+    ]);
   }
 
-  private listOwnSlotsWith(isIncluded: (shard: ShardRecord) => boolean): readonly SlotSpan[] {
-    const { shards, slots } = this.options.view.topology;
-    const included = new Set<number>(shards.filter(isIncluded).map(({ id }) => id));
-    return mergeSpans([
-      ...slots.filter(({ shard }) => included.has(shard)),
-      ...this.listOwnSlots(),
-    ]);
+  private listSlotsOfShards(shards: ReadonlySet<number>): readonly SlotSpan[] {
+    return this.options.view.topology.slots.filter(({ shard }) => shards.has(shard));
   }
 
   private hasReplica(shard: ShardRecord): boolean {

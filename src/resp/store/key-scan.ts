@@ -1,13 +1,11 @@
 /**
  * Iterates over keys page by page, for SCAN, KEYS, RANDOMKEY and FLUSHALL.
  *
- * For a client that does not use cluster mode, a scan covers all shards. A cluster client scans every
- * master of its slot map, and a node cannot know which masters those are, or when they are asked. So SCAN
- * covers every shard of which it has a replica, and not only those that it leads. For example, if a shard's
- * leader moves from node 3 to node 1 after node 1 was scanned, node 3 still returns its keys. The price is
- * that several masters return the same key. KEYS should not repeat keys, and a client sends it to all
- * masters at once, so it adds only the shards that the node has just stopped leading. Both finish the slots
- * that they started with.
+ * A cluster client scans every master of its slot map, and a node cannot know which masters those are, or
+ * when they are asked. Any slot may move to a master that the client has finished, or does not know. So SCAN
+ * covers all slots on every node, at the price that each master returns each key. KEYS should not repeat
+ * keys, and a client sends it to all masters at once. So on the cluster port it covers only the slots that
+ * the node leads or has just led, and finishes those that it started with.
  */
 import { MiB, noBytes } from '../../runtime/bytes.js';
 import { decodeCursor, encodeCursor, type ScanPosition } from '../../shard/reads/scan-cursor.js';
@@ -52,8 +50,7 @@ export interface KeyPageRequest {
 interface ScanContext {
   readonly store: { scan(request: KeyPageRequest): Promise<ScanPage> };
   /** Undefined unless the client uses cluster mode. */
-  readonly cluster?:
-    Record<'listHeldSlots' | 'listRecentSlots', () => readonly SlotSpan[]> | undefined;
+  readonly cluster?: { listRecentSlots(): readonly SlotSpan[] } | undefined;
 }
 
 export const allSlots: readonly SlotSpan[] = [{ first: 0, last: slotCount - 1 }];
@@ -71,11 +68,6 @@ export function buildKeyScan({ prefix, slot, cursor, lengthMax }: KeyPageRequest
     collections: true,
     level: { kind: 'linearizable' },
   };
-}
-
-/** Returns the slots that SCAN covers if it starts now. */
-export function listSlotsToScan({ cluster }: ScanContext): readonly SlotSpan[] {
-  return cluster?.listHeldSlots() ?? allSlots;
 }
 
 /** Returns a store whose scans end with the slot, or the same store if there is no slot. */

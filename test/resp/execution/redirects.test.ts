@@ -56,6 +56,7 @@ class Stage {
     [2, 2],
     [3, 4],
   ]);
+  readonly view = new ClusterView(nodeId(1));
   readonly stepDownMs = new Map<number, number>();
   readonly peers = new Map<number, Peer>();
   readonly context: CommandContext;
@@ -69,7 +70,7 @@ class Stage {
         connected: true,
         redisAddress: { host: `n${node}`, port: 7379 },
       });
-    const view = new ClusterView(nodeId(1));
+    const { view } = this;
     view.update({
       ...emptyTopology,
       version: 1,
@@ -242,16 +243,28 @@ describe('the topology reported to Redis Cluster clients', () => {
   const idOf = async (stage: Stage): Promise<string> =>
     (await stage.run('CLUSTER MYID')).split('\r\n')[1] ?? '';
 
-  it('D912: includes a slot in the scans of every node that a client may regard as its master', () => {
-    const stage = new Stage();
-    const listHeldSlots = (): unknown => stage.context.cluster?.listHeldSlots();
-    for (const leader of [1, 2, 3]) {
-      stage.leaders.set(1, leader).set(2, leader);
-      expect(listHeldSlots()).to.deep.equal([{ first: 0, last: 8191 }]);
-    }
-    // Clients are sent here for a shard whose replicas they cannot reach.
-    stage.peers.clear();
-    expect(listHeldSlots()).to.deep.equal([{ first: 0, last: 16_383 }]);
+  it('D987: lets KEYS cover a slot for 30 s after it has migrated, or its replica has left', () => {
+    const { context, view, clock, leaders } = new Stage();
+    const { cluster } = context;
+    cluster?.recordLedShards(new Set([1]));
+    const [first, ...others] = view.topology.slots;
+    const slots = first
+      ? [
+          { ...first, last: 99 },
+          { ...first, first: 100, shard: 3 },
+        ]
+      : [];
+    view.update({ ...view.topology, version: 2, slots: [...slots, ...others] });
+    cluster?.recordLedShards(new Set([1]));
+    expect(cluster?.listRecentSlots()).to.deep.equal([{ first: 0, last: 4095 }]);
+    clock.stall(30_001);
+    cluster?.recordLedShards(new Set([1]));
+    // A replica that has been removed no longer reports when it stepped down.
+    leaders.set(1, 2);
+    cluster?.recordLedShards(new Set());
+    expect(cluster?.listRecentSlots()).to.deep.equal([{ first: 0, last: 99 }]);
+    clock.stall(30_001);
+    expect(cluster?.listRecentSlots()).to.deep.equal([]);
   });
 
   it('D912: lets KEYS cover a shard for 30 s after its leadership has moved, and then on one master only', () => {

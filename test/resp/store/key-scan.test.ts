@@ -65,7 +65,7 @@ class Port {
         isFlushEnabled: true,
         flushSlots: this.flushSlots,
       }),
-      cluster: { listHeldSlots: () => this.slots, listRecentSlots: () => this.slots },
+      cluster: { listRecentSlots: () => this.slots },
       client: { database: 0 },
     } as unknown as CommandContext;
     const words = line.split(' ').map((word) => Buffer.from(word));
@@ -96,10 +96,10 @@ describe('Redis commands that iterate over all keys of a node', () => {
     port.slots = [];
   };
 
-  it('D68: SCAN still returns the keys of slots that the node loses during the scan, and the next SCAN omits them', async () => {
+  it('D912: SCAN returns the keys of slots that have left the node before or during the scan', async () => {
     port.afterPage = loseSlots;
-    expect(await port.scanAll()).to.include.members(lowerNames);
-    expect(await port.scanAll()).to.deep.equal([]);
+    expect(await port.scanAll()).to.have.members(names);
+    expect(await port.scanAll()).to.have.members(names);
   });
 
   it('D68: SCAN misses no key even if the node has evicted its cursor', async () => {

@@ -18,7 +18,6 @@ import {
   confineToSlot,
   readKeyPage,
   scanKeyPages,
-  listSlotsToScan,
   type KeyScan,
 } from '../../store/key-scan.js';
 import { compileGlob, parseScanOptions } from '../support/scan-options.js';
@@ -51,7 +50,7 @@ async function scan(args: readonly Buffer[], context: CommandContext): Promise<R
     number === 0
       ? undefined
       : scanCursors.chooseStart(number, await scanCursors.find(number), scope);
-  const slots = start?.slots ?? listSlotsToScan(context);
+  const slots = allSlots;
   const cursor = start && encodeCursor(start.position);
   const lengthMax = Math.min(count, keysPerPageMax);
   const page = await fillPage(context, { slots, database, prefix, cursor, lengthMax });
