@@ -122,9 +122,19 @@ export abstract class AdminClient {
    * change the cluster.
    */
   async rights(options: OperationOptions = {}): Promise<Permissions> {
+    return (await this.versionedRights(options)).rights;
+  }
+
+  /**
+   * Works like `rights`, and adds the `ifVersion` for a change that must fail if they are outdated.
+   * It is 0 if the answering node is older than 0.7.0.
+   */
+  async versionedRights(
+    options: OperationOptions = {},
+  ): Promise<{ readonly rights: Permissions; readonly ifVersion: number }> {
     const context = { ...this.createContext(options), isRead: true };
-    const { document } = await this.calls.call(rpc.getRights, {}, context);
-    return JSON.parse(document) as Permissions;
+    const { document, mapVersion } = await this.calls.call(rpc.getRights, {}, context);
+    return { rights: JSON.parse(document) as Permissions, ifVersion: mapVersion };
   }
 
   /**

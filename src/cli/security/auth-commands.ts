@@ -7,6 +7,8 @@ import { UserPermissions } from '../../auth/access.js';
 import type { Permissions, Role } from '../../auth/permissions.js';
 import type { QuorateClient } from '../../client/index.js';
 import { messageOf } from '../../runtime/errors.js';
+import { processClock } from '../../runtime/clock.js';
+import { addUser } from './add-user.js';
 import { addToken, findNodesWithoutTls } from './auth-steps.js';
 import { applyMetadataChange } from '../cluster/metadata-change.js';
 import { withClient, withClientFlags, type ClientFlags } from '../options.js';
@@ -142,25 +144,16 @@ function addUserCommands(user: Command): void {
     .option('--replace', 'replace all roles of an existing user')
     .action((name: string, flags: UserFlags) =>
       withClient(flags, async (client) => {
-        if (flags.replace !== true) rejectOtherRoles(await client.rights(), name, flags.role);
-        await applyMetadataChange(client, flags, { kind: 'setUser', name, roles: flags.role });
+        const user = { name, roles: flags.role };
+        const submit = (ifVersion: number): Promise<void> =>
+          applyMetadataChange(client, flags, { kind: 'setUser', ...user }, ifVersion);
+        await (flags.replace === true ? submit(0) : addUser(client, user, submit, processClock));
       }),
     );
   withClientFlags(
     user.command('remove <name>').description('remove a user with all its tokens'),
   ).action((name: string, flags: ClientFlags) =>
     withClient(flags, (client) => applyMetadataChange(client, flags, { kind: 'removeUser', name })),
-  );
-}
-
-/** Throws if the user exists with other roles, because its tokens and certificates would get the new ones. */
-function rejectOtherRoles({ users }: Permissions, name: string, roles: readonly string[]): void {
-  const held = users.find((user) => user.name === name)?.roles;
-  if (held === undefined) return;
-  if (held.every((role) => roles.includes(role)) && roles.every((role) => held.includes(role)))
-    return;
-  throw new UsageError(
-    `user '${name}' exists with other roles (${held.join(', ')}): choose another name, or add --replace to change them`,
   );
 }
 
