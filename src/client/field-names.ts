@@ -22,6 +22,10 @@ const namesBySubject = {
   operation: listFieldNames('Operation'),
   grant: listFieldNames('GrantRequest'),
   lease: listFieldNames('GrantRequest'),
+  scan: listFieldNames('ScanRequest'),
+  range: listFieldNames('RangeRequest'),
+  rangePage: listFieldNames('RangeRequest'),
+  countRange: listFieldNames('CountRangeRequest'),
 } as const;
 const keyValueNames = listFieldNames('KeyValue');
 
@@ -31,8 +35,11 @@ const keyValueNames = listFieldNames('KeyValue');
  */
 export function checkFieldNames(subject: keyof typeof namesBySubject, request: object): void {
   const known = namesBySubject[subject];
+  // A listing would ignore the `key` of a key that was read, and so cover all keys.
+  const takesKeyValue = !known.has('prefix');
   for (const name of Object.keys(request)) {
-    if (known.has(name) || (keyValueNames.has(name) && isKeyValue(request))) continue;
+    if (known.has(name) || (takesKeyValue && keyValueNames.has(name) && isKeyValue(request)))
+      continue;
     const fields = [...known].filter((each) => each !== 'header' && each !== 'session');
     throw invalid(
       `${subject} has no field '${name}': use ${fields.join(', ')} (upgrade step "Unknown fields" of 0.7.0 in the changelog)`,

@@ -248,6 +248,7 @@ export abstract class KvClient extends AdminClient {
    */
   async *scan(request: Scan, options: OperationOptions = {}): AsyncGenerator<ScanReply> {
     checkRequest('scan', request);
+    checkFieldNames('scan', request);
     const prefix =
       typeof request.prefix === 'string' ? Buffer.from(request.prefix) : request.prefix;
     const encoded = { ...request, prefix: prefix ?? new Uint8Array() };
@@ -263,6 +264,7 @@ export abstract class KvClient extends AdminClient {
    */
   async *range(request: Range, options: OperationOptions = {}): AsyncGenerator<RangeReply, void> {
     checkRequest('range', request);
+    checkFieldNames('range', request);
     this.topologyCache.open();
     const { connections, routes } = this;
     yield* rangePages({ connections, routes }, request, () => this.createContext(options));

@@ -51,11 +51,17 @@ describe('a client call with malformed arguments', () => {
         version: () => client.txn({ compare: [untyped({ key, version: 7 })], then: [{ put }] }),
         if_absent: () => client.txn({ else: [{ put: untyped({ ...put, if_absent: true }) }] }),
         ifAbsent: () => client.txn({ then: [untyped({ put, ifAbsent: true })] }),
+        prefx: () => client.scan(untyped({ prefx: 'a' })).next(),
+        key: () => client.scan(untyped({ key, revision: 7, expiresAtMs: 0 })).next(),
+        from: () => client.range(untyped({ from: 'a' })).next(),
+        keys_only: () => client.rangePage(untyped({ keys_only: true })),
+        limit: () => client.countRange(untyped({ prefix: 'a', limit: 7 })),
       })) {
         const { code, message } = await errorOf(call());
         expect(code, message).to.equal('KV_INVALID');
         expect(message).to.include(`has no field '${field}'`);
       }
+      expect(() => client.watch(untyped({ key, keys_only: true }))).to.throw(/keys_only/);
       const [result] = await client.batch([{ put: untyped({ ...put, ttl_ms: 7 }) }]);
       expect(result?.error?.message).to.include("put has no field 'ttl_ms'");
       expect(node.batches).to.eql([]);
