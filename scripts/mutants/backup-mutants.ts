@@ -399,8 +399,16 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
     breaks: 'A backup of a shard without an intact replica displaces the sound ones (D943)',
     file: 'src/backup/format/repository.ts',
     find: 'fileDamage ?? describeCopiedDamage(manifest)',
-    replace: 'fileDamage ?? describeCopiedDamage({ ...manifest, damagedShards: [] })',
+    replace: 'fileDamage ?? (describeCopiedDamage(manifest) && undefined)',
     checks: [tests('backup/scheduler', 'D943')],
+  },
+  {
+    name: 'unconfirmed-backup-counts-as-good',
+    breaks: 'A backup displaces the sound ones although its cluster may be damaged (D990)',
+    file: 'src/backup/writing/write-backup.ts',
+    find: 'damagedShards?.length !== 0',
+    replace: '(damagedShards?.length ?? 0) !== 0',
+    checks: [tests('backup/scheduler', 'D990')],
   },
   {
     name: 'promotion-expires-keys-early',

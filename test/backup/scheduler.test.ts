@@ -33,7 +33,7 @@ class Site extends WithoutPoints implements ScheduledCluster {
   identity = 'made/1';
   nowMs = startMs;
   packsScrubbed = 0;
-  damagedShards: readonly number[] = [];
+  damagedShards: readonly number[] | undefined = [];
 
   takeBackup: ScheduledCluster['takeBackup'] = (repository, options) => {
     const cut = { ...createFakeCut(slots), identity: this.identity, takenMs: this.nowMs };
@@ -161,6 +161,16 @@ describe('the backup scheduler', () => {
     const cut = { ...createFakeCut(slots), identity: site.identity };
     const { copied } = await writeBackup(site.repository, cut, { since: 'latest' });
     expect(copied, 'no damaged slot is inherited').to.have.length(slots.length);
+  });
+
+  it('D990: keeps the last good backup while the cluster cannot tell whether it is damaged', async () => {
+    await site.runAt([0]);
+    const good = await site.repository.read();
+    site.damagedShards = undefined;
+    await site.runAt([1, 2, 3], { keep: 2 });
+    expect(await site.listHours()).to.eql([0, 2, 3]);
+    expect(site.reports.at(-1)?.name).to.equal(good.id);
+    await rejects(chooseState(site.repository, {}), /could not confirm.*name it/);
   });
 
   it('D361: prunes nothing before it has taken a backup', async () => {

@@ -75,7 +75,10 @@ const backupSchema = z.object({
   scrubbedUntilMs: nonNegativeInt.exactOptional(),
   /** The earlier backups that version 0.4.0 has found damaged. Later versions mark the packs. */
   damagedBackups: z.array(z.string()).readonly().exactOptional(),
-  /** The shards that had no intact replica, and were copied with their damage. Version 0.6.0 ignores this field. */
+  /**
+   * The shards that had no intact replica, and were copied with their damage. The list is empty if the
+   * cluster could not tell, and absent if it had none. Version 0.6.0 ignores this field.
+   */
   damagedShards: z.array(nonNegativeInt).readonly().exactOptional(),
   /** The settings and permissions. Versions before 0.4.0 stored none. */
   configuration: configurationSchema.exactOptional(),
@@ -155,8 +158,10 @@ export function listUnconfirmedSlots({ unconfirmedSlots, slots }: Manifest): rea
 }
 
 /** Describes the damage that a backup has copied from its cluster, if any is known. */
-export function describeCopiedDamage({ damagedShards = [] }: Manifest): string | undefined {
-  if (damagedShards.length === 0) return undefined;
+export function describeCopiedDamage({ damagedShards }: Manifest): string | undefined {
+  if (damagedShards === undefined) return undefined;
+  if (damagedShards.length === 0)
+    return 'its cluster could not confirm that every shard was intact';
   return `${formatNames('shard', damagedShards)} had no intact replica, so it may hold wrong records`;
 }
 

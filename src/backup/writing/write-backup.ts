@@ -74,8 +74,11 @@ export interface WriteOptions {
    * used, because it may hold damaged records in slots that look unchanged.
    */
   readonly lastDamageMs?: number;
-  /** Lists the shards without an intact replica. It is called after the copy, which may reveal them. */
-  readonly listDamagedShards?: () => Promise<readonly number[]>;
+  /**
+   * Lists the shards without an intact replica, or resolves to undefined if they are unknown. It is called
+   * after the copy, which may reveal them.
+   */
+  readonly listDamagedShards?: () => Promise<readonly number[] | undefined>;
   /** Overrides the default sizes of pack files and of their blocks. */
   readonly sizes?: PackSizes;
   /**
@@ -256,7 +259,9 @@ class BackupWriter {
     const rewritten = await this.rewritePacks();
     await this.replaceDamagedSlots();
     const { packs, slots, runs } = this.omitPacks(rewritten);
-    const damagedShards = (await this.options.listDamagedShards?.()) ?? [];
+    const damagedShards = this.options.listDamagedShards
+      ? await this.options.listDamagedShards()
+      : [];
     const manifest = {
       id: this.attempt.id,
       clusterId,
@@ -265,7 +270,7 @@ class BackupWriter {
       cutEndMs,
       ...(scrubbedUntilMs !== undefined && { scrubbedUntilMs }),
       ...(damagedBackups.length > 0 && { damagedBackups }),
-      ...(damagedShards.length > 0 && { damagedShards }),
+      ...(damagedShards?.length !== 0 && { damagedShards: damagedShards ?? [] }),
       ...(configuration !== undefined && { configuration }),
       ...(point !== undefined && { point }),
       ...compareChecksums(this.clusterSnapshot, slots),
