@@ -27,6 +27,22 @@ export const redisRoundMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('resp/execution/isolated-listings', 'D949: KEYS')],
   },
   {
+    name: 'scan-in-job-not-isolated',
+    breaks: 'Two scripts both find no lock with SCAN',
+    file: 'src/resp/commands/generic/scan-in-job.ts',
+    find: 'if (cursor === 0) iteratingJobs',
+    replace: 'if (cursor < 0) iteratingJobs',
+    checks: [tests('resp/execution/isolated-listings', 'D991: let only')],
+  },
+  {
+    name: 'randomkey-unconfirmed',
+    breaks: 'RANDOMKEY in a script returns a key that the script cannot read, or none',
+    file: 'src/resp/commands/generic/scan-in-job.ts',
+    find: 'if (keyspace.database !== 0) return key',
+    replace: 'if (keyspace.database >= 0) return key',
+    checks: [tests('resp/execution/isolated-listings', 'D991: get a key')],
+  },
+  {
     name: 'listed-slots-unvalidated',
     breaks: 'A job commits although a slot that it has listed has changed',
     file: 'src/shard/transactions/redis/redis-round-executor.ts',

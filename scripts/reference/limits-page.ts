@@ -329,7 +329,7 @@ const scripts: readonly Row[] = [
     '`ERR`',
   ],
   [
-    'keys that expire within a minute, among those that a script or transaction reads with KEYS and DBSIZE in database 0',
+    'keys that expire within a minute, among those that a script or transaction lists in database 0',
     count(jobBudget.keys),
     '`ERR`',
   ],

@@ -11,7 +11,7 @@ import { freezeScriptTime, WorldRedis } from '../support/world-redis.js';
 
 const [a, b, c] = [1, 2, 3].map((shard) => keyOn(shard)) as [string, string, string];
 
-describe('KEYS and DBSIZE in jobs on three shards', function () {
+describe('listings in jobs on three shards', function () {
   this.timeout(60_000);
   freezeScriptTime();
   let world: World;
@@ -48,6 +48,7 @@ describe('KEYS and DBSIZE in jobs on three shards', function () {
   for (const [command, from, to, expected] of [
     ['KEYS *', a, c, [a]],
     ['DBSIZE', c, a, 1],
+    ['SCAN 0', c, a, ['0', [c]]],
   ] as const)
     it(`D949: ${command} sees a key once while it is renamed from ${from} to ${to}`, async () => {
       await redis.run(`SET ${from} 1`);
@@ -67,6 +68,36 @@ describe('KEYS and DBSIZE in jobs on three shards', function () {
       expect(replies.flat()).to.have.members([0, 1]);
     });
 
+  it('D991: let only one of two scripts find no key in a scan of several pages', async () => {
+    const filler = Array.from({ length: 1100 }, (_, n) => `{${a}}${n} 1`);
+    await redis.run(`MSET ${filler.join(' ')}`);
+    const script = `local cursor = '0'
+      repeat
+        local page = redis.call('scan', cursor, 'match', '*lock*')
+        if #page[2] > 0 then return 0 end
+        cursor = page[1]
+      until cursor == '0'
+      redis.call('set', KEYS[1], 1) return 1`;
+    const locks = [b, c].map((tag) => redis.submit([['EVAL', script, 1, `{${tag}}lock`]]));
+    expect((await world.resolve(Promise.all(locks))).flat()).to.have.members([0, 1]);
+  });
+
+  it('D991: get a key from RANDOMKEY that exists, although the only key keeps being renamed', async () => {
+    await redis.run(`SET ${a} 1`);
+    const script = `local key = redis.call('randomkey') return key and redis.call('get', key)`;
+    let [holder, renamed] = [1, Promise.resolve<unknown>(undefined)];
+    // The key leaves each shard just before that shard is listed.
+    redis.beforeScan = (shard) => {
+      if (shard !== holder) return undefined;
+      holder = 0;
+      const rename = redis.submit([shard === 1 ? `RENAME ${a} ${c}` : `RENAME ${c} ${a}`]);
+      renamed = rename.then(() => (holder = 4 - shard));
+      return sleep(world.clock, 50);
+    };
+    expect(await redis.run(['EVAL', script, 1, b])).to.deep.equal(['1']);
+    await world.resolve(renamed);
+  });
+
   it('D949: run again if a slot changes after their reservations are lost', async () => {
     const count = `return redis.call('set', KEYS[1], redis.call('dbsize'))`;
     const prepares = world.link.hold('prepare', 3);
@@ -83,7 +114,7 @@ describe('KEYS and DBSIZE in jobs on three shards', function () {
   it('D949: reuse no page that SCAN has read before the slots were held', async () => {
     const key = `{${a}}late`;
     interruptListing(() => world.write(1, write(put(key, '1'))));
-    const replies = await redis.run(`EXISTS ${b}`, `SCAN 0 MATCH {${a}}*`, `KEYS {${a}}*`);
+    const replies = await redis.run(`EXISTS ${b}`, `SCAN 1 MATCH {${a}}*`, `KEYS {${a}}*`);
     expect(replies).to.deep.equal([0, ['0', []], [key]]);
   });
 
@@ -138,9 +169,9 @@ describe('KEYS and DBSIZE in jobs on three shards', function () {
     expect(await list()).to.deep.equal(['OK', []]);
   });
 
-  it('hold only the slot of a hash tag, and no slot for SCAN and RANDOMKEY', async () => {
+  it('hold only the slot of a hash tag, and no slot for a continued SCAN', async () => {
     world.slotsMax = 1024;
-    const lines = [`SET {${c}}1 1`, `KEYS {${c}}*`, 'SCAN 0', 'RANDOMKEY'];
+    const lines = [`SET {${c}}1 1`, `KEYS {${c}}*`, 'SCAN 1', 'RANDOMKEY'];
     const replies = await redis.run(...lines);
     expect(replies.slice(1)).to.deep.equal([[`{${c}}1`], ['0', [`{${c}}1`]], `{${c}}1`]);
     const refusal = await redis.run(`SET ${a} 1`, 'KEYS k*').catch(String);

@@ -34,7 +34,8 @@ describe('jobs that list or visit many keys of three shards', function () {
     const earlier = redis.submit([`MSET ${a} 1 {redis.db1}hidden 1`]);
     const found = await evaluate(`
       for n = 0, 9 do redis.call('del', 'old' .. n) redis.call('rpush', 'new' .. n, 1) end
-      local cursor, found = '0', {}
+      -- An unknown cursor starts at slot 0 too, but leaves the script in the round of the MSET.
+      local cursor, found = '1', {}
       repeat
         local page = redis.call('scan', cursor, 'count', 3)
         for _, key in ipairs(page[2]) do table.insert(found, key) end
@@ -74,7 +75,7 @@ describe('jobs that list or visit many keys of three shards', function () {
     await redis.run(`MSET ${b} 1 ${c} 1`);
     const list = (command: string): Promise<unknown> =>
       redis.run(`SET ${a} 1`, command).catch((error: unknown) => error);
-    expect(await list('SCAN 0')).to.be.instanceOf(ListingStalled);
+    expect(await list('SCAN 1')).to.be.instanceOf(ListingStalled);
     expect(await list('KEYS *')).to.include({ code: 'KV_MOVING', outcome: 'notApplied' });
     expect(await redis.run(`EXISTS ${a} ${b}`)).to.deep.equal([1]);
   });

@@ -1,8 +1,8 @@
 /**
  * KEYS, SCAN, RANDOMKEY and DBSIZE inside a script or transaction. The result includes the job's own
  * writes. A numbered database is one slot, so the job's snapshot covers it. Database 0 spans all
- * shards, so the job runs in a round. KEYS and DBSIZE then hold the slots that they list
- * (isolated-listings.ts), whereas SCAN and RANDOMKEY show no snapshot.
+ * shards, so the job runs in a round. KEYS, DBSIZE and a SCAN from cursor 0 then hold the slots that they
+ * list (isolated-listings.ts). RANDOMKEY does so only if it cannot confirm its key by reading it.
  */
 import { MiB, noBytes, startsWith } from '../../../runtime/bytes.js';
 import { crossSlotError } from '../../../shard/base/shard-errors.js';
@@ -24,6 +24,7 @@ import { parseCursorNumber } from '../../store/cursor-numbers.js';
 import { allSlots } from '../../store/key-scan.js';
 import { bulksReply, arrayReply } from '../support/array-replies.js';
 import { compileGlob, parseScanOptions } from '../support/scan-options.js';
+import { loadKeys } from '../support/undeclared-keys.js';
 import {
   candidatesMax,
   highestSuffix,
@@ -98,8 +99,25 @@ export const dbsizeInJob: SlotHandler = async (_, keyspace, job) => {
 export const randomkeyInJob: SlotHandler = async (_, keyspace, job) => {
   requireListing('randomkey', keyspace, job);
   const key = await pickKey(keyspace);
-  return key === undefined ? nil : bulk(key);
+  if (keyspace.database !== 0) return key === undefined ? nil : bulk(key);
+  if (key !== undefined && (await confirmKey(key, keyspace, job))) return bulk(key);
+  // Only an isolated listing can tell that no key exists.
+  for await (const page of scanPages(keyspace, { lengthMax: candidatesMax, isIsolated: true })) {
+    const picked = page[Math.floor(keyspace.random() * page.length)];
+    if (picked !== undefined) return bulk(picked.key);
+  }
+  return nil;
 };
+
+/** Reads a listed key into the job, so that it exists for the job's other commands if the result is true. */
+async function confirmKey(
+  key: Uint8Array,
+  keyspace: TransactionKeyspace,
+  job: JobContext | undefined,
+): Promise<boolean> {
+  await loadKeys([key], keyspace, job);
+  return keyspace.getType(key) !== undefined;
+}
 
 /** In database 0, the search starts at a random slot, and starts again at slot 0 if it finds no key. */
 async function pickKey(keyspace: TransactionKeyspace): Promise<Uint8Array | undefined> {
@@ -140,23 +158,31 @@ function toPosition(last: Uint8Array, database: number): ScanPosition {
 }
 
 /**
+ * The runs of jobs that have begun an iteration. Such a run may also finish it, and must then have seen
+ * one state. Of an iteration that spans several jobs, Redis promises no more than an ordinary scan gives.
+ */
+const iteratingJobs = new WeakSet<JobContext>();
+
+/**
  * Handles SCAN. COUNT is only a hint, and is ignored here: a read costs nearly the same for 10 keys as
  * for a full page, and other writers may be waiting for the job.
  */
 export const scanInJob: SlotHandler = async ([cursorArg, ...options], keyspace, job) => {
   requireListing('scan', keyspace, job);
   const cursors = job?.scanCursors;
-  if (cursors === undefined) throw new RangeError('a scan by a job whose node keeps no cursors');
+  if (job === undefined || cursors === undefined)
+    throw new RangeError('a scan by a job whose node keeps no cursors');
   const cursor = parseCursorNumber(cursorArg);
   const { glob, type } = parseScanOptions(options, 'keys');
   const { database } = keyspace;
   const prefix = toStoredKey(database, glob.prefix);
   const start = cursor === 0 ? undefined : cursors.findStart(cursor, { database, prefix });
   const after = start && toPageStart(start.position, database);
-  const page = await keyspace.scan({ prefix: glob.prefix, after, lengthMax: keysPerPage });
+  if (cursor === 0) iteratingJobs.add(job);
+  const range = { prefix: glob.prefix, isIsolated: iteratingJobs.has(job) };
+  const page = await keyspace.scan({ ...range, after, lengthMax: keysPerPage });
   // Looking ahead lets a scan that fits in one page end with that page, as scripts often assume.
-  const rest =
-    page.last && (await keyspace.scan({ prefix: glob.prefix, after: page.last, lengthMax: 1 }));
+  const rest = page.last && (await keyspace.scan({ ...range, after: page.last, lengthMax: 1 }));
   const last = rest?.last && page.last;
   const keys = last === undefined ? [...page.keys, ...(rest?.keys ?? [])] : page.keys;
   const next =

@@ -1,5 +1,5 @@
 /**
- * Isolates KEYS and DBSIZE in database 0 from other transactions. Before it lists, a job takes every
+ * Isolates the listings of jobs in database 0 from other transactions. Before it lists, a job takes every
  * slot that could hold a matching key into its round, which prevents phantoms.
  *
  * Invariant: a page is read after the change numbers of its slots, and the round validates those
@@ -64,7 +64,11 @@ export class IsolatedListings {
     }
     // A lock's footprint must fit in one log entry.
     if (this.expiring.size > jobBudget.keys)
-      throw readTooMuchError('listed keys that expire within a minute', jobBudget.keys, 'use SCAN');
+      throw readTooMuchError(
+        'listed keys that expire within a minute',
+        jobBudget.keys,
+        'use SCAN outside the script or transaction',
+      );
     const isAlive = ({ key, ttlMs }: ListedKey): boolean =>
       ttlMs > soonMs || this.expiring.get(toMapKey(key))?.stored !== undefined;
     return { keys: keys.filter(isAlive), last };
