@@ -270,12 +270,12 @@ export class RedisStore {
     const copy = createTemporaryKey(key);
     const interrupted = new KeyRejected('interrupted', temporaryKeyExpiredMessage);
     let offset = 0;
-    let copyKeptUntilMs = 0;
+    let isCopyKept = (): boolean => false;
     let lastFieldExpiryMs = type === 'hash' ? 1 : Infinity;
     try {
       for await (const batch of listBatches(value)) {
         const step = buildAppendCommands(copy, type, this.adaptBatch(type, batch), offset);
-        copyKeptUntilMs = performance.now() + temporaryKeyTtlMs;
+        isCopyKept = startCopyTimer();
         const [found] = await connection.executeTransaction(step);
         if (offset > 0 && found !== 1) throw interrupted;
         offset += batch.length;
@@ -297,7 +297,7 @@ export class RedisStore {
       const isExpired = hasExpired(value.expiresAtMs) || mayHaveExpired(lastFieldExpiryMs);
       if (isExpired && replaces) await this.delete(key);
       // If the copy may have expired, a key that exists need not be its result.
-      const wasRenamed = performance.now() < copyKeptUntilMs && (await this.has(key));
+      const wasRenamed = isCopyKept() && (await this.has(key));
       if (!isExpired && !wasRenamed) throw interrupted;
       return true;
     }
@@ -337,6 +337,15 @@ export class RedisStore {
       throw error;
     }
   }
+}
+
+/**
+ * Returns a test of whether a TTL that is set now cannot have ended yet. It needs both clocks, because the
+ * monotonic one stops while the machine is suspended, and the wall clock can be set back.
+ */
+function startCopyTimer(): () => boolean {
+  const [monotonicMs, wallMs] = [performance.now(), Date.now()];
+  return () => Math.max(performance.now() - monotonicMs, Date.now() - wallMs) < temporaryKeyTtlMs;
 }
 
 function areElementsEqual(one: Element, other: Element): boolean {
