@@ -19,7 +19,7 @@ import type { WorkingSet, SlotChange } from './working-set.js';
 import { joinChunks } from '../../values/string/chunk-codec.js';
 
 export class RoundStore implements WriteStore {
-  readonly namesLeases: boolean;
+  readonly namesLeases = true;
   readonly keepsLeases: boolean;
   private readonly records: WorkingSet;
   private readonly changes = new Map<Slot, { readonly key: Uint8Array; change: SlotChange }>();
@@ -27,8 +27,7 @@ export class RoundStore implements WriteStore {
   private readonly leaseIndexes = new Map<string, number>();
   private nextOrdinal = 0;
 
-  constructor(records: WorkingSet, { namesLeases = false, keepsLeases = false }: LeaseFlags) {
-    this.namesLeases = namesLeases;
+  constructor(records: WorkingSet, { keepsLeases = false }: LeaseFlags) {
     this.keepsLeases = keepsLeases;
     this.records = records;
   }

@@ -93,7 +93,7 @@ export function writeInRound(
   write: Write,
   call: Call,
 ): Promise<AppliedWrites> {
-  const { operation, session: given, keepsLargeResult = false } = write;
+  const { operation, session: given } = write;
   const keys = listWriteKeys(operation);
   const isReadOnly = listChangedKeys(operation).length === 0;
   // A read needs no session, because it can safely be repeated.
@@ -112,10 +112,7 @@ export function writeInRound(
       const bytesBefore = budget?.bytes ?? 0;
       const reserveBytes: ReserveBytes = (bytes) => tryReserve(budget, bytes);
       const store = new RoundStore(records, write);
-      const result = await executeWrite(
-        { records, store, reserveBytes },
-        { operation, session, keepsLargeResult },
-      );
+      const result = await executeWrite({ records, store, reserveBytes }, { operation, session });
       if (result instanceof KvError)
         return () => {
           reject(result);
@@ -191,7 +188,7 @@ async function executeWrite(context: WriteContext, write: Write): Promise<WriteR
   if (verdict.kind === 'repeated') return answerRetry(operation, verdict.result);
 
   const result = await evaluate(context, operation);
-  const isKeptWhole = write.keepsLargeResult === true && hasRoomForResult(record, session, result);
+  const isKeptWhole = hasRoomForResult(record, session, result);
   const kept = isKeptWhole ? result : trimRoundResult(result, store.changedKeys.length > 0);
   store.storeSessionResult(key, { session, fingerprint, result: encodeResult(kept), isKeptWhole });
   // A retry may be among the later jobs of this round.

@@ -131,12 +131,11 @@ describe('retries of transactions over several slots', () => {
     const puts = numberKeys('{t}', 500).map((key) => put(key, 'v'));
     const txn = write(transaction([], puts), once);
     const rounds = new ReplicaRounds(replica);
-    const [revision] = listRevisions((await rounds.write([txn]))[0]);
-    const remembered = { succeeded: true, hasWritten: true, revision };
-    const summary = [{ kind: 'refused', refusal: 'resultForgotten', remembered }];
-    expect(await rounds.write([txn])).to.deep.equal(summary);
+    const first = await rounds.write([txn]);
+    expect(first[0]).to.have.property('results').with.length(500);
+    expect(await rounds.write([txn])).to.deep.equal(first);
     await unpinAt(replica, pin);
-    expect(await replica.write([txn])).to.deep.equal(summary);
+    expect(await replica.write([txn])).to.deep.equal(first);
   });
 
   it('D62: tells a retry that an else branch with a large result has written another slot', async () => {
@@ -161,7 +160,7 @@ describe('retries of transactions with many results', () => {
 
   it('D242: get all results of a round, in that round and after it', async () => {
     const rounds = new ReplicaRounds(Replica.fresh());
-    const txn = { ...write(mix('k'), once), keepsLargeResult: true };
+    const txn = write(mix('k'), once);
     const [first, retry] = await rounds.write([txn, txn]);
     expect(first).to.have.property('results').with.length(600);
     expect([retry, ...(await rounds.write([txn]))]).to.deep.equal([first, first]);
@@ -189,7 +188,6 @@ describe('retries of transactions with many results', () => {
       const txn = {
         operation,
         session: { ...once, sequence: n + 1, firstUnacknowledged },
-        keepsLargeResult: true,
       };
       await rounds.write([txn]);
       kinds.push((await rounds.write([txn]))[0]?.kind);
