@@ -116,7 +116,7 @@ export interface TimeoutNow extends MessageHeader<'timeoutNow'> {
 
 /**
  * A follower's request for a read index. The leader replies once it has confirmed its leadership (thesis
- * §6.4).
+ * §6.4). The request counts as its sender's confirmation, so it may serve only reads that began before it.
  */
 export interface ReadIndexRequest extends MessageHeader<'readIndex'> {
   /** Identifies the read. A replica never reuses a context, not even for a retry or after a restart. */

@@ -22,6 +22,7 @@ import type { MembershipChange, ProposeResult, ReadIndexResult } from '../option
 import type { Progress } from './progress.js';
 import { committedIndex, voteResult } from '../quorum.js';
 import { Lease, ReadIndexQueue, pendingReadsMax, type PendingRead } from './read-index.js';
+import { isConfirmedByRequest } from './read-request.js';
 import type { Replica } from '../replica.js';
 import { advanceRebuild } from './rebuilds.js';
 import { Replication } from './replication.js';
@@ -435,7 +436,9 @@ export class Leader {
       replica.countDropped('readOfStranger');
     } else if (this.canServeReads && this.reads.length < pendingReadsMax) {
       replica.commitThrottle.suspend();
-      this.reads.add({ context, from });
+      if (isConfirmedByRequest(replica.membership, replica.id, from))
+        this.answerRead({ context, from }, replica.log.commitIndex);
+      else this.reads.add({ context, from });
     } else {
       this.answerRead({ context, from }, undefined);
     }

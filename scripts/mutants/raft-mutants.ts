@@ -9,6 +9,7 @@ const electionTests = tests('raft/paper-elections');
 const replicationTests = tests('raft/paper-replication');
 const contradictionTests = tests('raft/contradiction');
 const readTests = tests('raft/paper-reads');
+const followerReadSim = tests('sim/group/follower-reads');
 const membershipTests = tests('raft/paper-membership');
 
 export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
@@ -396,6 +397,62 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     replace:
       "replica.readStates.push({ context, index: replica.log.commitIndex });\n    return { kind: 'pending' };",
     checks: [readTests, sim(320)],
+  },
+  {
+    name: 'request-of-a-learner-confirms',
+    breaks: "A request confirms its read although its sender is no voter (R87)",
+    file: 'raft/roles/read-request.ts',
+    find: "voteResult(membership, (voter) => voter === leader || voter === requester) === 'won'",
+    replace: "(membership.learners.includes(requester) && membership.incoming.length <= 3) || voteResult(membership, (voter) => voter === leader || voter === requester) === 'won'",
+    checks: [readTests, followerReadSim],
+  },
+  {
+    name: 'request-ignores-outgoing-voters',
+    breaks: "A request confirms its read without a majority of the outgoing voters (R87)",
+    file: 'raft/roles/read-request.ts',
+    find: "voteResult(membership,",
+    replace: "voteResult({ ...membership, outgoing: [] },",
+    checks: [readTests, followerReadSim],
+  },
+  {
+    name: 'request-ignores-incoming-voters',
+    breaks: "A request confirms its read without a majority of the incoming voters (R87)",
+    file: 'raft/roles/read-request.ts',
+    find: "voteResult(membership,",
+    replace: "voteResult(membership.outgoing.length > 0 ? { ...membership, incoming: [] } : membership,",
+    checks: [readTests],
+  },
+  {
+    name: 'request-confirms-among-five',
+    breaks: "The leader and any other voter count as a quorum (R87)",
+    file: 'raft/roles/read-request.ts',
+    find: "voteResult(membership, (voter) => voter === leader || voter === requester) === 'won'",
+    replace: "membership.incoming.includes(requester) && leader !== requester",
+    checks: [readTests, followerReadSim],
+  },
+  {
+    name: 'request-confirms-before-own-commit',
+    breaks: "A new leader answers a follower's request before its first commit (R04)",
+    file: 'raft/roles/leader.ts',
+    find: "} else if (this.canServeReads && this.reads.length",
+    replace: "} else if (this.reads.length",
+    checks: [readTests, followerReadSim],
+  },
+  {
+    name: 'request-confirms-other-reads',
+    breaks: "A request counts as a reply to the latest heartbeat round (R88)",
+    file: 'raft/roles/leader.ts',
+    find: "      replica.commitThrottle.suspend();\n",
+    replace: "      replica.commitThrottle.suspend();\n      this.onHeartbeatReply({ type: 'heartbeatReply', from, to: replica.id, term: replica.term, round: this.replication.round });\n",
+    checks: [readTests],
+  },
+  {
+    name: 'read-joins-a-sent-request',
+    breaks: "A read shares the read index of a request that was sent before it began (R89)",
+    file: 'src/group/reads.ts',
+    find: "    const { node, accountTime } = this.options;\n",
+    replace: "    const { node, accountTime } = this.options;\n    const [sent] = this.inFlightReadsByContext.values();\n    if (sent !== undefined) return void sent.push(...reads);\n",
+    checks: [tests('group/reads', 'R89')],
   },
   {
     name: 'read-index-with-old-answers',

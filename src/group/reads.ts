@@ -3,7 +3,8 @@
  *
  * Invariant: a request context is never reused, not even for a retry. Each context
  * starts with 8 random bytes that are drawn when the node starts. For example, 100 linearizable
- * reads in one event-loop tick share one context and one heartbeat round.
+ * reads in one event-loop tick share one context and one heartbeat round. A read never joins a request
+ * that has been sent, because its read index could miss a write that was acknowledged in between.
  */
 import type { LogIndex, RawNode } from '../../raft/index.js';
 import { TransientMap } from '../runtime/transient-map.js';

@@ -56,6 +56,12 @@ describe('a group whose zones are 10, 40 and 150 ms apart', function () {
       expect(await measureMs(readIndex(cluster.node(node)))).to.equal(nearestMs);
     });
 
+  it('reads on a follower in one round trip to the leader', async () => {
+    await elect(1);
+    expect(await measureMs(readIndex(cluster.node(2)))).to.equal(10);
+    expect(await measureMs(readIndex(cluster.node(3)))).to.equal(150);
+  });
+
   itWithAllCases('holds no election while it is idle, quiet or loaded', async () => {
     await elect(1);
     const { term } = cluster.node(1).group();

@@ -134,6 +134,22 @@ describe('linearizable reads', () => {
       expect(new Set(contexts).size).to.equal(contexts.length);
     }));
 
+  it('R89: never join a request that has been sent', () =>
+    withCluster({}, async (cluster) => {
+      const [follower] = cluster.followers(await cluster.write('one'));
+      if (follower === undefined) throw new Error('no follower');
+      await cluster.converge();
+      let replies = 0;
+      cluster.network.filter = (_from, _to, { message }) =>
+        message.type === 'readIndexReply' && replies++ === 0 ? 'lose' : 'pass';
+      let isFirstAnswered = false;
+      const first = readIndex(follower).then(() => (isFirstAnswered = true));
+      await cluster.write('two');
+      expect(await read(cluster, follower)).to.deep.equal(['one', 'two']);
+      expect({ replies, isFirstAnswered }).to.deep.equal({ replies: 2, isFirstAnswered: false });
+      await cluster.outcome(first);
+    }));
+
   it('D08: never reuse a ReadIndex request id after a restart', () =>
     withCluster({}, async (cluster) => {
       await cluster.write('x');

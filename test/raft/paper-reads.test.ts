@@ -1,12 +1,14 @@
 /** Tests reads, leases, leadership transfer and snapshots: thesis §6.4, §3.10, paper §7, §8. */
 import { expect } from 'chai';
 import { RaftInvariantError, createMembership, noReplica, replicaId } from '../../raft/index.js';
+import type { Membership } from '../../raft/index.js';
 import type { Body } from './support/lone-member.js';
 import {
   LoneMember,
   append,
   entry,
   heartbeat,
+  ids,
   members,
   message,
   preVote,
@@ -118,6 +120,79 @@ describe('Raft paper: reads, leadership transfer and snapshots', () => {
       member.do((node) => node.readIndex('a'));
       member.step(message(2, 9, heartbeat()));
       expect(member.reads).to.deep.equal([{ context: 'a', index: undefined }]);
+    });
+  });
+
+  describe("a follower's request for a read index", () => {
+    const request: Body = { type: 'readIndex', context: 'a' };
+    /** Lists the members whose request the leader answers without waiting for a heartbeat reply. */
+    const listAnswered = (member: LoneMember): number[] =>
+      [2, 3, 4, 5].filter((from) => {
+        member.answer(from, request);
+        return member.take('readIndexReply').length > 0;
+      });
+    const leaderOf = (membership: Membership, others: readonly number[]): LoneMember => {
+      const member = new LoneMember({ promoteLagMax: -1 }, stateWith([], { membership }));
+      member.lead(others);
+      return member;
+    };
+
+    it('R87: is answered with the commit index and no heartbeat if both are a quorum', () => {
+      const member = leader();
+      member.do((node) => node.propose(payload));
+      member.take();
+      member.answer(2, request);
+      expect(member.take()).to.deep.equal([
+        { type: 'readIndexReply', from: 1, to: 2, term: 1, context: 'a', index: 1, refused: false },
+      ]);
+    });
+
+    it('R87: waits for a round of heartbeats among four or five voters', () => {
+      for (const membership of [voters(1, 2, 3, 4), voters(1, 2, 3, 4, 5)]) {
+        const member = leaderOf(membership, [2, 3]);
+        expect(listAnswered(member)).to.deep.equal([]);
+        member.answer(2, request);
+        const round = roundOf(member);
+        for (const from of [2, 3]) member.answer(from, beat(round));
+        expect(member.take('readIndexReply').at(-1)).to.include({ to: 2, refused: false });
+      }
+    });
+
+    it('R87: confirms nothing if it comes from a learner or a reader', () => {
+      const learners = members(4, 5).map((each) => (each.id === 5 ? { ...each, isReader: true as const } : each));
+      const member = leaderOf(createMembership(members(1, 2, 3), learners), [2, 3]);
+      expect(listAnswered(member)).to.deep.equal([2, 3]);
+    });
+
+    it('R87: needs both majorities of a joint configuration, even before that is committed', () => {
+      const member = leader();
+      const change = { basedOn: 0, addVoters: members(4), addLearners: [], remove: ids(3) };
+      expect(member.do((node) => node.proposeMembership(change)).kind).to.equal('appended');
+      expect(listAnswered(member)).to.deep.equal([2]);
+    });
+
+    it('R87: does not count a leader that is being removed', () => {
+      const member = leader();
+      const change = { basedOn: 0, addVoters: [], addLearners: [], remove: ids(1) };
+      expect(member.do((node) => node.proposeMembership(change)).kind).to.equal('appended');
+      expect(listAnswered(member)).to.deep.equal([]);
+    });
+
+    it('R87: confirms nothing if it has an older or a newer term', () => {
+      const member = new LoneMember({}, stateWith([1]));
+      member.lead([2, 3]);
+      member.step(message(2, 1, request));
+      expect(member.take()).to.deep.equal([]);
+      member.step(message(2, 3, request));
+      expect(member.take('readIndexReply')[0]).to.include({ refused: true });
+    });
+
+    it('R88: confirms no other read, and does not extend the read lease', () => {
+      const member = leader({ leaseTicks: 6, checkQuorum: true });
+      member.do((node) => node.readIndex('own', false));
+      expect(listAnswered(member)).to.deep.equal([2, 3]);
+      expect(member.reads).to.deep.equal([]);
+      expect(member.node.leaseValid(1)).to.equal(false);
     });
   });
 

@@ -418,6 +418,11 @@ export class GroupInvariants {
     return this.commitAdvances.at(-1)?.index ?? 0;
   }
 
+  /** The highest term that has had a leader, or 0. */
+  get newestLeaderTerm(): Term {
+    return Math.max(0, ...this.leaderByTerm.keys());
+  }
+
   /** Returns the leader of `term`, or undefined if that term had none. */
   findLeader(term: Term): ReplicaId | undefined {
     return this.leaderByTerm.get(term);

@@ -22,6 +22,7 @@ import {
   checkRestart,
 } from '../../raft/support/invariants.js';
 import type { Coverage } from '../coverage.js';
+import { ReadChecks } from './read-checks.js';
 import type { PersistBatch, SimDisk } from './sim-disk.js';
 import type { EngineState, Image, SimEngine } from './sim-engine.js';
 import type { GroupOptions } from './swarm.js';
@@ -48,6 +49,7 @@ interface GenerationChecks {
 }
 
 export class GroupChecks {
+  readonly reads = new ReadChecks();
   private readonly generations = new Map<Generation, GenerationChecks>([
     [0, { invariants: new GroupInvariants(), hashes: [] }],
   ]);
@@ -117,6 +119,7 @@ export class GroupChecks {
     const { hardState } = member.disk;
     checkRestart(status, { hardState, appliedIndex: member.engine.state.index });
     checkMember(status, undefined);
+    if (status.membership.membership.members.length === 0) this.reads.newcomers.add(member.id);
     if (status.commitIndex > 0 && !status.restoring) this.checkCommit(status, undefined, core);
     member.seen = status;
   }
@@ -151,6 +154,8 @@ export class GroupChecks {
   sent(member: CheckedMember, message: Message): void {
     checkMessage(message, this.options);
     checkDurableBeforeSend(message, member.disk);
+    if (member.core !== undefined)
+      this.reads.sent(message, member.core, this.of(member.disk.generation).invariants);
     if (message.type === 'appendReply' && !message.rejected)
       this.checkAcknowledged(member, message);
   }
@@ -205,6 +210,7 @@ export class GroupChecks {
   /** Checks a snapshot before it replaces the state machine. */
   installed(member: CheckedMember, image: Image, meta: SnapshotMeta): void {
     const { state } = image;
+    this.reads.rebuilt.add(member.id);
     if (this.of(member.disk.generation).hashes[state.index] !== state.hash) {
       throw new Error(`member ${member.id} installs a state at ${state.index} that nobody had`);
     }

@@ -300,6 +300,7 @@ export class SimMember implements CheckedMember {
     this.input((node) => {
       const { message, generation, image } = parcel;
       if (this.trace.isRead) this.trace.line(describeMessage(message));
+      this.around.checks.reads.received(message);
       if (generation === node.generation) {
         if (image !== undefined) this.snapshots.arrived(image);
         node.step(message, generation);
