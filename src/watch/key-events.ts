@@ -77,11 +77,32 @@ function encodeEvents(events: readonly KeyEvent[]): Uint8Array {
   return bytes;
 }
 
+type Progress = Omit<WatchReply, 'events'>;
+
+/** The latest encoded progress. Watchers at one position share their token, and reply in turn. */
+let latestProgress: { readonly progress: Progress; readonly bytes: Uint8Array } | undefined;
+
+function encodeProgress(reply: WatchReply): Uint8Array {
+  if (latestProgress === undefined || !isSameProgress(latestProgress.progress, reply)) {
+    const { events: _events, ...progress } = reply;
+    latestProgress = { progress, bytes: rpc.watch.reply.encode(progress) };
+  }
+  return latestProgress.bytes;
+}
+
+function isSameProgress(a: Progress, b: Progress): boolean {
+  return (
+    a.resumeToken === b.resumeToken &&
+    a.listingToken === b.listingToken &&
+    a.catchingUp === b.catchingUp &&
+    a.retained === b.retained
+  );
+}
+
 /**
  * Encodes a reply's events and its token separately. Concatenated protobuf messages decode as one
- * merged message, so the events are encoded once for all watchers that receive the same ones.
+ * merged message, so each part is encoded once for all watchers that receive it.
  */
 export function encodeWatchReply(reply: WatchReply): readonly [Uint8Array, Uint8Array] {
-  const { events, ...progress } = reply;
-  return [encodeEvents(events), rpc.watch.reply.encode(progress)];
+  return [encodeEvents(reply.events), encodeProgress(reply)];
 }

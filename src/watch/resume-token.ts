@@ -52,6 +52,10 @@ export type DecodedToken = WatchPosition & { readonly lastKey?: Uint8Array };
 
 /** Encodes and decodes the tokens of one key or prefix in one cluster. */
 export class TokenCodec {
+  /** The latest resume token of any codec. The watchers of a key get an event in turn, at one position. */
+  private static latest:
+    | { readonly codec: TokenCodec; readonly position: WatchPosition; readonly token: Uint8Array }
+    | undefined;
   private readonly cluster: number;
   private readonly keys: number;
 
@@ -60,7 +64,18 @@ export class TokenCodec {
     this.keys = crc32(Buffer.concat([Buffer.of(Number(prefix)), key]));
   }
 
-  encode({ slot, shards, inTransit }: WatchPosition, lastKey?: Uint8Array): Uint8Array {
+  /** Returns a token that other watchers may share, so it must not be modified. */
+  encode(position: WatchPosition, lastKey?: Uint8Array): Uint8Array {
+    if (lastKey !== undefined) return this.writeToken(position, lastKey);
+    const { latest } = TokenCodec;
+    const isSameWatch = latest?.codec.cluster === this.cluster && latest.codec.keys === this.keys;
+    if (isSameWatch && isSamePosition(latest.position, position)) return latest.token;
+    const token = this.writeToken(position);
+    TokenCodec.latest = { codec: this, position, token };
+    return token;
+  }
+
+  private writeToken({ slot, shards, inTransit }: WatchPosition, lastKey?: Uint8Array): Uint8Array {
     const writer = new ByteWriter(23 + 20 * shards.length + 8 * inTransit.length);
     writer.u8(lastKey === undefined ? formatVersion : listingFormatVersion);
     writer.u32(this.cluster);
@@ -118,6 +133,18 @@ export class TokenCodec {
       ...listing,
     };
   }
+}
+
+function isSamePosition(a: WatchPosition, b: WatchPosition): boolean {
+  return (
+    a.slot === b.slot &&
+    a.inTransit === b.inTransit &&
+    a.shards.length === b.shards.length &&
+    a.shards.every(({ shard, generation, index }, n) => {
+      const other = b.shards[n];
+      return other?.shard === shard && other.generation === generation && other.index === index;
+    })
+  );
 }
 
 function readShards(reader: ByteReader, next: NextIds): readonly ShardPosition[] {

@@ -28,6 +28,26 @@ describe('a resume token', () => {
       expect(codec.decode(codec.encode(each), next)).to.eql(each);
   });
 
+  it('is shared with the previous watcher only if the cluster, the keys and the position are equal', () => {
+    const encodeNext = (other: TokenCodec, at: WatchPosition, lastKey?: Buffer): boolean =>
+      codec.encode(position) === other.encode(at, lastKey);
+    expect(encodeNext(new TokenCodec('dev/1', keys), { ...position, shards: structuredClone(shards) })).to.equal(true);
+    expect(encodeNext(new TokenCodec('dev/2', keys), position)).to.equal(false);
+    expect(encodeNext(new TokenCodec('dev/1', { ...keys, prefix: false }), position)).to.equal(false);
+    expect(encodeNext(codec, position, keys.key)).to.equal(false);
+    const changes: readonly Partial<WatchPosition>[] = [
+      { slot: slot(0) },
+      { inTransit: [] },
+      { shards: shards.slice(0, 1) },
+      { shards: [...shards, { shard: 2, generation: 0, index: 0 }] },
+      ...['shard', 'generation', 'index'].map((field) => ({
+        shards: shards.map((each, n) => (n === 1 ? { ...each, [field]: 3 } : each)),
+      })),
+    ];
+    for (const change of changes)
+      expect(encodeNext(codec, { ...position, ...change }), JSON.stringify(change)).to.equal(false);
+  });
+
   it('is rejected if any byte is changed or missing', () => {
     for (let at = 0; at < token.length; at++) {
       const changed = token.map((byte, n) => (n === at ? byte ^ 1 : byte));
