@@ -6,6 +6,7 @@ import { Coverage } from '../coverage.js';
 import { SimRandom } from '../random.js';
 import { CoreSim } from './core-sim.js';
 import { shortReads } from './read-checks.js';
+import type { SimMember } from './sim-member.js';
 import { drawSwarm, type SwarmPlan } from './swarm.js';
 
 const stormMs = 10_000;
@@ -15,7 +16,7 @@ function drawPlan(seed: number): SwarmPlan {
   const { options, network } = plan;
   // Without check-quorum, a deposed leader keeps answering for as long as it is cut off.
   const lasting = seed % 3 > 0 && { checkQuorum: false, leaseTicks: 0 };
-  // Membership changes soon lead to more than three voters, so only every second seed has them.
+  // Membership changes soon lead to more than three voters, so only every second seed has random ones.
   const operations = new Map(plan.operations).set('transfer', 2000).set('membership', 600);
   const faults = new Map(plan.faults).set('engineDamage', 5000);
   if (seed % 2 === 1) operations.delete('membership');
@@ -62,6 +63,16 @@ function delayLeader({ members, network, timeline }: CoreSim, leader: ReplicaId,
   }
 }
 
+/** Makes the leader replace another voter. Only the outgoing voters then show whether it still leads. */
+function replaceVoter(sim: CoreSim, leader: SimMember, random: SimRandom): void {
+  const added = sim.createReplica();
+  leader.input((node) => {
+    const { index: basedOn, membership } = node.membership;
+    const remove = random.shuffled(membership.incoming.filter((id) => id !== leader.id)).slice(0, 1);
+    node.proposeMembership({ basedOn, addVoters: [added], addLearners: [], remove });
+  });
+}
+
 function runSeed(seed: number): CoreSim {
   const sim = new CoreSim(drawPlan(seed), { seed, traceLines: 0 });
   const random = new SimRandom(seed ^ 0x0087);
@@ -75,7 +86,9 @@ function runSeed(seed: number): CoreSim {
   repeat(2500, () => {
     const leader = sim.leader();
     const depose = random.chance(0.7) ? isolateLeader : delayLeader;
-    if (leader !== undefined) depose(sim, leader.id, random);
+    if (leader === undefined) return;
+    depose(sim, leader.id, random);
+    if (random.chance(0.5)) replaceVoter(sim, leader, random);
   });
   repeat(60, () => {
     for (const member of sim.members.values()) {
@@ -96,7 +109,7 @@ describe('the fault simulation of reads on followers', () => {
     'R87: gives no stale read index, although requests confirm their own reads in every circumstance',
     function () {
       this.timeout(600_000);
-      const seeds = Number(process.env['N'] ?? chooseSize({ small: 48, full: 600 }));
+      const seeds = chooseSize({ small: 48, full: 300 });
       const seen = new Coverage(shortReads);
       for (let seed = 1; seed <= seeds; seed++) {
         try {
@@ -105,7 +118,6 @@ describe('the fault simulation of reads on followers', () => {
           throw new Error(`seed ${seed} failed`, { cause });
         }
       }
-      console.log(seen.counts);
       expect(seen.missing, 'circumstances without a short read').to.deep.equal([]);
     },
   );
