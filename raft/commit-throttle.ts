@@ -45,7 +45,7 @@ export class CommitThrottle {
 
   /**
    * Suspends throttling for an election timeout. Called for follower reads, which wait for commits to be
-   * applied.
+   * applied. The driver also starts such reads while a follower has watchers.
    */
   suspend(): void {
     this.suspendedTicks = this.options.electionTicks;

@@ -97,6 +97,15 @@ export const speedMutants: readonly Mutant[] = [
     checks: [tests('raft/scenarios', 'busy')],
   },
   {
+    name: 'watcher-waits-for-a-tick',
+    section: 'service',
+    breaks: "A follower of a busy group delays applying entries although a watcher is waiting (D970)",
+    file: 'src/watch/event-source.ts',
+    find: "replica.group.expediteCommits(waitMs);",
+    replace: "",
+    checks: [tests('watch/watch-service', 'D970')],
+  },
+  {
     name: 'quick-quorum-never-widened',
     section: 'raft',
     breaks: 'Reads wait for a follower that has failed',

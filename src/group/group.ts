@@ -137,6 +137,11 @@ export interface Group<R> {
   atEndOfTick(run: () => void): void;
   /** Performs a ReadIndex request, on a leader or a follower. `done` is called exactly once. */
   readIndex(options: { readonly lease: boolean }, done: (outcome: ReadOutcome) => void): void;
+  /**
+   * Makes a follower learn of commits and apply them without delay for the next `ms` milliseconds, even in a
+   * busy group. Call this before waiting for entries that no read index names.
+   */
+  expediteCommits(ms: number): void;
   /** Runs `work` while no batch is being applied, so that the engine matches `appliedIndex`. */
   runBetweenBatches<T>(work: () => Promise<T>): Promise<T>;
   changeMembership(

@@ -60,7 +60,7 @@ export type SourceResult = EventPage | Gap;
 export interface Replica {
   readonly group: Pick<
     LocalShard['group'],
-    'generation' | 'caughtUpAtMs' | 'readIndex' | 'isQuarantined'
+    'generation' | 'caughtUpAtMs' | 'readIndex' | 'expediteCommits' | 'isQuarantined'
   >;
   readonly shard: Pick<LocalShard['shard'], 'history' | 'slotState'>;
 }
@@ -159,9 +159,11 @@ export class EventSource {
       const { entries, through } = page;
       return { kind: 'page', generation, entries, through, isAtHead: through >= history.lastIndex };
     };
+    const waitMs = Math.min(query.waitMs, waitMsMax);
+    replica.group.expediteCommits(waitMs);
     const first = readAfter(query.after);
     if (first.kind === 'gap') return (await readFromDisk(history, query)) ?? first;
-    if (query.waitMs === 0 || isOutdated || !isIdle(first)) return first;
+    if (waitMs === 0 || isOutdated || !isIdle(first)) return first;
     return new Promise((resolve) => {
       let result: SourceResult = first;
       const finish = (): void => {
@@ -170,7 +172,7 @@ export class EventSource {
         this.waits.delete(finish);
         resolve(result);
       };
-      const cancelTimer = this.options.clock.after(Math.min(query.waitMs, waitMsMax), finish);
+      const cancelTimer = this.options.clock.after(waitMs, finish);
       const stopListening = history.listen(() => {
         // A poll that was waiting when its replica was quarantined ends without the new events.
         if (replica.group.isQuarantined) return finish();

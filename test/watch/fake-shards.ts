@@ -34,6 +34,8 @@ export class FakeReplica implements Replica {
   /** A lagging replica applies entries only when it is asked for a read index. */
   state: 'current' | 'lagging' | 'cutOff' = 'current';
   entriesPerBatch = 1;
+  /** The longest time for which a reader has asked for prompt commits. */
+  expeditedMs = 0;
   readonly group: { -readonly [K in keyof Replica['group']]: Replica['group'][K] };
   private readonly log: readonly (readonly Change[])[];
   private readonly epochs = new Map<Slot, number>();
@@ -49,6 +51,9 @@ export class FakeReplica implements Replica {
       generation: 0,
       isQuarantined: false,
       caughtUpAtMs: -1,
+      expediteCommits: (ms) => {
+        this.expeditedMs = Math.max(this.expeditedMs, ms);
+      },
       readIndex: (_options, done) => {
         if (this.state === 'cutOff') return;
         this.apply();

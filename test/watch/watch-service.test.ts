@@ -35,6 +35,11 @@ for (const [node, place] of [
       [a, b] = [cluster.addShard(), cluster.addShard()];
     });
 
+    it('D970: ask the replica that they wait for to apply its entries without delay', async () => {
+      await open();
+      expect(a.replicas.map(({ expeditedMs }) => expeditedMs)).to.deep.equal([1000, 0]);
+    });
+
     it('D640: a waiting poll delivers no event of a replica that has been quarantined', async () => {
       const sink = await open();
       const [damaged, intact] = a.replicas;
@@ -408,9 +413,9 @@ describe('the watches of a node', () => {
     expect(cluster.traffic.requests).to.equal(1);
     expect(cluster.traffic.replyBytes).to.be.below(200);
     expect(ofNames.events).to.deep.equal(['n=']);
-    const encoded = sinks.map(({ replies }) => encodeWatchReply(replies[1] ?? { events: [] })[0]);
-    expect(new Set(encoded).size).to.equal(1);
-    expect(encoded[0]).not.to.equal(undefined);
+    // All watchers share one encoding of the events, and one of the token.
+    const parts = sinks.flatMap(({ replies }) => encodeWatchReply(replies[1] ?? { events: [] }));
+    expect([...new Set(parts)].map(({ length }) => length > 0)).to.deep.equal([true, true]);
   });
 
   itWithAllCases('are limited to 10,000', async () => {

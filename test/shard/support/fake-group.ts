@@ -212,6 +212,10 @@ export class FakeGroup implements Group<CommandResult> {
     return undefined;
   }
 
+  expediteCommits(): void {
+    // This group applies its entries without delay.
+  }
+
   changeMembership(): void {
     throw new Error('not of this group');
   }
