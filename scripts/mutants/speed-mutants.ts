@@ -99,10 +99,11 @@ export const speedMutants: readonly Mutant[] = [
   {
     name: 'watcher-waits-for-a-tick',
     section: 'service',
-    breaks: "A follower of a busy group delays applying entries although a watcher is waiting (D970)",
+    breaks:
+      'A follower of a busy group delays applying entries although a watcher is waiting (D970)',
     file: 'src/watch/event-source.ts',
-    find: "replica.group.expediteCommits(waitMs);",
-    replace: "",
+    find: 'replica.group.expediteCommits(waitMs);',
+    replace: '',
     checks: [tests('watch/watch-service', 'D970')],
   },
   {

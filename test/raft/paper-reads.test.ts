@@ -159,7 +159,9 @@ describe('Raft paper: reads, leadership transfer and snapshots', () => {
     });
 
     it('R87: confirms nothing if it comes from a learner or a reader', () => {
-      const learners = members(4, 5).map((each) => (each.id === 5 ? { ...each, isReader: true as const } : each));
+      const learners = members(4, 5).map((each) =>
+        each.id === 5 ? { ...each, isReader: true as const } : each,
+      );
       const member = leaderOf(createMembership(members(1, 2, 3), learners), [2, 3]);
       expect(listAnswered(member)).to.deep.equal([2, 3]);
     });

@@ -31,9 +31,13 @@ describe('a resume token', () => {
   it('is shared with the previous watcher only if the cluster, the keys and the position are equal', () => {
     const encodeNext = (other: TokenCodec, at: WatchPosition, lastKey?: Buffer): boolean =>
       codec.encode(position) === other.encode(at, lastKey);
-    expect(encodeNext(new TokenCodec('dev/1', keys), { ...position, shards: structuredClone(shards) })).to.equal(true);
+    expect(
+      encodeNext(new TokenCodec('dev/1', keys), { ...position, shards: structuredClone(shards) }),
+    ).to.equal(true);
     expect(encodeNext(new TokenCodec('dev/2', keys), position)).to.equal(false);
-    expect(encodeNext(new TokenCodec('dev/1', { ...keys, prefix: false }), position)).to.equal(false);
+    expect(encodeNext(new TokenCodec('dev/1', { ...keys, prefix: false }), position)).to.equal(
+      false,
+    );
     expect(encodeNext(codec, position, keys.key)).to.equal(false);
     const changes: readonly Partial<WatchPosition>[] = [
       { slot: slot(0) },

@@ -34,7 +34,11 @@ function drawPlan(seed: number): SwarmPlan {
 }
 
 /** Cuts off the leader and one other member. Members that are created later reach both sides. */
-function isolateLeader({ members, network, timeline }: CoreSim, leader: ReplicaId, random: SimRandom): void {
+function isolateLeader(
+  { members, network, timeline }: CoreSim,
+  leader: ReplicaId,
+  random: SimRandom,
+): void {
   const ids = [...members.keys()];
   const companion = random.pick(ids);
   const inside = ids.filter((id) => id === leader || id === companion);
@@ -51,7 +55,11 @@ function isolateLeader({ members, network, timeline }: CoreSim, leader: ReplicaI
 }
 
 /** Silences the leader and delays all messages to it, so that requests reach it after its successor's election. */
-function delayLeader({ members, network, timeline }: CoreSim, leader: ReplicaId, random: SimRandom): void {
+function delayLeader(
+  { members, network, timeline }: CoreSim,
+  leader: ReplicaId,
+  random: SimRandom,
+): void {
   const ms = random.between(1000, 3000);
   for (const other of members.keys()) {
     network.cut(leader, other);
@@ -68,7 +76,9 @@ function replaceVoter(sim: CoreSim, leader: SimMember, random: SimRandom): void 
   const added = sim.createReplica();
   leader.input((node) => {
     const { index: basedOn, membership } = node.membership;
-    const remove = random.shuffled(membership.incoming.filter((id) => id !== leader.id)).slice(0, 1);
+    const remove = random
+      .shuffled(membership.incoming.filter((id) => id !== leader.id))
+      .slice(0, 1);
     node.proposeMembership({ basedOn, addVoters: [added], addLearners: [], remove });
   });
 }
