@@ -121,6 +121,8 @@ export class JobRouter {
         return reservation?.suspendCall(call, () =>
           this.start(path === 'slot' ? this.plan(request, originalRead) : attempt, done),
         );
+      case 'scriptAborted':
+        return this.start(attempt, done);
       case 'cursorNeeded':
         return this.startAfterFetch(restart.fetchState(), attempt, done);
       case 'fieldsDue':

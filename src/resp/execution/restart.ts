@@ -15,6 +15,7 @@ import { HeavyJobError } from '../../shard/executor/job-size.js';
 import { FieldsDueError } from '../../shard/values/field-expiry/expire-fields.js';
 import { SlotNeededError } from '../../shard/values/key-source.js';
 import type { Reply } from '../protocol/reply.js';
+import { ScriptRestartError } from '../scripts/lua.js';
 import { CursorNeededError } from '../store/job-cursors.js';
 import type { RoutedJob } from '../store/store.js';
 import { needsRound } from './choose-path.js';
@@ -61,6 +62,11 @@ export type Restart =
    * only once.
    */
   | { readonly kind: 'slotNeeded'; readonly key: Uint8Array }
+  /**
+   * A script needs a worker thread, or has lost its interpreter. After five such restarts, all scripts of
+   * the job run in worker threads, where this reason does not arise.
+   */
+  | { readonly kind: 'scriptAborted' }
   /** The leader lacks a script that was sent as a hash. From then on, the job carries the sources. */
   | { readonly kind: 'scriptsNeeded' };
 
@@ -80,6 +86,7 @@ export function findRestart(
 ): Restart | undefined {
   if (error === undefined) return replies === scriptsNeeded ? { kind: 'scriptsNeeded' } : undefined;
   if (error instanceof ReplyMemoryError) return { kind: 'memoryNeeded' };
+  if (error instanceof ScriptRestartError) return { kind: 'scriptAborted' };
   if (error instanceof FieldsDueError && request.isRead) return { kind: 'fieldsDue' };
   if (error.code === 'KV_UNKNOWN_OUTCOME' && originalRead)
     return { kind: 'expiryUnknown', read: originalRead };

@@ -21,6 +21,7 @@ import {
   type RespVersion,
 } from '../protocol/reply.js';
 import { stopwatch } from '../scripts/lua-interpreter.js';
+import { ScriptRestartError, type ScriptRestarts } from '../scripts/lua.js';
 import { countKeyLookups } from '../definition/key-lookups.js';
 import { requireWithinBudget } from '../../config/job-budget.js';
 import { lightJob } from '../../shard/executor/job-size.js';
@@ -30,11 +31,14 @@ import type { SlotJob } from './slot-job.js';
 /** What the handlers of one run of a job work on. */
 interface JobRun {
   readonly keyspace: TransactionKeyspace;
-  readonly job: JobContext;
+  job: JobContext;
   readonly reservation: ReplyReservation;
   /** True while nothing that the job does or reports depends on the old state of its keys. */
   isBlind: boolean;
 }
+
+/** Outlives the runs of the few jobs that a script has restarted. */
+const scriptRestartsByJob = new WeakMap<SlotJob, ScriptRestarts>();
 
 /** Runs a job's commands once, in their database. Rejects with KvError if they exceed a limit. */
 export async function runJob(
@@ -53,8 +57,13 @@ export async function runJob(
   run.isBlind =
     keyspace.reach === 'anySlot' && keyspace.onEvent === undefined && slotJob.wantChanges !== true;
   if (reads !== undefined) reads.reservation = reservation;
+  const scriptRestarts = scriptRestartsByJob.get(slotJob);
+  if (scriptRestarts !== undefined) run.job = { ...job, scriptRestarts };
   try {
     replies = await executeJobCommands(steps, run, slotJob, limits.largeReplyBytesMax);
+  } catch (cause) {
+    if (cause instanceof ScriptRestartError) scriptRestartsByJob.set(slotJob, cause.restarts);
+    throw cause;
   } finally {
     keyspace.database = 0;
     if (reads !== undefined) reads.reservation = undefined;

@@ -36,7 +36,6 @@ const exportNames = {
   callConstructors: 'G',
   lua_settop: 'I',
   lua_replace: 'L',
-  lua_pushstring: 'R',
   lua_settable: 'U',
   lua_call: 'W',
   lua_pcall: 'X',
@@ -117,6 +116,8 @@ export class LuaBuild {
   doubles = new Float64Array(0);
   private readonly memory: WasmMemory;
   private readonly functionTable: FunctionTable;
+  /** Caches the table's entries, because every protected call needs one, and `get` is slow. */
+  private readonly functions = new Map<number, WasmFunction>();
 
   constructor(watchdog: LuaWatchdog) {
     const module = loadMeteredModule();
@@ -135,7 +136,9 @@ export class LuaBuild {
   }
 
   getFunction(pointer: number): WasmFunction {
-    return this.functionTable.get(pointer);
+    let found = this.functions.get(pointer);
+    if (found === undefined) this.functions.set(pointer, (found = this.functionTable.get(pointer)));
+    return found;
   }
 
   /** Returns a C function pointer to a JavaScript function. */

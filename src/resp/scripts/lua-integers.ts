@@ -4,7 +4,7 @@
  * that takes or returns a C integer. The wrapper converts the numbers that do not fit, and then
  * calls the original function. math.random is in lua-library.ts.
  */
-import type { CFunction, LuaMachine } from './lua-machine.js';
+import { luaTypeTags, type CFunction, type LuaMachine } from './lua-machine.js';
 import { LuaError, toInt, toLong, toUnsignedLong } from './lua-values.js';
 
 const intMax = 2 ** 31 - 1;
@@ -68,12 +68,21 @@ export function install64BitIntegerWrappers(machine: LuaMachine): void {
     return original(state);
   });
   machine.wrap('tonumber', (state, original) => {
+    const slot = machine.getStackSlotAddress(state, 1);
+    const isOneString = machine.getStackSize(state) === 1 && machine.getType(slot) === luaTypeTags.string;
+    // The build's `strtod` is slow, because it emulates floats of 128 bits.
+    const integer = isOneString ? machine.parseDigits(slot) : undefined;
+    if (integer !== undefined) {
+      machine.pushNumber(state, integer);
+      return 1;
+    }
     const base = convertAt(state, 2) ?? 10;
     const count = original(state);
     if (base === 10 || machine.readNumber(state, -1) === undefined) return count;
     // Lua's own `tonumber` has already validated the digits, and has converted a numeric first
     // argument to a string. The string is parsed again here with 64 bits.
-    return machine.push(state, [parseUnsignedLong(machine.readString(state, 1), base)]);
+    machine.pushNumber(state, parseUnsignedLong(machine.readString(state, 1), base));
+    return 1;
   });
   machine.wrap('string.format', (state, original) => wrapStringFormat(machine, state, original));
 }

@@ -4,19 +4,23 @@
  */
 import { MiB } from '../../runtime/bytes.js';
 import { createStopwatch, systemClock } from '../../runtime/clock.js';
+import type { Argv } from '../protocol/arguments.js';
+import { error, nil, ok, type Reply, type RespVersion } from '../protocol/reply.js';
+import { pushReply, pushStrings, readArguments, readReply } from './lua-bridge.js';
+import { pushResults, readStack, type CopyLimits } from './lua-copy.js';
 import { install64BitIntegerWrappers } from './lua-integers.js';
-import { defaultJsonSettings, jsonDepthMax, type JsonSettings } from './lua-json.js';
+import { defaultJsonSettings, jsonDepthMax } from './lua-json.js';
 import { libraryFunctions, LibraryState } from './lua-library.js';
-import { LuaMachine, type CopyLimits } from './lua-machine.js';
+import { LuaMachine, luaTypeTags, valueTooLargeError } from './lua-machine.js';
 import { msgpackDepthMax } from './lua-msgpack.js';
 import { sandboxPrelude } from './lua-prelude.js';
-import { isTable, LuaAbort, LuaArguments, toLuaArray, type LuaValue } from './lua-values.js';
+import { LuaAbort, LuaArguments } from './lua-values.js';
 import { jobBudget } from '../../config/job-budget.js';
 
 export interface LuaScript {
   readonly source: string;
-  readonly keys: readonly string[];
-  readonly args: readonly string[];
+  readonly keys: readonly Buffer[];
+  readonly args: readonly Buffer[];
   /** A random number in the range [0, 1), which seeds math.random. */
   readonly seed: number;
   /** The value of `redis.REDIS_VERSION`. A syntax check needs none. */
@@ -26,22 +30,23 @@ export interface LuaScript {
 }
 
 export type LuaResult =
-  | { readonly kind: 'value'; readonly value: LuaValue }
+  | { readonly kind: 'value'; readonly value: Reply }
   /** The script raised an error. `line` is 0 if the line number is unknown. */
   | { readonly kind: 'error'; readonly text: string; readonly line: number };
 
 /** Stands for a reply that is not ready, and for the result of the script that waits for it. */
 export const suspended = Symbol('suspended');
 
-/**
- * Answers a script's call into the node. It may return `suspended` only if `canSuspend` is true:
- * Lua 5.1 cannot yield inside `pcall`, callbacks, metamethods and iterators.
- */
-export type LuaHost = (
-  name: string,
-  values: readonly LuaValue[],
-  canSuspend: boolean,
-) => LuaValue | typeof suspended;
+/** A script either executes a command, or asks whether its user may do so. */
+export type CallKind = 'execute' | 'checkPermission';
+
+export interface LuaHost {
+  /**
+   * Answers a script's call into the node. It may return `suspended` only if `canSuspend` is true:
+   * Lua 5.1 cannot yield inside `pcall`, callbacks, metamethods and iterators.
+   */
+  handleCall(kind: CallKind, argv: Argv, canSuspend: boolean): Reply | typeof suspended;
+}
 
 export interface InterpreterOptions {
   /** Limits the arguments of a call into the node, and a script's result. */
@@ -70,13 +75,20 @@ const uncollectedBytesMax = 16 * MiB;
 /** The depth of C calls in a script's own coroutine, outside any callback. */
 const scriptCallDepth = 2;
 
-/** The functions of the `redis` table that call into the node, with the name that it receives. */
-const hostFunctions = {
-  call: 'call',
-  pcall: 'call',
-  setresp: 'setresp',
-  acl_check_cmd: 'acl_check_cmd',
-};
+/** The functions of the `redis` table that call into the node. */
+const hostFunctions = [
+  { name: 'call', kind: 'execute', raisesErrors: true },
+  { name: 'pcall', kind: 'execute', raisesErrors: false },
+  { name: 'acl_check_cmd', kind: 'checkPermission', raisesErrors: true },
+] as const;
+
+const wrongArgumentReply = error(
+  'ERR Lua redis lib command arguments must be strings or integers',
+);
+
+/** The functions that the prelude returns. */
+type Request = 'compile' | 'start' | 'setVersion' | 'resume' | 'forget' | 'fail' | 'collect';
+const requestResultCount = 3;
 
 export const stopwatch = createStopwatch(systemClock);
 let lastId = 0;
@@ -86,9 +98,8 @@ export class LuaRun {
   readonly id = ++lastId;
   readonly script: LuaScript;
   readonly host: LuaHost;
-  readonly library: LibraryState;
-  /** The settings of the functions that `cjson.new` has created, by their address. */
-  readonly jsonSettingsByFunction = new Map<number, JsonSettings>();
+  /** The protocol version that the script has selected with `redis.setresp`. */
+  version: RespVersion = 2;
   /** The time on `stopwatch` at which the script is aborted. */
   deadlineMs = 0;
   /**
@@ -107,15 +118,26 @@ export class LuaRun {
   calls = 0;
   /** Whether an error reply to the current call ends the script. */
   raisesErrors = false;
+  private libraryState: LibraryState | undefined;
 
   constructor(script: LuaScript, host: LuaHost) {
     this.script = script;
     this.host = host;
-    this.library = new LibraryState(Math.floor(script.seed * 2 ** 31));
+  }
+
+  /** Throws LuaAbort if the deadline has passed. */
+  checkTime(): void {
+    const nowMs = stopwatch.monotonicMs();
+    if (nowMs <= this.deadlineMs) return;
+    if (this.graceMs === 0) throw new LuaAbort(timeoutReason);
+    [this.deadlineMs, this.graceMs] = [nowMs + this.graceMs, 0];
+  }
+
+  /** Many scripts use no library, so its state is created on demand. */
+  get library(): LibraryState {
+    return (this.libraryState ??= new LibraryState(Math.floor(this.script.seed * 2 ** 31)));
   }
 }
-
-const isErrorReply = (reply: LuaValue): boolean => isTable(reply) && reply.has('err');
 
 export class LuaInterpreter {
   /**
@@ -125,7 +147,7 @@ export class LuaInterpreter {
   isUsable = true;
   private readonly options: InterpreterOptions;
   private readonly machine: LuaMachine;
-  private readonly requestHandlerAddress: number;
+  private readonly requestAddresses = new Map<string, number>();
   private readonly chunkIdsBySource = new Map<string, number>();
   private redisVersion = '';
   private cachedSourceBytes = 0;
@@ -148,81 +170,110 @@ export class LuaInterpreter {
     this.defineLibraryFunctions();
     this.defineHostFunctions();
     this.protectSharedState();
-    this.requestHandlerAddress = this.machine.evaluateAndRetain(sandboxPrelude);
+    const { machine } = this;
+    machine.forEachInHashPart(machine.evaluateAndRetain(sandboxPrelude), (name, handler) =>
+      this.requestAddresses.set(machine.getText(name), machine.getAddress(handler)),
+    );
+  }
+
+  /** True during a script's call into the node, when no other script may start or resume. */
+  get isRunning(): boolean {
+    return this.currentRun !== undefined;
   }
 
   /** Runs a script until it ends or is suspended. Throws if it has to be aborted. */
   start(run: LuaRun): LuaResult | typeof suspended {
+    const { machine } = this;
     const { source, keys, args, isSyntaxCheck } = run.script;
     // Lua 5.1 does not collect when memory runs out, so old garbage could make this script fail.
     if (
       this.cachedSourceBytes > cachedSourceBytesMax ||
-      this.machine.getUsedBytes() > uncollectedBytesMax
+      machine.getUsedBytes() > uncollectedBytesMax
     ) {
       this.chunkIdsBySource.clear();
       this.cachedSourceBytes = 0;
-      this.request(run, ['collect']);
+      this.request(run, 'collect');
     }
     const chunkId = this.chunkIdsBySource.get(source) ?? run.id;
     if (chunkId === run.id) {
-      const compiled = this.request(run, ['compile', chunkId, source]);
+      const compiled = this.request(run, 'compile', (state) => {
+        machine.pushNumber(state, chunkId);
+        machine.pushString(state, source);
+      });
       if (compiled !== suspended && compiled.kind === 'error') return compiled;
       this.chunkIdsBySource.set(source, chunkId);
       this.cachedSourceBytes += source.length;
     }
-    if (isSyntaxCheck === true) return { kind: 'value', value: undefined };
+    if (isSyntaxCheck === true) return { kind: 'value', value: nil };
     const { redisVersion = this.redisVersion } = run.script;
-    if (redisVersion !== this.redisVersion) this.request(run, ['setVersion', redisVersion]);
+    if (redisVersion !== this.redisVersion)
+      this.request(run, 'setVersion', (state) => machine.pushString(state, redisVersion));
     this.redisVersion = redisVersion;
-    return this.request(run, ['start', run.id, chunkId, toLuaArray(keys), toLuaArray(args)]);
+    return this.request(run, 'start', (state) => {
+      machine.pushNumber(state, run.id);
+      machine.pushNumber(state, chunkId);
+      pushStrings(machine, state, keys);
+      pushStrings(machine, state, args);
+    });
   }
 
   /** Continues a suspended script with the reply to its call. Throws if it has to be aborted. */
-  resume(run: LuaRun, reply: LuaValue): LuaResult | typeof suspended {
-    if (run.isPreempted) {
-      run.isPreempted = false;
-      return this.request(run, ['resume', run.id]);
-    }
+  resume(run: LuaRun, reply: Reply): LuaResult | typeof suspended {
+    const hasCalled = !run.isPreempted;
+    run.isPreempted = false;
     // A suspended script is outside `pcall`, so nothing can catch the error.
-    const isFatal = run.raisesErrors && isErrorReply(reply);
-    return this.request(run, [isFatal ? 'fail' : 'resume', run.id, reply]);
+    const isFatal = hasCalled && run.raisesErrors && reply.kind === 'error';
+    return this.request(run, isFatal ? 'fail' : 'resume', (state) => {
+      this.machine.pushNumber(state, run.id);
+      if (hasCalled) pushReply(this.machine, state, reply, run.version);
+    });
   }
 
   /** Frees a suspended script. */
-  forget(run: LuaRun): void {
-    this.request(undefined, ['forget', run.id]);
+  forget({ id }: LuaRun): void {
+    this.request(undefined, 'forget', (state) => this.machine.pushNumber(state, id));
   }
 
-  /** Calls one of the prelude's request handlers. */
+  /** Calls one of the prelude's functions. */
   private request(
     run: LuaRun | undefined,
-    values: readonly LuaValue[],
+    name: Request,
+    pushArguments?: (state: number) => void,
   ): LuaResult | typeof suspended {
-    const startMs = stopwatch.monotonicMs();
-    // The time for copying the values into Lua does not count toward the script's deadline. The caller
-    // limits their size.
-    const begin = (): void => {
-      this.currentRun = run;
-      if (run !== undefined) run.deadlineMs += stopwatch.monotonicMs() - startMs;
-    };
+    const { machine } = this;
+    const state = machine.mainState;
     try {
-      const limits = { depthMax: resultDepthMax, bytesMax: this.options.copiedBytesMax };
-      const [kind, value, line] = this.machine.call(
-        this.requestHandlerAddress,
-        values,
-        limits,
-        begin,
-      );
-      if (kind === 'suspended') return suspended;
-      if (kind === 'error' && typeof value === 'string')
-        return { kind, text: value, line: Number(line) };
-      return { kind: 'value', value };
+      machine.pushFunction(state, this.requestAddresses.get(name) ?? 0);
+      const stackSize = machine.getStackSize(state);
+      const startMs = stopwatch.monotonicMs();
+      pushArguments?.(state);
+      // The time for copying the arguments does not count toward the script's deadline. The caller
+      // limits their size.
+      if (run !== undefined) run.deadlineMs += stopwatch.monotonicMs() - startMs;
+      this.currentRun = run;
+      machine.call(machine.getStackSize(state) - stackSize, requestResultCount);
+      const result = this.readResult(state, run?.version ?? 2);
+      machine.pop(state, requestResultCount);
+      return result;
     } catch (cause) {
       this.isUsable = false;
       throw cause;
     } finally {
       this.currentRun = undefined;
     }
+  }
+
+  private readResult(state: number, version: RespVersion): LuaResult | typeof suspended {
+    const { machine } = this;
+    const outcome = machine.getStackSlotAddress(state, -3);
+    if (machine.getType(outcome) === luaTypeTags.nil) return suspended;
+    const slot = machine.getStackSlotAddress(state, -2);
+    const bytesMax = this.options.copiedBytesMax;
+    const limits = { bytesMax, depthMax: resultDepthMax };
+    if (machine.getBoolean(outcome))
+      return { kind: 'value', value: readReply(machine, slot, version, limits) };
+    if (machine.getLength(slot) > bytesMax) throw valueTooLargeError(bytesMax);
+    return { kind: 'error', text: machine.getText(slot), line: machine.readNumber(state, -1) ?? 0 };
   }
 
   private getRun(): LuaRun {
@@ -234,10 +285,7 @@ export class LuaInterpreter {
     const run = this.currentRun;
     if (run === undefined) return;
     if (this.options.mustStop?.() === true) throw new LuaAbort('its job has ended');
-    const nowMs = stopwatch.monotonicMs();
-    if (nowMs <= run.deadlineMs) return;
-    if (run.graceMs === 0) throw new LuaAbort(timeoutReason);
-    [run.deadlineMs, run.graceMs] = [nowMs + run.graceMs, 0];
+    run.checkTime();
   };
 
   private countSteps(steps: number): void {
@@ -255,10 +303,13 @@ export class LuaInterpreter {
           ? { bytesMax, depthMax: msgpackDepthMax, followsCycles: true }
           : { bytesMax, depthMax: jsonDepthMax };
       machine.define(path, (state) => {
-        const { library, jsonSettingsByFunction } = this.getRun();
-        const args = new LuaArguments(name, machine.readStack(state, limits));
-        const json = jsonSettingsByFunction.get(machine.getRunningFunction(state)) ?? library.json;
-        return machine.pushResults(state, compute(args, { library, json, bytesMax, checkTime }));
+        // The loop meter does not see the time that is spent in JavaScript.
+        checkTime();
+        const { library } = this.getRun();
+        const args = new LuaArguments(name, readStack(machine, state, limits));
+        const json =
+          library.jsonSettingsByFunction.get(machine.getRunningFunction(state)) ?? library.json;
+        return pushResults(machine, state, compute(args, { library, json, bytesMax, checkTime }));
       });
     }
     // The arguments are pairs of a new C closure and the cjson function that it becomes a copy of.
@@ -267,7 +318,7 @@ export class LuaInterpreter {
       for (let index = 1; index < machine.getStackSize(state); index += 2) {
         const copy = machine.readAddress(state, index);
         machine.copyImplementation(machine.readAddress(state, index + 1), copy);
-        this.getRun().jsonSettingsByFunction.set(copy, settings);
+        this.getRun().library.jsonSettingsByFunction.set(copy, settings);
       }
       return 0;
     });
@@ -275,27 +326,46 @@ export class LuaInterpreter {
 
   private defineHostFunctions(): void {
     const { machine } = this;
-    const limits = { depthMax: 0, bytesMax: this.options.copiedBytesMax };
     const yieldCoroutine = machine.getImplementation('coroutine.yield');
-    for (const [field, name] of Object.entries(hostFunctions))
-      machine.define(`redis.${field}`, (state) => {
-        const run = this.getRun();
-        if (++run.calls > jobBudget.calls)
-          throw new LuaAbort(`over the limit of ${jobBudget.calls} calls: do less in one script`);
-        run.steps -= stepsPerCall;
-        run.raisesErrors = field !== 'pcall';
+    const answer = (state: number, run: LuaRun, reply: Reply): number => {
+      pushReply(machine, state, reply, run.version);
+      return run.raisesErrors && reply.kind === 'error' ? machine.raiseTopValue(state) : 1;
+    };
+    for (const { name, kind, raisesErrors } of hostFunctions)
+      machine.define(`redis.${name}`, (state) => {
+        const run = this.beginCall(raisesErrors);
+        const argv = readArguments(machine, state, this.options.copiedBytesMax);
         const canSuspend = machine.getCallDepth(state) === scriptCallDepth;
-        const reply = run.host(name, machine.readStack(state, limits), canSuspend);
-        if (reply === suspended) return yieldCoroutine(state);
-        if (run.raisesErrors && isErrorReply(reply)) return machine.raise(state, reply);
-        return machine.push(state, [reply]);
+        const reply = argv ? run.host.handleCall(kind, argv, canSuspend) : wrongArgumentReply;
+        if (reply !== suspended) return answer(state, run, reply);
+        machine.pop(state, machine.getStackSize(state));
+        return yieldCoroutine(state);
       });
+    machine.define('redis.setresp', (state) => {
+      const run = this.beginCall(true);
+      const slot = machine.getStackSlotAddress(state, 1);
+      const isNumber = machine.getStackSize(state) > 0 && machine.getType(slot) === luaTypeTags.number;
+      const version = isNumber ? machine.getNumber(slot) : 0;
+      if (version !== 2 && version !== 3)
+        return answer(state, run, error('ERR RESP version must be 2 or 3.'));
+      run.version = version;
+      return answer(state, run, ok);
+    });
     // In Redis a script is not a coroutine, although it is one here.
     machine.wrap('coroutine.yield', (state, original) =>
       machine.getCallDepth(state) === scriptCallDepth
         ? machine.raise(state, 'attempt to yield across metamethod/C-call boundary')
         : original(state),
     );
+  }
+
+  private beginCall(raisesErrors: boolean): LuaRun {
+    const run = this.getRun();
+    if (++run.calls > jobBudget.calls)
+      throw new LuaAbort(`over the limit of ${jobBudget.calls} calls: do less in one script`);
+    run.steps -= stepsPerCall;
+    run.raisesErrors = raisesErrors;
+    return run;
   }
 
   /** Guards the functions that could change what all scripts share, despite its metatables. */

@@ -15,6 +15,8 @@ import { LuaError, toInt, type LuaArguments, type LuaValue } from './lua-values.
  */
 export class LibraryState {
   readonly json: JsonSettings = { ...defaultJsonSettings };
+  /** The settings of the functions that `cjson.new` has created, by their address. */
+  readonly jsonSettingsByFunction = new Map<number, JsonSettings>();
   private randomState = 0n;
 
   constructor(seed: number) {

@@ -3,21 +3,13 @@
  * JavaScript. The build exports only a small part of Lua's C API: it cannot push a number or a C
  * function, nor traverse a table. This file implements those operations by accessing the
  * interpreter's memory directly. No other file knows the layout of Lua's structures (lobject.h and
- * lstate.h, 32-bit pointers).
+ * lstate.h, 32-bit pointers). A *slot* is the address of a value, on a stack or in a table.
  *
  * Lua raises an error by throwing a JavaScript exception, which unwinds to the enclosing `pcall`.
  * Code that calls into Lua must not swallow that exception.
  */
 import { LuaBuild, type LuaWatchdog } from './lua-build.js';
-import {
-  isTable,
-  LuaAbort,
-  LuaError,
-  toLuaArray,
-  toNumber,
-  type LuaTable,
-  type LuaValue,
-} from './lua-values.js';
+import { LuaAbort, LuaError, toNumber } from './lua-values.js';
 
 /**
  * A `lua_CFunction`, which finds its arguments on the stack of `state`, pushes its results, and
@@ -33,12 +25,12 @@ const structLayout = {
   frame: { function: 4 },
   global: { allocator: 12, usedBytes: 68 },
   string: { length: 12, bytes: 16 },
-  table: { log2Nodes: 7, array: 12, nodes: 16, arrayLength: 28 },
+  table: { color: 5, log2Nodes: 7, array: 12, nodes: 16, arrayLength: 28 },
   node: { size: 32, key: 16 },
   closure: { function: 16 },
 } as const;
 
-const luaTypeTags = {
+export const luaTypeTags = {
   nil: 0,
   boolean: 1,
   number: 3,
@@ -46,40 +38,25 @@ const luaTypeTags = {
   table: 5,
   function: 6,
   userdata: 7,
-};
+} as const;
 const luaMultipleResults = -1;
 const luaCountHookMask = 8;
 const luaYieldStatus = 1;
 /** The watchdog is told after every so many Lua instructions. */
 const hookSteps = 1000;
-/**
- * Each value that is copied out of Lua counts this many bytes of overhead towards the size limit.
- */
-const valueOverheadBytes = 32;
-
-/**
- * The limits for copying values out of Lua. A table can refer to one string or table many times, so
- * its copy can be far larger than Lua's memory.
- */
-export interface CopyLimits {
-  readonly bytesMax: number;
-  readonly depthMax: number;
-  /** If true, a table that contains itself is copied again and again, down to `depthMax`. */
-  readonly followsCycles?: boolean;
-}
-
-interface CopyState {
-  readonly limits: CopyLimits;
-  copiedBytes: number;
-  /** The addresses of the tables that enclose the value being copied. */
-  readonly parents: number[];
-}
+/** The collector has already traversed a table with this color. */
+const luaBlackMask = 4;
+/** A string up to this length enters Lua through one scratch area, and a longer one through its own. */
+export const scratchBytes = 16_384;
+/** Up to this length, a loop copies a string faster than a call into Node.js. */
+export const loopedBytesMax = 48;
 
 export class LuaMachine {
   private readonly build: LuaBuild;
-  private readonly watchdog: LuaWatchdog;
-  private readonly stringLimits: CopyLimits;
-  private readonly mainState: number;
+  readonly watchdog: LuaWatchdog;
+  readonly mainState: number;
+  private readonly stringBytesMax: number;
+  private readonly scratchAddress: number;
   /**
    * Lua's allocator (`lua_Alloc`). The allocator is used directly, because the build exports
    * `malloc` but no `free`.
@@ -95,10 +72,11 @@ export class LuaMachine {
   constructor(stringBytesMax: number, watchdog: LuaWatchdog) {
     this.build = new LuaBuild(watchdog);
     this.watchdog = watchdog;
-    this.stringLimits = { bytesMax: stringBytesMax, depthMax: 0 };
+    this.stringBytesMax = stringBytesMax;
     const { api } = this.build;
     const mainState = (this.mainState = api.luaL_newstate());
     this.reallocate = this.build.getFunction(this.readGlobalField(structLayout.global.allocator));
+    this.scratchAddress = this.allocateString(scratchBytes);
     // The `io` and `os` libraries are not opened, so scripts cannot access files, processes or the
     // clock.
     api.luaopen_base(mainState);
@@ -143,8 +121,9 @@ export class LuaMachine {
   evaluateAndRetain(code: string): number {
     const { mainState } = this;
     const { api } = this.build;
-    const address = this.allocateString(code);
+    const address = this.allocateString(code.length);
     const text = address + structLayout.string.bytes;
+    this.build.bytes.write(`${code}\0`, text, 'latin1');
     const emptyName = text + code.length;
     const status = api.luaL_loadbuffer(mainState, text, code.length, emptyName);
     this.free(address);
@@ -161,26 +140,12 @@ export class LuaMachine {
   }
 
   /**
-   * Calls a function that `evaluateAndRetain` returned, and returns its results. If it throws, the
-   * machine must not be used again. `onPushed` is called once the values are copied into Lua.
+   * Calls the function below the arguments on the main stack, and leaves its results there. If it throws,
+   * the machine must not be used again.
    */
-  call(
-    address: number,
-    values: readonly LuaValue[],
-    limits: CopyLimits,
-    onPushed: () => void,
-  ): readonly LuaValue[] {
-    const { mainState } = this;
-    const { api } = this.build;
-    const retainedCount = this.getStackSize(mainState);
-    this.pushTaggedValue(mainState, luaTypeTags.function, address);
-    this.push(mainState, values);
-    onPushed();
-    if (api.lua_pcall(mainState, values.length, luaMultipleResults, 0) !== 0)
-      throw new LuaAbort(this.readString(mainState, -1));
-    const results = this.readStack(mainState, limits, retainedCount + 1);
-    api.lua_settop(mainState, retainedCount);
-    return results;
+  call(argumentCount: number, resultCount: number): void {
+    if (this.build.api.lua_pcall(this.mainState, argumentCount, resultCount, 0) !== 0)
+      throw new LuaAbort(this.readString(this.mainState, -1));
   }
 
   /**
@@ -203,7 +168,6 @@ export class LuaMachine {
   wrap(path: string, body: (state: number, original: CFunction) => number): void {
     const original = this.getImplementation(path);
     const pointer = this.build.addFunction('lua_CFunction', (state) => {
-      this.watchdog.checkTime();
       try {
         return body(state, original);
       } catch (cause) {
@@ -227,9 +191,16 @@ export class LuaMachine {
   }
 
   /** Raises an error like Lua's `error` function. Like `lua_error`, it never returns. */
-  raise(state: number, problem: LuaValue, level = 0): number {
-    this.pushTaggedValue(state, luaTypeTags.function, this.errorFunctionAddress);
-    return this.build.api.lua_call(state, this.push(state, [problem, level]), 0);
+  raise(state: number, message: string, level = 0): number {
+    this.pushString(state, message);
+    return this.raiseTopValue(state, level);
+  }
+
+  raiseTopValue(state: number, level = 0): number {
+    this.pushFunction(state, this.errorFunctionAddress);
+    this.pushCopy(state, -2);
+    this.pushNumber(state, level);
+    return this.build.api.lua_call(state, 2, 0);
   }
 
   getUsedBytes(): number {
@@ -251,7 +222,7 @@ export class LuaMachine {
   readAddress(state: number, index: number): number {
     if (index > this.getStackSize(state)) return 0;
     const slot = this.getStackSlotAddress(state, index);
-    const type = this.readUint32(slot + structLayout.value.type);
+    const type = this.getType(slot);
     return type === luaTypeTags.table || type === luaTypeTags.function ? this.readUint32(slot) : 0;
   }
 
@@ -261,92 +232,208 @@ export class LuaMachine {
     return (this.readUint32(state + top) - this.readUint32(state + base)) / structLayout.value.size;
   }
 
-  /** Copies the values on the stack, without calling metamethods. Throws LuaAbort if they are too large. */
-  readStack(state: number, limits: CopyLimits, first = 1): readonly LuaValue[] {
-    const copyState: CopyState = { limits, copiedBytes: 0, parents: [] };
-    const values: LuaValue[] = [];
-    for (let index = first, last = this.getStackSize(state); index <= last; index++)
-      values.push(this.copyValue(this.getStackSlotAddress(state, index), copyState));
-    return values;
-  }
-
   /** Returns the number at a stack index, converting a numeric string as Lua does. */
   readNumber(state: number, index: number): number | undefined {
     if (index > this.getStackSize(state)) return undefined;
     const slot = this.getStackSlotAddress(state, index);
-    const isNumber = this.readUint32(slot + structLayout.value.type) === luaTypeTags.number;
-    return isNumber ? this.build.doubles[slot >> 3] : toNumber(this.readString(state, index));
+    const isNumber = this.getType(slot) === luaTypeTags.number;
+    return isNumber ? this.getNumber(slot) : toNumber(this.readString(state, index));
   }
 
   /** Returns the string at a stack index, or '' for any other value. */
   readString(state: number, index: number): string {
     if (index > this.getStackSize(state)) return '';
     const slot = this.getStackSlotAddress(state, index);
-    const isString = this.readUint32(slot + structLayout.value.type) === luaTypeTags.string;
-    if (!isString) return '';
+    if (this.getType(slot) !== luaTypeTags.string) return '';
     // One library function may read thousands of long arguments.
     this.watchdog.checkTime();
-    return this.copyString(this.readUint32(slot), {
-      limits: this.stringLimits,
-      copiedBytes: 0,
-      parents: [],
-    });
+    if (this.getLength(slot) > this.stringBytesMax) throw valueTooLargeError(this.stringBytesMax);
+    return this.getText(slot);
   }
 
   replaceStackValue(state: number, index: number, value: string | number): void {
-    this.push(state, [value]);
+    if (typeof value === 'string') this.pushString(state, value);
+    else this.pushNumber(state, value);
     this.build.api.lua_replace(state, index);
   }
 
-  /**
-   * Pushes values onto the Lua stack, and returns their number. Callers may pass at most 16 values,
-   * because Lua guarantees a C function only 20 free stack slots.
-   */
-  push(state: number, values: readonly LuaValue[]): number {
-    const { api } = this.build;
-    // Nested tables are filled iteratively, so that nesting needs no stack space. Each table is
-    // already reachable from a pushed value when it is filled.
-    const unfilledTables: [address: number, content: LuaTable][] = [];
-    for (const value of values) this.pushValue(state, value, unfilledTables);
-    for (const [address, content] of unfilledTables) {
-      this.pushTaggedValue(state, luaTypeTags.table, address);
-      for (const [key, element] of content) {
-        this.pushValue(state, key, unfilledTables);
-        this.pushValue(state, element, unfilledTables);
-        api.lua_settable(state, -3);
-      }
-      api.lua_settop(state, -2);
+  /** Returns the type of the value in a slot. Each of the following methods needs a certain type. */
+  getType(slot: number): number {
+    return this.readUint32(slot + structLayout.value.type);
+  }
+
+  getBoolean(slot: number): boolean {
+    return this.readUint32(slot) !== 0;
+  }
+
+  getNumber(slot: number): number {
+    return this.build.doubles[slot >> 3] ?? 0;
+  }
+
+  /** Returns the address of a table or function. */
+  getAddress(slot: number): number {
+    return this.readUint32(slot);
+  }
+
+  /** Returns the length of a string. */
+  getLength(slot: number): number {
+    return this.readUint32(this.readUint32(slot) + structLayout.string.length);
+  }
+
+  /** Copies a string, with one character for each byte. */
+  getText(slot: number): string {
+    const start = this.readUint32(slot) + structLayout.string.bytes;
+    return this.build.bytes.toString('latin1', start, start + this.getLength(slot));
+  }
+
+  /** Copies a string. */
+  getBytes(slot: number): Buffer {
+    const { bytes } = this.build;
+    const start = this.readUint32(slot) + structLayout.string.bytes;
+    const length = this.getLength(slot);
+    const copy = Buffer.allocUnsafe(length);
+    if (length > loopedBytesMax) bytes.copy(copy, 0, start, start + length);
+    else for (let at = 0; at < length; at++) copy[at] = bytes[start + at] ?? 0;
+    return copy;
+  }
+
+  /** Returns the value of a string of at most 15 decimal digits, and undefined for any other string. */
+  parseDigits(slot: number): number | undefined {
+    const start = this.readUint32(slot) + structLayout.string.bytes;
+    const length = this.getLength(slot);
+    if (length === 0 || length > 15) return undefined;
+    let value = 0;
+    for (let at = start; at < start + length; at++) {
+      const digit = (this.build.bytes[at] ?? 0) - 0x30;
+      if (digit < 0 || digit > 9) return undefined;
+      value = 10 * value + digit;
     }
-    return values.length;
+    return value;
   }
 
-  /** Pushes any number of results of a C function, and returns their number. */
-  pushResults(state: number, values: readonly LuaValue[]): number {
-    if (values.length <= 16) return this.push(state, values);
-    // Lua's `unpack` grows the stack, for which the build exports no function.
-    this.build.api.lua_settop(state, 0);
-    this.pushTaggedValue(state, luaTypeTags.function, this.unpackFunctionAddress);
-    this.build.api.lua_call(
-      state,
-      this.push(state, [toLuaArray(values), 1, values.length]),
-      luaMultipleResults,
-    );
-    return values.length;
+  /** Returns the slot of an index in a table's array part, or undefined if that part is shorter. */
+  findArraySlot(table: number, index: number): number | undefined {
+    if (index > this.readUint32(table + structLayout.table.arrayLength)) return undefined;
+    return this.readUint32(table + structLayout.table.array) + (index - 1) * structLayout.value.size;
   }
 
-  private pushValue(state: number, value: LuaValue, unfilledTables: [number, LuaTable][]): void {
-    if (typeof value === 'string') this.pushString(state, value);
-    else if (typeof value === 'number')
-      this.build.doubles[this.pushTaggedValue(state, luaTypeTags.number, 0) >> 3] = value;
-    else if (typeof value === 'boolean')
-      this.pushTaggedValue(state, luaTypeTags.boolean, Number(value));
-    else if (value === null)
-      this.pushTaggedValue(state, luaTypeTags.userdata, this.jsonNullAddress);
-    else if (isTable(value)) {
-      this.pushTaggedValue(state, luaTypeTags.function, this.tableFactoryAddress);
-      this.build.api.lua_call(state, 0, 1);
-      unfilledTables.push([this.readUint32(this.getStackSlotAddress(state, -1)), value]);
-    } else this.pushTaggedValue(state, luaTypeTags.nil, 0);
+  /** Visits the values in a table's array part. In Lua's `next`, they precede those of the hash part. */
+  forEachInArrayPart(table: number, visit: (index: number, slot: number) => void): void {
+    for (let index = 1; ; index++) {
+      const slot = this.findArraySlot(table, index);
+      if (slot === undefined) return;
+      if (this.getType(slot) !== luaTypeTags.nil) visit(index, slot);
+    }
+  }
+
+  forEachInHashPart(table: number, visit: (keySlot: number, slot: number) => void): void {
+    const { size, key } = structLayout.node;
+    const nodes = this.readUint32(table + structLayout.table.nodes);
+    const count = 1 << (this.build.bytes[table + structLayout.table.log2Nodes] ?? 0);
+    // A table may have many empty nodes, which take time but count nothing towards a size limit.
+    if (count > 1) this.watchdog.checkTime();
+    for (let node = nodes; node < nodes + count * size; node += size)
+      if (this.getType(node) !== luaTypeTags.nil) visit(node + key, node);
+  }
+
+  /** Lua guarantees a C function only 20 free stack slots, and a push may need three for a moment. */
+  pushNil(state: number): void {
+    this.pushTaggedValue(state, luaTypeTags.nil, 0);
+  }
+
+  pushBoolean(state: number, value: boolean): void {
+    this.pushTaggedValue(state, luaTypeTags.boolean, value ? 1 : 0);
+  }
+
+  pushNumber(state: number, value: number): void {
+    this.build.doubles[this.pushTaggedValue(state, luaTypeTags.number, 0) >> 3] = value;
+  }
+
+  pushFunction(state: number, address: number): void {
+    this.pushTaggedValue(state, luaTypeTags.function, address);
+  }
+
+  pushJsonNull(state: number): void {
+    this.pushTaggedValue(state, luaTypeTags.userdata, this.jsonNullAddress);
+  }
+
+  /** Pushes a string that has one character for each byte. */
+  pushString(state: number, text: string): void {
+    const { length } = text;
+    const address = length > scratchBytes ? this.allocateString(length) : this.scratchAddress;
+    const { bytes } = this.build;
+    const start = address + structLayout.string.bytes;
+    if (length > loopedBytesMax) bytes.write(text, start, 'latin1');
+    else for (let at = 0; at < length; at++) bytes[start + at] = text.charCodeAt(at);
+    this.internString(state, address, length);
+  }
+
+  pushBytes(state: number, value: Uint8Array): void {
+    const { length } = value;
+    const address = length > scratchBytes ? this.allocateString(length) : this.scratchAddress;
+    const { bytes } = this.build;
+    const start = address + structLayout.string.bytes;
+    if (length > loopedBytesMax) bytes.set(value, start);
+    else for (let at = 0; at < length; at++) bytes[start + at] = value[at] ?? 0;
+    this.internString(state, address, length);
+  }
+
+  /**
+   * Pushes a new table with room for `length` elements, and returns its address. Its array part gets the
+   * size that appending them would reach, because the operator `#` depends on it once there are gaps.
+   */
+  pushTable(state: number, length = 0): number {
+    this.pushFunction(state, this.tableFactoryAddress);
+    this.build.api.lua_call(state, 0, 1);
+    const table = this.readUint32(this.getStackSlotAddress(state, -1));
+    if (length === 0) return table;
+    const { size, type } = structLayout.value;
+    const capacity = 1 << (32 - Math.clz32(length - 1));
+    const array = this.allocate(capacity * size);
+    for (let at = 0; at < capacity; at++) this.writeUint32(array + at * size + type, luaTypeTags.nil);
+    this.writeUint32(table + structLayout.table.array, array);
+    this.writeUint32(table + structLayout.table.arrayLength, capacity);
+    const global = this.readUint32(state + structLayout.state.global);
+    this.writeUint32(global + structLayout.global.usedBytes, this.getUsedBytes() + capacity * size);
+    return table;
+  }
+
+  /** Pops a value, and stores it at an index of a table that is reachable and has no metatable. */
+  popElement(state: number, table: number, index: number): void {
+    const slot = this.findArraySlot(table, index);
+    // A black table needs the collector's write barrier, which only Lua's own functions have.
+    const isBlack = ((this.build.bytes[table + structLayout.table.color] ?? 0) & luaBlackMask) !== 0;
+    if (slot === undefined || isBlack) {
+      this.pushTaggedValue(state, luaTypeTags.table, table);
+      this.pushNumber(state, index);
+      this.pushCopy(state, -3);
+      this.build.api.lua_settable(state, -3);
+      this.pop(state, 1);
+    } else this.copySlot(this.getStackSlotAddress(state, -1), slot);
+    this.pop(state, 1);
+  }
+
+  /** Pops a value and the key below it, and stores them in a reachable table. */
+  popField(state: number, table: number): void {
+    this.pushTaggedValue(state, luaTypeTags.table, table);
+    this.pushCopy(state, -3);
+    this.pushCopy(state, -3);
+    this.build.api.lua_settable(state, -3);
+    this.pop(state, 3);
+  }
+
+  pop(state: number, count: number): void {
+    const top = state + structLayout.state.top;
+    this.writeUint32(top, this.readUint32(top) - count * structLayout.value.size);
+  }
+
+  /** Pushes the first elements of the table on top. Only Lua's `unpack` can grow the stack for them. */
+  unpackTopTable(state: number, count: number): void {
+    this.pushFunction(state, this.unpackFunctionAddress);
+    this.pushCopy(state, -2);
+    this.pushNumber(state, 1);
+    this.pushNumber(state, count);
+    this.build.api.lua_call(state, 3, luaMultipleResults);
   }
 
   /** Pushes a raw value with the given type tag, and returns the address of its stack slot. */
@@ -358,40 +445,48 @@ export class LuaMachine {
     return slot;
   }
 
-  private pushString(state: number, text: string): void {
-    const { api } = this.build;
-    const address = this.allocateString(text);
-    if (text.includes('\0')) {
-      // `lua_pushstring` stops at a zero byte. Instead, `string.sub` copies the temporary string, in
-      // a stack frame that begins with it.
-      const base = state + structLayout.state.base;
-      const frameBytes = this.getStackSize(state) * structLayout.value.size;
-      this.writeUint32(base, this.pushTaggedValue(state, luaTypeTags.string, address));
-      this.push(state, [1]);
-      this.substring(state);
-      api.lua_replace(state, 1);
-      api.lua_settop(state, 1);
-      this.writeUint32(base, this.readUint32(base) - frameBytes);
-    } else api.lua_pushstring(state, address + structLayout.string.bytes);
-    this.free(address);
+  private pushCopy(state: number, index: number): void {
+    const source = this.getStackSlotAddress(state, index);
+    this.copySlot(source, this.pushTaggedValue(state, luaTypeTags.nil, 0));
+  }
+
+  private copySlot(source: number, target: number): void {
+    for (let at = 0; at <= structLayout.value.type; at += 4)
+      this.writeUint32(target + at, this.readUint32(source + at));
+  }
+
+  /**
+   * Pushes a copy of a temporary string, and releases that. The build has no `lua_pushlstring`, so
+   * `string.sub` makes the copy, in a stack frame that begins with the temporary string.
+   */
+  private internString(state: number, address: number, length: number): void {
+    const base = state + structLayout.state.base;
+    const frameBytes = this.getStackSize(state) * structLayout.value.size;
+    this.writeUint32(address + structLayout.string.length, length);
+    this.writeUint32(base, this.pushTaggedValue(state, luaTypeTags.string, address));
+    this.pushNumber(state, 1);
+    this.substring(state);
+    // The collector may have moved the stack.
+    const slot = this.readUint32(base);
+    this.copySlot(this.getStackSlotAddress(state, -1), slot);
+    this.writeUint32(state + structLayout.state.top, slot + structLayout.value.size);
+    this.writeUint32(base, slot - frameBytes);
+    if (address !== this.scratchAddress) this.free(address);
   }
 
   /**
    * Allocates a temporary string in Lua's layout, and returns its address. Its header has no color,
    * so the garbage collector ignores it.
    */
-  private allocateString(text: string): number {
-    const { string } = structLayout;
-    const address = this.reallocate(0, 0, 0, string.bytes + text.length + 1);
+  private allocateString(length: number): number {
+    const address = this.allocate(structLayout.string.bytes + length + 1);
+    for (let at = 0; at < structLayout.string.bytes; at += 4) this.writeUint32(address + at, 0);
+    return address;
+  }
+
+  private allocate(bytes: number): number {
+    const address = this.reallocate(0, 0, 0, bytes);
     if (address === 0) throw new LuaAbort('not enough memory');
-    for (let at = 0; at < string.length; at += 4) this.writeUint32(address + at, 0);
-    this.writeUint32(address + string.length, text.length);
-    const { bytes } = this.build;
-    const start = address + string.bytes;
-    // For a short string, a loop is faster than the call into Node.js.
-    if (text.length > 32) bytes.write(text, start, 'latin1');
-    else for (let at = 0; at < text.length; at++) bytes[start + at] = text.charCodeAt(at);
-    bytes[start + text.length] = 0;
     return address;
   }
 
@@ -399,80 +494,11 @@ export class LuaMachine {
     this.reallocate(0, address, 0, 0);
   }
 
-  private copyValue(slot: number, copyState: CopyState): LuaValue {
-    const type = this.readUint32(slot + structLayout.value.type);
-    const word = this.readUint32(slot);
-    countCopiedBytes(copyState, valueOverheadBytes);
-    switch (type) {
-      case luaTypeTags.nil:
-        return undefined;
-      case luaTypeTags.boolean:
-        return word !== 0;
-      case luaTypeTags.number:
-        return this.build.doubles[slot >> 3];
-      case luaTypeTags.string:
-        return this.copyString(word, copyState);
-      case luaTypeTags.table:
-        return this.copyTable(word, copyState);
-      case luaTypeTags.userdata:
-        return null;
-      default:
-        return { type: type === luaTypeTags.function ? 'function' : 'thread' };
-    }
-  }
-
-  private copyString(address: number, copyState: CopyState): string {
-    const start = address + structLayout.string.bytes;
-    const length = this.readUint32(address + structLayout.string.length);
-    countCopiedBytes(copyState, length);
-    return this.build.bytes.toString('latin1', start, start + length);
-  }
-
-  /**
-   * Copies a table in the order of Lua's `next`: first the array part, then the nodes of the hash
-   * part.
-   */
-  private copyTable(address: number, copyState: CopyState): LuaValue {
-    const { parents, limits } = copyState;
-    const endsCycle = limits.followsCycles !== true && parents.includes(address);
-    if (endsCycle || parents.length >= limits.depthMax) return { type: 'table' };
-    // A table may have many empty slots, which take time but count nothing towards the size limit.
-    this.watchdog.checkTime();
-    parents.push(address);
-    const table = new Map<LuaValue, LuaValue>();
-    const isSet = (slot: number): boolean =>
-      this.readUint32(slot + structLayout.value.type) !== luaTypeTags.nil;
-    const array = this.readUint32(address + structLayout.table.array);
-    for (
-      let at = 0, end = this.readUint32(address + structLayout.table.arrayLength);
-      at < end;
-      at++
-    ) {
-      const slot = array + at * structLayout.value.size;
-      if (isSet(slot)) table.set(at + 1, this.copyValue(slot, copyState));
-    }
-    const nodes = this.readUint32(address + structLayout.table.nodes);
-    for (
-      let at = 0, end = 2 ** (this.build.bytes[address + structLayout.table.log2Nodes] ?? 0);
-      at < end;
-      at++
-    ) {
-      const node = nodes + at * structLayout.node.size;
-      if (isSet(node))
-        table.set(
-          this.copyValue(node + structLayout.node.key, copyState),
-          this.copyValue(node, copyState),
-        );
-    }
-    parents.pop();
-    return table;
-  }
-
   /**
    * Returns the address of a Lua stack slot. As in Lua's C API, index 1 is the bottom of the stack
    * and -1 is the top.
    */
-  private getStackSlotAddress(state: number, index: number): number {
+  getStackSlotAddress(state: number, index: number): number {
     const { top, base } = structLayout.state;
     if (index < 0) return this.readUint32(state + top) + index * structLayout.value.size;
     return this.readUint32(state + base) + (index - 1) * structLayout.value.size;
@@ -491,8 +517,6 @@ export class LuaMachine {
   }
 }
 
-function countCopiedBytes(copyState: CopyState, bytes: number): void {
-  copyState.copiedBytes += bytes;
-  if (copyState.copiedBytes > copyState.limits.bytesMax)
-    throw new LuaAbort(`a value is over the limit of ${copyState.limits.bytesMax} bytes`);
+export function valueTooLargeError(bytesMax: number): LuaAbort {
+  return new LuaAbort(`a value is over the limit of ${bytesMax} bytes`);
 }

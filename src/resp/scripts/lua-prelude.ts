@@ -1,7 +1,8 @@
 /**
  * The script sandbox, written in Lua. Each script runs as a coroutine, so other scripts can run
- * while it waits for the reply to a command. The prelude returns one function, which
- * lua-interpreter.ts calls for each request.
+ * while it waits for the reply to a command. The prelude returns the functions that
+ * lua-interpreter.ts calls. They return `true` and a value, `false` and an error's text and line, or
+ * nothing if the script is suspended.
  *
  * A script cannot leave any state behind. Apart from KEYS and ARGV, it can reach the globals
  * and the libraries only through read-only proxies.
@@ -139,7 +140,7 @@ local function describeError(run, problem)
   -- For a table, tostring would run a metamethod of the script.
   if type(problem) ~= 'table' then text = 'ERR ' .. tostring(problem)
   elseif type(text) ~= 'string' then text = 'ERR unknown error' end
-  return 'error', text, info and info.currentline or 0
+  return false, text, info and info.currentline or 0
 end
 
 local function continue(id, run, ...)
@@ -147,15 +148,14 @@ local function continue(id, run, ...)
   local ok, result = resume(run.thread, ...)
   globals.KEYS, globals.ARGV, suspendedRuns[id] = nil, nil, nil
   if not ok then return describeError(run, result) end
-  if status(run.thread) == 'dead' then return 'value', result end
+  if status(run.thread) == 'dead' then return true, result end
   suspendedRuns[id] = run
-  return 'suspended'
 end
 
 function requests.compile(chunkId, source)
   local chunk, problem = loadSource(source, '@user_script')
   chunks[chunkId] = chunk
-  if problem then return 'error', problem, 0 end
+  return not problem, problem, 0
 end
 
 function requests.start(id, chunkId, keys, arguments)
@@ -183,5 +183,5 @@ function requests.collect()
   collectgarbage()
 end
 
-return function(name, ...) return requests[name](...) end
+return requests
 `;

@@ -1,6 +1,6 @@
 /**
- * The JavaScript representation of Lua values, which can be sent between threads, and Lua's
- * conversion rules.
+ * The JavaScript representation of Lua values, on which library functions such as `cjson.encode` work,
+ * and Lua's conversion rules.
  */
 import { formatWithPrecision } from '../protocol/reply.js';
 

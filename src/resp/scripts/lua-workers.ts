@@ -10,7 +10,7 @@ import { Worker } from 'node:worker_threads';
 import { systemClock } from '../../runtime/clock.js';
 import type { Pause } from '../../runtime/time-slice.js';
 import { nextTick } from '../../runtime/waits.js';
-import type { LuaResult } from './lua-interpreter.js';
+import type { CallKind, LuaResult, LuaScript } from './lua-interpreter.js';
 import type {
   EarlyArgument,
   Stopped,
@@ -19,9 +19,12 @@ import type {
   ThreadReply,
   ThreadRequest,
 } from './lua-thread.js';
-import { packValue, unpackValue, type Steps } from './lua-transfer.js';
-import type { LuaValue } from './lua-values.js';
-import { MiB } from '../../runtime/bytes.js';
+import { packReply, toBytes, unpackReply, type Steps } from './lua-transfer.js';
+import { MiB, toMapKey } from '../../runtime/bytes.js';
+import type { Awaitable } from '../../runtime/awaitable.js';
+import { bytesPerUnit, cheapStepUnits, WorkMeter } from '../../shard/values/work-meter.js';
+import type { Argv } from '../protocol/arguments.js';
+import type { Reply } from '../protocol/reply.js';
 
 /**
  * Limits memory use, because each thread's script may reach the Lua memory limit. Further scripts wait
@@ -35,10 +38,12 @@ export const jobCheckMs = 25;
  * Handles a script's call into the node, such as `redis.call`. An exception or a rejection stops
  * the script.
  */
-export type HostCallHandler = (
-  name: string,
-  values: readonly LuaValue[],
-) => LuaValue | Promise<LuaValue>;
+export type HostCallHandler = (kind: CallKind, argv: Argv) => Awaitable<Reply>;
+
+interface WorkerRequest {
+  readonly script: LuaScript;
+  readonly timeLeftMs: number;
+}
 
 const createSharedInteger = (): Int32Array => new Int32Array(new SharedArrayBuffer(4));
 
@@ -51,7 +56,7 @@ class ScriptThread {
   private worker: Worker | undefined;
 
   async run(
-    request: ThreadRequest,
+    request: WorkerRequest,
     host: HostCallHandler,
     pause: Pause,
   ): Promise<LuaResult | Stopped> {
@@ -72,8 +77,8 @@ class ScriptThread {
       while (message.kind === 'call') {
         let reply: ThreadReply = { kind: 'abort' };
         try {
-          const value = await host(message.name, message.values);
-          reply = { kind: 'reply', value: await runSteps(packValue(value), pause) };
+          const value = await host(message.callKind, message.words.map(toBytes));
+          reply = { kind: 'reply', value: await runSteps(packReply(value), pause) };
         } catch (cause) {
           failures.push(cause);
         }
@@ -84,7 +89,7 @@ class ScriptThread {
       }
       if (failures.length > 0) throw failures[0];
       if (message.kind !== 'value') return message;
-      return { kind: 'value', value: await runSteps(unpackValue(message.value), pause) };
+      return { kind: 'value', value: await runSteps(unpackReply(message.value), pause) };
     } finally {
       stopChecks();
       // An idle thread must not keep the process alive.
@@ -104,15 +109,20 @@ class ScriptThread {
 }
 
 /** Sends each long argument in an event-loop tick of its own, because `postMessage` copies it. */
-async function postRequest(worker: Worker, { script, timeLeftMs }: ThreadRequest): Promise<void> {
-  const args = [...script.args];
-  for (const [index, text] of script.args.entries()) {
+async function postRequest(worker: Worker, request: WorkerRequest): Promise<void> {
+  const { keys, args, ...script } = request.script;
+  const work = new WorkMeter(() => nextTick(systemClock));
+  const words: string[] = [];
+  for (const word of keys.concat(args)) {
+    const text = toMapKey(word);
+    if (work.charge(cheapStepUnits + text.length / bytesPerUnit)) await work.pause();
+    words.push(text.length < MiB ? text : '');
     if (text.length < MiB) continue;
-    worker.postMessage([index, text] satisfies EarlyArgument);
-    args[index] = '';
-    await nextTick(systemClock);
+    worker.postMessage([words.length - 1, text] satisfies EarlyArgument);
+    await work.pause();
   }
-  worker.postMessage({ script: { ...script, args }, timeLeftMs } satisfies ThreadRequest);
+  const { timeLeftMs } = request;
+  worker.postMessage({ script, words, keyCount: keys.length, timeLeftMs } satisfies ThreadRequest);
 }
 
 /** The idle threads form a stack, so that further workers are started only when scripts run concurrently. */
@@ -141,7 +151,7 @@ function waitForThread(pause: Pause): Promise<ScriptThread> {
 
 /** Runs a script in a worker thread, and answers its calls. Rejects if `host` or `pause` does. */
 export async function runInWorker(
-  request: ThreadRequest,
+  request: WorkerRequest,
   host: HostCallHandler,
   pause: Pause,
 ): Promise<LuaResult | Stopped> {

@@ -3,15 +3,29 @@
  * It may run there only in short slices, because it would otherwise block Raft's heartbeats.
  *
  * A script that handles large values, or computes or waits for longer where Lua cannot yield, is
- * aborted, and replayed in a worker thread. It restarts from the beginning and receives the
- * recorded replies to its earlier calls, so that no command executes twice. An abort ruins
- * the interpreter, so the scripts that are suspended in it are replayed too, in a new one on the main thread.
+ * aborted, and starts again in a worker thread. An abort ruins the interpreter, so the scripts that are
+ * suspended in it start again too, in a new one on the main thread.
+ *
+ * Invariant: a script that has called a command never starts again on the same keyspace, which has no
+ * undo. Its whole job restarts instead. For example, a script that increments a counter and then
+ * calls `setfenv` runs twice, and the counter grows by one.
  */
-import { isDeepStrictEqual } from 'node:util';
 import { LRUCache } from 'lru-cache';
+import type { Awaitable } from '../../runtime/awaitable.js';
 import { MiB } from '../../runtime/bytes.js';
-import { asError, invalid, overloadedError, type KvError } from '../../runtime/errors.js';
+import { asError, invalid, KvError } from '../../runtime/errors.js';
 import { systemClock } from '../../runtime/clock.js';
+import { WrongTypeError } from '../../shard/values/keyspace.js';
+import type { Argv } from '../protocol/arguments.js';
+import { measureArgv } from '../protocol/command-reader.js';
+import { CommandError } from '../protocol/errors.js';
+import {
+  error,
+  estimateReplyBytes,
+  nil,
+  smallReplyBytesMax,
+  type Reply,
+} from '../protocol/reply.js';
 import {
   LuaInterpreter,
   LuaRun,
@@ -19,6 +33,8 @@ import {
   stopwatch,
   suspended,
   timeoutReason,
+  type CallKind,
+  type LuaHost,
   type LuaResult,
   type LuaScript,
 } from './lua-interpreter.js';
@@ -26,7 +42,7 @@ import { requireWithinBudget } from '../../config/job-budget.js';
 import { timeSliceMs, type Pause } from '../../runtime/time-slice.js';
 import { loadMeteredModule } from './lua-build.js';
 import { jobCheckMs, runInWorker, type HostCallHandler } from './lua-workers.js';
-import { isTable, LuaAbort, type LuaValue } from './lua-values.js';
+import { LuaAbort } from './lua-values.js';
 
 /** After scripts have run for this long, they let the event loop turn at the next opportunity. */
 const turnMs = timeSliceMs;
@@ -37,23 +53,15 @@ const sliceMsMax = 40;
  * been paused.
  */
 const graceMs = 10;
-/** A script whose recorded calls and replies exceed this size may have to move to a worker thread. */
-const recordedBytesMax = 8 * MiB;
-/**
- * A script above `recordedBytesMax` moves to a worker only if all running scripts together have
- * recorded more than this. A single long script can therefore stay on the main thread, where its calls
- * are cheap.
- */
-const allRecordedBytesMax = 96 * MiB;
 /** More keys and arguments would take too long to copy into Lua on the main thread. */
 const argumentsMax = 65_536;
-/** A script runs in a worker thread if its arguments, or one call with its reply, exceed this size. */
+/** A script runs in a worker thread if its keys and arguments, or one reply, exceed this size. */
 const replyBytesMax = 8 * MiB;
 /**
- * A script restarts when the abort of another one destroys their shared interpreter. After this many
- * restarts, it moves to a worker thread, which it does not share.
+ * A job may restart this often and still run scripts on the main thread. After that, all its scripts
+ * take worker threads, which they do not share, so it restarts no more.
  */
-const restartsMax = 4;
+export const restartsMax = 4;
 const mainThreadOptions = { copiedBytesMax: 4 * MiB, libraryBytesMax: MiB / 4, isShared: true };
 
 export type { HostCallHandler } from './lua-workers.js';
@@ -68,53 +76,91 @@ const recentlyAborted = new LRUCache<string, true>({
   sizeCalculation: (_, source) => source.length + 100,
 });
 
+/** What a job has learned from the runs that its scripts could not finish. */
+export interface ScriptRestarts {
+  readonly count: number;
+  /** The sources of the scripts that need a worker thread. */
+  readonly workerSources: readonly string[];
+}
+
+const noRestarts: ScriptRestarts = { count: 0, workerSources: [] };
+
+/** Makes a job start again on a fresh keyspace. Its next run must pass `restarts` to `runLua`. */
+export class ScriptRestartError extends KvError {
+  readonly restarts: ScriptRestarts;
+
+  constructor(restarts: ScriptRestarts) {
+    super('the script must start again', { code: 'KV_INTERNAL', outcome: 'notApplied' });
+    this.restarts = restarts;
+  }
+}
+
 /** Returns the syntax error of the code, if it has one. Rejects with KvError. */
 export async function compileLua(source: string): Promise<string | undefined> {
   const script = { source, keys: [], args: [], seed: 0, isSyntaxCheck: true };
-  const result = await runLua(script, () => undefined);
+  const result = await runLua(script, () => nil);
   return result.kind === 'error' ? result.text : undefined;
 }
 
 /**
- * Runs code that `compileLua` has accepted. Rejects with KvError if the script has to be stopped. A long
+ * Runs code that `compileLua` has accepted. Rejects with KvError if the script has to be stopped, and with
+ * ScriptRestartError. A CommandError or WrongTypeError of `host` becomes an error reply. A long
  * script calls `pauseJob` at intervals, and ends with its rejection.
  */
 export async function runLua(
   script: LuaScript,
   host: HostCallHandler,
   pauseJob: Pause = () => Promise.resolve(),
+  earlierRestarts = noRestarts,
 ): Promise<LuaResult> {
+  const { source } = script;
   const startMs = stopwatch.monotonicMs();
   const pause = async (): Promise<void> => {
     requireWithinBudget('milliseconds', Math.floor(stopwatch.monotonicMs() - startMs));
     await pauseJob();
   };
-  const calls = new RecordedCalls(host);
-  let attempt = new MainThreadAttempt(script, calls);
+  let restarts = earlierRestarts;
+  while (!needsWorker(script, restarts)) {
+    const attempt = new MainThreadAttempt(script, host);
+    const result = await attempt.run(pause);
+    if (result !== undefined) return result;
+    const workerSources = restarts.workerSources.concat(attempt.wasAborted ? [source] : []);
+    restarts = { count: restarts.count + 1, workerSources };
+    if (attempt.hasCalled) throw new ScriptRestartError(restarts);
+  }
+  const answer: HostCallHandler = async (kind, argv) => {
+    try {
+      return await host(kind, argv);
+    } catch (cause) {
+      return toErrorReply(cause);
+    }
+  };
   try {
-    const needsWorker =
-      recentlyAborted.has(script.source) ||
-      script.keys.length + script.args.length > argumentsMax ||
-      estimateValueBytes(script.args) > replyBytesMax;
-    let result = needsWorker ? undefined : await attempt.run(pause);
-    for (let restarts = 0; attempt.hasLostInterpreter && restarts < restartsMax; restarts++) {
-      calls.rewind();
-      attempt = new MainThreadAttempt(script, calls);
-      result = await attempt.run(pause);
-    }
-    if (result === undefined) {
-      calls.rewind();
-      const request = { script, timeLeftMs: scriptTimeoutMs - attempt.spentMs };
-      const replayed = await runInWorker(request, calls.replayOrExecute.bind(calls), pause);
-      if (replayed.kind === 'stopped') throw scriptStoppedError(replayed.reason);
-      result = replayed;
-    }
-    calls.checkAllReplayed();
+    const result = await runInWorker({ script, timeLeftMs: scriptTimeoutMs }, answer, pause);
+    if (result.kind === 'stopped') throw scriptStoppedError(result.reason);
     return result;
   } finally {
-    calls.release();
-    if (attempt.wasAborted) recentlyAborted.set(script.source, true);
+    if (restarts.workerSources.includes(source)) recentlyAborted.set(source, true);
   }
+}
+
+function needsWorker({ source, keys, args }: LuaScript, restarts: ScriptRestarts): boolean {
+  return (
+    restarts.count > restartsMax ||
+    restarts.workerSources.includes(source) ||
+    recentlyAborted.has(source) ||
+    keys.length + args.length > argumentsMax ||
+    measureArgv(keys) + measureArgv(args) > replyBytesMax
+  );
+}
+
+const isScriptMistake = (cause: unknown): cause is Error =>
+  cause instanceof CommandError || cause instanceof WrongTypeError;
+
+/** Converts a mistake of the script to an error reply, and rethrows anything else. */
+function toErrorReply(cause: unknown): Reply {
+  if (!isScriptMistake(cause)) throw cause;
+  return error(cause.message);
 }
 
 function scriptStoppedError(reason: string): KvError {
@@ -153,193 +199,122 @@ async function createSharedInterpreter(): Promise<void> {
 
 const isTurnOver = (): boolean => busyMs > turnMs;
 
-class MainThreadAttempt {
-  /** The time spent in the script, without its calls and the waits for other scripts. */
-  spentMs = 0;
+class MainThreadAttempt implements LuaHost {
+  /** True if the script itself cannot run on the main thread. */
   wasAborted = false;
-  /** True if another script has ruined the interpreter while this one was suspended. */
-  hasLostInterpreter = false;
+  hasCalled = false;
   private readonly luaRun: LuaRun;
-  private readonly calls: RecordedCalls;
+  private readonly host: HostCallHandler;
+  /** The time spent in the script, without its calls and the waits for other scripts. */
+  private spentMs = 0;
   private sliceStartMs = 0;
-  /** The reply to the latest call. */
-  private reply: LuaValue | Promise<LuaValue>;
+  private sliceEndMs = 0;
+  /** The reply for which the script is suspended. */
+  private reply: Awaitable<Reply> = nil;
 
-  constructor(script: LuaScript, calls: RecordedCalls) {
-    this.calls = calls;
-    this.luaRun = new LuaRun(script, (name, values, canSuspend) =>
-      this.handleCall(name, values, canSuspend),
-    );
+  constructor(script: LuaScript, host: HostCallHandler) {
+    this.host = host;
+    this.luaRun = new LuaRun(script, this);
   }
 
-  /** Resolves to undefined if the script must be replayed. */
+  /** Resolves to undefined if the script was aborted, or another one has ruined its interpreter. */
   async run(pause: Pause): Promise<LuaResult | undefined> {
     const { luaRun } = this;
     // The interpreter is not reentrant, so a script never starts on the stack of another one's call.
-    await Promise.resolve();
+    if (sharedInterpreter?.isRunning === true) await Promise.resolve();
     while (isTurnOver() || sharedInterpreter?.isUsable !== true)
       await (isTurnOver() ? nextTurn : createSharedInterpreter());
     const interpreter = sharedInterpreter;
-    let outcome = this.runSlice(() => interpreter.start(luaRun));
+    let outcome = this.runSlice(interpreter, undefined);
     let checkedMs = this.sliceStartMs;
     try {
-      while (outcome === suspended) {
-        const reply = await this.waitForReply();
+      // Even an aborted script waits for its command, which must not outlive the job's run.
+      while (outcome === suspended || outcome === undefined) {
+        let reply: Reply;
+        try {
+          reply = await this.reply;
+        } catch (cause) {
+          reply = toErrorReply(cause);
+        }
+        if (outcome === undefined) return undefined;
+        this.reply = nil;
+        // Most commands finish in microtasks, so the event loop has not turned during the wait.
+        addBusyTime(stopwatch.monotonicMs() - this.sliceEndMs);
+        if (this.spentMs > scriptTimeoutMs) throw scriptStoppedError(timeoutReason);
+        if (estimateReplyBytes(reply) > replyBytesMax) return this.markAborted();
         if (this.sliceStartMs - checkedMs > jobCheckMs) {
           checkedMs = this.sliceStartMs;
           await pause();
         }
         while (isTurnOver()) await nextTurn;
-        const isReplyTooLarge = this.calls.lastBytes > replyBytesMax;
-        this.hasLostInterpreter = !interpreter.isUsable && !isReplyTooLarge;
         if (!interpreter.isUsable) return undefined;
-        if (isReplyTooLarge) {
-          interpreter.forget(luaRun);
-          return undefined;
-        }
-        outcome = this.runSlice(() => interpreter.resume(luaRun, reply));
+        outcome = this.runSlice(interpreter, reply);
       }
-    } catch (cause) {
-      if (interpreter.isUsable) interpreter.forget(luaRun);
-      throw cause;
+      return outcome;
+    } finally {
+      if (outcome === suspended && interpreter.isUsable) interpreter.forget(luaRun);
     }
-    // The replay must not overtake a command that is still executing.
-    if (outcome === undefined) await this.waitForReply();
-    return outcome;
   }
 
-  private runSlice<T>(execute: () => T): T | undefined {
+  /** Starts the script, or resumes it with a reply. Returns undefined if it was aborted. */
+  private runSlice(
+    interpreter: LuaInterpreter,
+    reply: Reply | undefined,
+  ): LuaResult | typeof suspended | undefined {
+    const { luaRun } = this;
     this.sliceStartMs = stopwatch.monotonicMs();
-    this.luaRun.deadlineMs = this.sliceStartMs + sliceMsMax;
-    this.luaRun.graceMs = graceMs;
-    this.luaRun.preemptionMs = this.sliceStartMs + turnMs;
+    luaRun.deadlineMs = this.sliceStartMs + sliceMsMax;
+    luaRun.graceMs = graceMs;
+    luaRun.preemptionMs = this.sliceStartMs + turnMs;
     try {
-      return execute();
+      return reply === undefined ? interpreter.start(luaRun) : interpreter.resume(luaRun, reply);
     } catch {
       // If the cause is not a limit of the main thread, it occurs again in the worker thread, which
       // reports it.
-      this.wasAborted = true;
-      recentlyAborted.set(this.luaRun.script.source, true);
-      return undefined;
+      return this.markAborted();
     } finally {
-      const tookMs = stopwatch.monotonicMs() - this.sliceStartMs;
-      this.spentMs += tookMs;
-      addBusyTime(tookMs);
+      this.sliceEndMs = stopwatch.monotonicMs();
+      this.spentMs += this.sliceEndMs - this.sliceStartMs;
+      addBusyTime(this.sliceEndMs - this.sliceStartMs);
     }
   }
 
-  private async waitForReply(): Promise<LuaValue> {
-    const startMs = stopwatch.monotonicMs();
-    const reply = await this.reply;
-    const tookMs = stopwatch.monotonicMs() - startMs;
-    // Most commands finish in microtasks, so the event loop has not turned during the wait.
-    addBusyTime(tookMs);
-    if (this.spentMs > scriptTimeoutMs) throw scriptStoppedError(timeoutReason);
-    return reply;
+  private markAborted(): undefined {
+    this.wasAborted = true;
+    recentlyAborted.set(this.luaRun.script.source, true);
+    return undefined;
   }
 
-  private handleCall(
-    name: string,
-    values: readonly LuaValue[],
-    canSuspend: boolean,
-  ): LuaValue | typeof suspended {
-    if (this.calls.isFull) throw new LuaAbort('too much to record');
-    const startMs = stopwatch.monotonicMs();
-    const reply = this.calls.executeAndRecord(name, values);
-    const endMs = stopwatch.monotonicMs();
-    this.spentMs -= endMs - startMs;
-    this.reply = reply;
+  handleCall(kind: CallKind, argv: Argv, canSuspend: boolean): Reply | typeof suspended {
+    this.hasCalled = true;
+    // Most scripts end within one turn, far from their time limit, so their calls need not be timed.
+    const startMs = this.spentMs > turnMs ? stopwatch.monotonicMs() : undefined;
+    const reply = this.callHost(kind, argv);
+    if (startMs !== undefined) this.spentMs -= stopwatch.monotonicMs() - startMs;
     if (reply instanceof Promise) {
+      this.reply = reply;
       if (canSuspend) return suspended;
       throw new LuaAbort('the script cannot wait here');
     }
-    return canSuspend && endMs - this.sliceStartMs > turnMs ? suspended : reply;
-  }
-}
-
-interface RecordedCall {
-  readonly name: string;
-  readonly values: readonly LuaValue[];
-  readonly reply: LuaValue;
-}
-
-/**
- * Records a script's calls and their replies, so that the script can be replayed. A replay must
- * make the same calls, and nearly always does because it has the same random seed. A script that
- * depends on table addresses or memory usage may diverge, and its replay is then abandoned.
- */
-class RecordedCalls {
-  private static allBytes = 0;
-  /** The size of the latest call with its reply. */
-  lastBytes = 0;
-  private readonly host: HostCallHandler;
-  private readonly calls: RecordedCall[] = [];
-  private recordedBytes = 0;
-  private replayedCount = 0;
-
-  constructor(host: HostCallHandler) {
-    this.host = host;
-  }
-
-  get isFull(): boolean {
-    return this.recordedBytes > recordedBytesMax && RecordedCalls.allBytes > allRecordedBytesMax;
-  }
-
-  /** Called before the script starts again. */
-  rewind(): void {
-    this.replayedCount = 0;
-  }
-
-  /** Called when the script has ended. */
-  release(): void {
-    RecordedCalls.allBytes -= this.recordedBytes;
-  }
-
-  /** Returns an exception of the host as a rejection, because it must not unwind through Lua. */
-  executeAndRecord(name: string, values: readonly LuaValue[]): LuaValue | Promise<LuaValue> {
-    const record = (reply: LuaValue): LuaValue => {
-      this.replayedCount = this.calls.push({ name, values, reply });
-      const bytes = estimateValueBytes(values) + estimateValueBytes([reply]);
-      this.lastBytes = bytes;
-      this.recordedBytes += bytes;
-      RecordedCalls.allBytes += bytes;
+    const bytes = estimateReplyBytes(reply);
+    if (!canSuspend) {
+      if (bytes > replyBytesMax) throw new LuaAbort('the reply is too large');
+      this.luaRun.checkTime();
       return reply;
-    };
+    }
+    // A large reply gets a slice of its own.
+    if (bytes <= smallReplyBytesMax && stopwatch.monotonicMs() <= this.luaRun.preemptionMs)
+      return reply;
+    this.reply = reply;
+    return suspended;
+  }
+
+  /** Returns a failure of the host as a rejection, because it must not unwind through Lua. */
+  private callHost(kind: CallKind, argv: Argv): Awaitable<Reply> {
     try {
-      if (this.replayedCount < this.calls.length) return this.replayOrExecute(name, values);
-      const reply = this.host(name, values);
-      return reply instanceof Promise ? reply.then(record) : record(reply);
+      return this.host(kind, argv);
     } catch (cause) {
-      return Promise.reject(asError(cause));
+      return isScriptMistake(cause) ? toErrorReply(cause) : Promise.reject(asError(cause));
     }
   }
-
-  replayOrExecute(name: string, values: readonly LuaValue[]): LuaValue | Promise<LuaValue> {
-    const recorded = this.calls[this.replayedCount++];
-    if (recorded === undefined) return this.host(name, values);
-    if (name !== recorded.name || !isDeepStrictEqual(values, recorded.values))
-      throw replayDivergedError();
-    return recorded.reply;
-  }
-
-  checkAllReplayed(): void {
-    if (this.replayedCount < this.calls.length) throw replayDivergedError();
-  }
-}
-
-function replayDivergedError(): KvError {
-  return overloadedError(
-    'the script made other calls when it was restarted, and has changed nothing',
-  );
-}
-
-/** Estimates the memory that values take. */
-function estimateValueBytes(values: Iterable<LuaValue>): number {
-  let bytes = 0;
-  for (const value of values) {
-    bytes += 32 + (typeof value === 'string' ? value.length : 0);
-    if (isTable(value))
-      bytes += estimateValueBytes(value.keys()) + estimateValueBytes(value.values());
-  }
-  return bytes;
 }

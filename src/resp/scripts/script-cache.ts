@@ -3,6 +3,7 @@
  * plain port, peers/script-replicator.ts finds the source of any other script of the cluster.
  */
 import { LRUCache } from 'lru-cache';
+import type { Awaitable } from '../../runtime/awaitable.js';
 import { MiB, noBytes } from '../../runtime/bytes.js';
 import { CommandError } from '../protocol/errors.js';
 import { sha1hex } from './lua-library.js';
@@ -62,9 +63,13 @@ function parseShebangFlags(source: string): readonly string[] {
   throw new CommandError(`ERR Unexpected flag in script shebang: ${unknown}`);
 }
 
-export async function compileAndCache(arg = noBytes): Promise<Script> {
+/** Returns a promise only if the source must be hashed. */
+export function findOrCompile(arg = noBytes): Awaitable<Script> {
   const rewritten = scriptsBySource.get(arg);
-  if (rewritten !== undefined && scriptCache.has(rewritten.hash)) return rewritten;
+  return rewritten !== undefined && scriptCache.has(rewritten.hash) ? rewritten : compileAndCache(arg);
+}
+
+export async function compileAndCache(arg = noBytes): Promise<Script> {
   const source = arg.toString('latin1');
   const hash = sha1hex(source);
   const cached = scriptCache.get(hash);

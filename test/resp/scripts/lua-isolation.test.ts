@@ -2,8 +2,14 @@ import { isDeepStrictEqual } from 'node:util';
 import { expect } from 'chai';
 import { KvError } from '../../../src/runtime/errors.js';
 import type { Pause } from '../../../src/runtime/time-slice.js';
-import { runLua, type HostCallHandler } from '../../../src/resp/scripts/lua.js';
-import type { LuaValue } from '../../../src/resp/scripts/lua-values.js';
+import { array, bulk, integer, nil, type Reply } from '../../../src/resp/protocol/reply.js';
+import {
+  restartsMax,
+  runLua,
+  ScriptRestartError,
+  type HostCallHandler,
+  type ScriptRestarts,
+} from '../../../src/resp/scripts/lua.js';
 import {
   LuaInterpreter,
   LuaRun,
@@ -13,23 +19,40 @@ import {
 } from '../../../src/resp/scripts/lua-interpreter.js';
 import { runInWorker, workerThreadsMax } from '../../../src/resp/scripts/lua-workers.js';
 import { itWithAllCases } from '../../support/cases.js';
-import { createUntimedLua } from '../support/untimed-lua.js';
+import { createUntimedLua, toPlainValue } from '../support/untimed-lua.js';
 
 const noCalls: HostCallHandler = () => Promise.reject(new Error('the script should call nothing'));
 
-/** Resolves to the value of the script, or to the text of its error. */
-async function run(source: string, host = noCalls): Promise<LuaValue> {
-  const result = await runLua({ source, keys: ['key'], args: [], seed: 0.5 }, host);
-  return result.kind === 'value' ? result.value : result.text;
+/**
+ * Resolves to the value of the script, or to the text of its error. Like a job, it starts again if the
+ * script asks for that, and each run has a host of its own.
+ */
+async function runAsJob(source: string, createHost: () => HostCallHandler): Promise<unknown> {
+  const script = { source, keys: [Buffer.from('key')], args: [], seed: 0.5 };
+  for (let restarts: ScriptRestarts | undefined; ; )
+    try {
+      return toPlainValue(await runLua(script, createHost(), undefined, restarts));
+    } catch (cause) {
+      if (!(cause instanceof ScriptRestartError)) throw cause;
+      ({ restarts } = cause);
+    }
 }
 
-/** Runs a script, and calls `meanwhile` while the script waits for the reply to its second call. */
-function runAround(source: string, meanwhile: () => Promise<unknown>): Promise<LuaValue> {
-  let calls = 0;
-  return run(source, async () => {
-    const call = ++calls;
-    if (call === 2) await meanwhile();
-    return call;
+const run = (source: string, host = noCalls): Promise<unknown> => runAsJob(source, () => host);
+
+/**
+ * Runs a script whose calls return their number within the run. Calls `meanwhile` while the script first
+ * waits for the reply to its second call.
+ */
+function runAround(source: string, meanwhile: () => Promise<unknown>): Promise<unknown> {
+  let waiting: Promise<unknown> | undefined;
+  return runAsJob(source, () => {
+    let calls = 0;
+    return async () => {
+      const call = ++calls;
+      if (call === 2) await (waiting ??= meanwhile());
+      return integer(call);
+    };
   });
 }
 
@@ -98,10 +121,10 @@ describe('a Lua script that shares the interpreter with other users', () => {
     const source = 'redis.call("a") return KEYS[1]';
     const results = await Promise.all(
       ['a', 'b'].map((key) =>
-        runLua({ source, keys: [key], args: [], seed: 0 }, () => Promise.resolve(1)),
+        runLua({ source, keys: [Buffer.from(key)], args: [], seed: 0 }, () => Promise.resolve(nil)),
       ),
     );
-    expect(results).to.deep.equal(['a', 'b'].map((value) => ({ kind: 'value', value })));
+    expect(results.map(toPlainValue)).to.deep.equal(['a', 'b']);
   });
 
   it('lets the event loop turn while many short scripts run', async () => {
@@ -112,22 +135,47 @@ describe('a Lua script that shares the interpreter with other users', () => {
       finishedAtTurn = finished;
     };
     setImmediate(observeTurn);
-    for (; finished < 100; finished++) await run('redis.call("a")', () => nowMs++);
+    for (; finished < 100; finished++) await run('redis.call("a")', () => integer(nowMs++));
     expect(finishedAtTurn).to.be.within(1, 99);
   });
 
   it('lets the event loop turn between slow commands that finish in microtasks', async () => {
     let hasTurned = false;
-    const slowCommand = async (): Promise<boolean> => {
+    const slowCommand = async (): Promise<Reply> => {
       setImmediate(() => (hasTurned = true));
       await Promise.resolve();
       nowMs += 10;
-      return hasTurned;
+      return integer(Number(hasTurned));
     };
     // No turn that an earlier script has requested may be pending.
     await run('return 1');
     await new Promise((resolve) => setImmediate(resolve));
-    expect(await run('redis.call("a") return redis.call("b")', slowCommand)).to.equal(true);
+    expect(await run('redis.call("a") return redis.call("b")', slowCommand)).to.equal(1);
+  });
+
+  it('lets the event loop turn between slow commands that answer at once (D953)', async () => {
+    let hasTurned = false;
+    const slowCommand = (): Reply => {
+      setImmediate(() => (hasTurned = true));
+      nowMs += 10;
+      return integer(Number(hasTurned));
+    };
+    await run('return 1');
+    await new Promise((resolve) => setImmediate(resolve));
+    expect(await run('redis.call("a") return redis.call("b")', slowCommand)).to.equal(1);
+  });
+
+  it('leaves the main thread if slow commands answer at once where it cannot yield (D953)', async () => {
+    const callsByRun: number[] = [];
+    const source = 'pcall(function() for _ = 1, 20 do redis.call("slow") end end)';
+    await runAsJob(source, () => {
+      const index = callsByRun.push(0) - 1;
+      return () => {
+        callsByRun[index] = (callsByRun[index] ?? 0) + 1;
+        return integer((nowMs += 20));
+      };
+    });
+    expect(callsByRun).to.deep.equal([4, 20]);
   });
 
   for (const source of [
@@ -163,11 +211,11 @@ describe('a Lua script that shares the interpreter with other users', () => {
   for (const { activity, source, otherSource, start } of endlessScripts)
     it(`D288: holds up no other script while it ${activity}, and stops when its job ends`, async () => {
       const ended = new Error('the job has ended');
-      let other: Promise<LuaValue> | undefined;
+      let other: Promise<unknown> | undefined;
       let [hasEnded, checksAfterEnd] = [false, 0];
-      const host = (): Promise<LuaValue> => {
+      const host = (): Promise<Reply> => {
         other ??= run(otherSource).finally(() => (hasEnded = true));
-        return Promise.resolve(nowMs++);
+        return Promise.resolve(integer(nowMs++));
       };
       const pause = (): Promise<void> =>
         hasEnded && ++checksAfterEnd > 0 ? Promise.reject(ended) : Promise.resolve();
@@ -177,12 +225,13 @@ describe('a Lua script that shares the interpreter with other users', () => {
     });
 
   it("counts the time of its commands toward the job's budget, and not toward its own limit", async () => {
-    const callSlowly = (count: number): Promise<LuaValue> =>
-      run(`for _ = 1, ${count} do redis.call("a") end return 1`, () =>
-        Promise.resolve().then(() => (nowMs += 1000)),
-      ).catch(String);
-    expect(await callSlowly(20)).to.equal(1);
-    expect(await callSlowly(40)).to.include('may use 30000 milliseconds');
+    const answerSlowly = (): Reply => integer((nowMs += 1000));
+    for (const host of [answerSlowly, () => Promise.resolve().then(answerSlowly)]) {
+      const callSlowly = (count: number): Promise<unknown> =>
+        run(`for _ = 1, ${count} do redis.call("a") end return 1`, host).catch(String);
+      expect(await callSlowly(20)).to.equal(1);
+      expect(await callSlowly(40)).to.include('may use 30000 milliseconds');
+    }
   });
 
   itWithAllCases('continues correctly after it is preempted at any instruction', () => {
@@ -201,7 +250,7 @@ describe('a Lua script that shares the interpreter with other users', () => {
       isShared: true,
     });
     const start = (code: string): readonly [LuaRun, ReturnType<LuaInterpreter['start']>] => {
-      const luaRun = new LuaRun({ source: code, keys: [], args: [], seed: 0 }, () => 1);
+      const luaRun = new LuaRun({ source: code, keys: [], args: [], seed: 0 }, { handleCall: () => integer(1) });
       [luaRun.deadlineMs, luaRun.preemptionMs] = [Infinity, 0];
       return [luaRun, interpreter.start(luaRun)];
     };
@@ -209,20 +258,20 @@ describe('a Lua script that shares the interpreter with other users', () => {
     let result = first;
     for (; result === suspended; pauses++) {
       start('for _ = 1, 5 do local _ = ("x"):rep(1e4) .. math.random() end');
-      result = interpreter.resume(luaRun, 'no reply');
+      result = interpreter.resume(luaRun, bulk('no reply'));
     }
-    expect(result).to.deep.equal({ kind: 'value', value: 2 + 3 * 1500 * 3001 + 8 * 3000 + 1500 });
+    expect(result).to.deep.equal({ kind: 'value', value: integer(2 + 3 * 1500 * 3001 + 8 * 3000 + 1500) });
     expect(pauses).to.be.above(50);
   });
 
   itWithAllCases(
     "D288: survives another script's abort, and can be cancelled, while all worker threads are taken",
     async () => {
-      const releases: ((reply: LuaValue) => void)[] = [];
-      const holders: Promise<LuaValue>[] = [];
+      const releases: ((reply: Reply) => void)[] = [];
+      const holders: Promise<unknown>[] = [];
       const takeThread = (): Promise<void> =>
         new Promise((taken) => {
-          const hold = (): Promise<LuaValue> =>
+          const hold = (): Promise<Reply> =>
             new Promise((release) => {
               releases.push(release);
               taken();
@@ -238,15 +287,13 @@ describe('a Lua script that shares the interpreter with other users', () => {
       expect(
         await runLua(script, noCalls, () => Promise.reject(new Error('ended'))).catch(String),
       ).to.equal('Error: ended');
-      for (const release of releases) release(1);
+      for (const release of releases) release(integer(1));
       expect(new Set(await Promise.all(holders))).to.deep.equal(new Set([1]));
     },
   );
 
   itWithAllCases('passes a large table to a worker thread and back in several steps', async () => {
-    const table = new Map(
-      Array.from({ length: 10_000 }, (_, n) => [n + 1, new Map([['n', `\xff${n}`]])]),
-    );
+    const table = array(Array.from({ length: 20_000 }, (_, n) => array([bulk(`\xff${n}`)])));
     let pauses = 0;
     const script = { source: `${inWorker} return redis.call("a")`, keys: [], args: [], seed: 0 };
     const result = await runLua(
@@ -258,7 +305,7 @@ describe('a Lua script that shares the interpreter with other users', () => {
     expect(pauses).to.be.at.least(8);
   });
 
-  describe('that is replayed in the worker thread', () => {
+  describe('that must start again', () => {
     let crashCount = 0;
 
     /** Ruins the interpreter with a pattern that overflows its stack. */
@@ -269,30 +316,38 @@ describe('a Lua script that shares the interpreter with other users', () => {
       expect(problem).to.be.instanceOf(KvError).with.property('code', 'KV_INVALID');
     }
 
-    it('executes no command twice after another script has crashed (D65)', async () => {
-      const script = `local first = redis.call("a", math.random())
-        return first .. redis.call("b") .. redis.call("c")`;
+    const script = 'return redis.call("a") .. redis.call("b") .. redis.call("c")';
+
+    it('restarts its job after another script has crashed (D65)', async () => {
       expect(await runAround(script, crash)).to.equal('123');
     });
 
     for (const [cause, second] of [
       ['must wait in a callback', '("b"):gsub(".", redis.call)'],
       ['must wait in a coroutine', 'coroutine.wrap(function() return redis.call("b") end)()'],
-      ['has sent too much to record', `redis.call("b")${' + 0 * redis.call("c", big)'.repeat(34)}`],
     ] as const)
-      it(`executes no command twice if it ${cause} (D65)`, async () => {
-        const script = `local big = ("x"):rep(3000):rep(1000)
-          return redis.call("a", big) .. " " .. ${second} .. " " .. redis.call("d")`;
-        const last = cause.includes('record') ? 37 : 3;
-        expect(await runAround(script, () => Promise.resolve())).to.equal(`1 2 ${last}`);
+      it(`restarts its job if it ${cause} (D65)`, async () => {
+        const source = `return redis.call("a") .. " " .. ${second} .. " " .. redis.call("d")`;
+        expect(await runAround(source, () => Promise.resolve())).to.equal('1 2 3');
       });
 
-    it('fails with a retryable error if it makes other calls, and succeeds when retried (D65)', async () => {
+    it('may make other calls in its second run', async () => {
       // The two threads use different amounts of memory.
-      const script = `redis.call("a", collectgarbage("count")) ${inWorker} return 1`;
-      const attempt = (): Promise<unknown> => run(script, () => 0).catch((error: unknown) => error);
-      expect(await attempt()).to.include({ code: 'KV_OVERLOADED', outcome: 'notApplied' });
-      expect(await attempt()).to.equal(1);
+      const source = `redis.call("a", collectgarbage("count")) ${inWorker} return 1`;
+      expect(await run(source, () => nil)).to.equal(1);
+    });
+
+    itWithAllCases('takes a worker thread if other scripts keep ruining its interpreter (D951)', async () => {
+      let runs = 0;
+      const ruin = async (): Promise<Reply> => {
+        await run(`setfenv(1, {}) return ${++crashCount}`);
+        return integer(runs);
+      };
+      const result = await runAsJob('return redis.call("a")', () => {
+        expect(++runs).to.be.below(10);
+        return ruin;
+      });
+      expect(result).to.equal(restartsMax + 2);
     });
   });
 });

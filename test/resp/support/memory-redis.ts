@@ -20,6 +20,7 @@ import {
   type Reply,
   type RespVersion,
 } from '../../../src/resp/protocol/reply.js';
+import { ScriptRestartError, type ScriptRestarts } from '../../../src/resp/scripts/lua.js';
 import type { CollectionValue } from '../../../src/shard/values/collection-value.js';
 import { decodeCollection } from '../../../src/shard/values/collections.js';
 import { HashValue } from '../../../src/shard/values/hash-value.js';
@@ -73,7 +74,7 @@ export class MemoryRedis {
     return encodeReply(await this.reply(command, words), this.version);
   }
 
-  private async reply(command: SlotCommand, words: readonly Buffer[]): Promise<Reply> {
+  private async reply(command: SlotCommand, words: readonly Buffer[], scriptRestarts?: ScriptRestarts): Promise<Reply> {
     const { arity, name } = command;
     if (arity > 0 ? words.length !== arity : words.length < -arity)
       return error(`ERR wrong number of arguments for '${name}' command`);
@@ -85,13 +86,14 @@ export class MemoryRedis {
         // The golden-ratio sequence is evenly distributed and deterministic.
         random: () => (this.draws++ * 0.618_033_988_749) % 1,
       });
-      const job = command.group === 'scripting' ? createScriptJob() : undefined;
+      const job = command.group === 'scripting' ? { ...createScriptJob(), scriptRestarts } : undefined;
       const reply = await command.execute(words.slice(1), keyspace, job);
       await this.keep(keyspace);
       return reply;
     } catch (problem) {
       if (problem instanceof CommandError || problem instanceof WrongTypeError)
         return error(problem.message);
+      if (problem instanceof ScriptRestartError) return this.reply(command, words, problem.restarts);
       throw problem;
     }
   }

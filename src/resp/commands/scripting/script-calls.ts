@@ -3,7 +3,7 @@
  * script's user, and then loads its keys. For example, a user who may write only `a:*`
  * cannot reach `b:1` by building that name in Lua.
  */
-import { allPermissions } from '../../../auth/access.js';
+import { allPermissions, type UserPermissions } from '../../../auth/access.js';
 import { checkKey } from '../../../router/messages/convert.js';
 import type { Awaitable } from '../../../runtime/awaitable.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
@@ -13,10 +13,11 @@ import {
   matchesArity,
   type Command,
   type JobContext,
+  type SlotHandler,
 } from '../../definition/command.js';
 import type { Argv } from '../../protocol/arguments.js';
 import { CommandError } from '../../protocol/errors.js';
-import { loadKeys, requirePermissions, rethrowForClient } from '../support/undeclared-keys.js';
+import { loadKeys, rethrowForClient } from '../support/undeclared-keys.js';
 import { countKeyLookups } from '../../definition/key-lookups.js';
 import { sampleKeys } from '../../definition/key-samples.js';
 import { checkPermission, hasPermission } from '../../definition/permissions.js';
@@ -28,9 +29,60 @@ export interface CallScope {
   readonly isReadOnly: boolean;
   /** Holds the values of the keys, and buffers the script's writes. */
   readonly keyspace: TransactionKeyspace;
-  readonly job: JobContext | undefined;
-  /** Looks up a command that the script calls, by its lower-case name. */
-  readonly findCommand: (name: string) => Command | undefined;
+  readonly job: JobContext & { readonly permissions: UserPermissions };
+  readonly callees: Callees;
+}
+
+/** A command, with the facts about it that every call needs. */
+interface Callee {
+  /** The name as a script has spelled it. */
+  readonly spelling: Buffer;
+  readonly command: Command;
+  /** Undefined if scripts cannot call the command. */
+  readonly execute: SlotHandler | undefined;
+  readonly isRead: boolean;
+  readonly isWrite: boolean;
+  readonly isStreamCommand: boolean;
+}
+
+/** Looks up commands in a direct-mapped cache, which saves decoding the name of each call. */
+export class Callees {
+  private readonly cached = Array.from<Callee | undefined>({ length: 1024 });
+  private readonly findCommand: (name: string) => Command | undefined;
+
+  /** `findCommand` expects a name in lower case. */
+  constructor(findCommand: (name: string) => Command | undefined) {
+    this.findCommand = findCommand;
+  }
+
+  /** Throws CommandError if the call names no command. */
+  find({ 0: name }: Argv, unknownMessage: string): Callee {
+    if (name === undefined)
+      throw new CommandError('ERR Please specify at least one argument for this redis lib call');
+    let index = 0;
+    for (let at = Math.min(name.length, 16) - 1; at >= 0; at--)
+      index = (31 * index + (name[at] ?? 0)) & (this.cached.length - 1);
+    const cached = this.cached[index];
+    if (cached !== undefined && haveSameBytes(cached.spelling, name)) return cached;
+    const command = this.findCommand(name.toString('latin1').toLowerCase());
+    if (command === undefined) throw new CommandError(unknownMessage);
+    const execute = command.kind === 'slot' ? command.execute : command.executeInScript;
+    return (this.cached[index] = {
+      spelling: Buffer.alloc(name.length, name),
+      command,
+      execute: command.forbiddenInScripts ? undefined : execute,
+      isRead: command.flags.includes('readonly'),
+      isWrite: command.flags.includes('write'),
+      isStreamCommand: command.group === 'stream',
+    });
+  }
+}
+
+/** For a name, this loop is faster than `Buffer.equals`. */
+function haveSameBytes(one: Buffer, other: Buffer): boolean {
+  let at = 0;
+  while (at < one.length && one[at] === other[at]) at++;
+  return at === one.length && at === other.length;
 }
 
 /**
@@ -39,20 +91,20 @@ export interface CallScope {
  */
 export function callCommand(argv: Argv, scope: CallScope): Awaitable<Reply> {
   const { keyspace, job } = scope;
-  const command = resolveCall(argv, scope, 'ERR Unknown Redis command called from script');
+  const callee = scope.callees.find(argv, 'ERR Unknown Redis command called from script');
+  const { command, execute } = callee;
   if (!matchesArity(command, argv))
     throw new CommandError('ERR Wrong number of args calling Redis command from script');
-  if (command.forbiddenInScripts)
-    throw new CommandError('ERR This Redis command is not allowed from script');
-  const execute = command.kind === 'slot' ? command.execute : command.executeInScript;
   if (execute === undefined)
     throw new CommandError(
-      `ERR the command '${command.name}' is not available in scripts: send it on its own`,
+      command.forbiddenInScripts
+        ? 'ERR This Redis command is not allowed from script'
+        : `ERR the command '${command.name}' is not available in scripts: send it on its own`,
     );
-  if (scope.isReadOnly && (command.flags.includes('write') || command.publishes))
+  if (scope.isReadOnly && (callee.isWrite || command.publishes))
     throw new CommandError('ERR Write commands are not allowed from read-only scripts.');
   const keys = extractKeys(command, argv);
-  const { permissions, limits } = requirePermissions(job);
+  const { permissions, limits } = job;
   try {
     if (permissions !== allPermissions)
       checkPermission(permissions, command, argv, keyspace.database);
@@ -63,13 +115,13 @@ export function callCommand(argv: Argv, scope: CallScope): Awaitable<Reply> {
   } catch (cause) {
     rethrowForClient(cause);
   }
-  if (job !== undefined) sampleKeys(job.samples, command, keys, keyspace.database);
-  if (command.flags.includes('readonly')) job?.scriptReads?.add(keys, keyspace.database);
+  sampleKeys(job.samples, command, keys, keyspace.database);
+  if (callee.isRead) job.scriptReads?.add(keys, keyspace.database);
   const args = argv.slice(1);
   const run = (): Awaitable<Reply> => {
-    keyspace.useTimeOf?.(keys[0], command.group === 'stream');
-    const counting = countKeyLookups(command, argv, keyspace);
-    if (command.flags.includes('write')) keyspace.rejectLeases(() => keys);
+    keyspace.useTimeOf?.(keys[0], callee.isStreamCommand);
+    const counting = callee.isRead ? countKeyLookups(command, argv, keyspace) : undefined;
+    if (callee.isWrite) keyspace.rejectLeases(() => keys);
     return counting?.then(() => execute(args, keyspace, job)) ?? execute(args, keyspace, job);
   };
   return loadKeys(keys, keyspace, job)?.then(run) ?? run();
@@ -84,17 +136,7 @@ function mayNameInvalidKey({ flags }: Command, key: Buffer, { keys }: CallScope)
 }
 
 /** Answers `redis.acl_check_cmd`. Throws CommandError for an unknown command. */
-export function mayCallCommand(argv: Argv, scope: CallScope): boolean {
-  const command = resolveCall(argv, scope, 'ERR Invalid command passed to redis.acl_check_cmd()');
-  const { permissions } = requirePermissions(scope.job);
-  return hasPermission(permissions, command, argv, scope.keyspace.database);
-}
-
-function resolveCall(argv: Argv, { findCommand }: CallScope, unknownMessage: string): Command {
-  const [name] = argv;
-  if (name === undefined)
-    throw new CommandError('ERR Please specify at least one argument for this redis lib call');
-  const command = findCommand(name.toString('latin1').toLowerCase());
-  if (command === undefined) throw new CommandError(unknownMessage);
-  return command;
+export function mayCallCommand(argv: Argv, { callees, job, keyspace }: CallScope): boolean {
+  const { command } = callees.find(argv, 'ERR Invalid command passed to redis.acl_check_cmd()');
+  return hasPermission(job.permissions, command, argv, keyspace.database);
 }

@@ -3,7 +3,7 @@
  * and can use keys that it has not declared. Clients refer to a script by its SHA-1 hash, which on the
  * plain port is valid on all nodes.
  */
-import { noBytes } from '../../../runtime/bytes.js';
+import { encodeAscii, noBytes } from '../../../runtime/bytes.js';
 import { KvError } from '../../../runtime/errors.js';
 import { isCrossSlotError } from '../../../shard/base/shard-errors.js';
 import {
@@ -27,13 +27,16 @@ import { array, bulk, integer, ok, type Reply } from '../../protocol/reply.js';
 import {
   clearScriptCache,
   compileAndCache,
+  findOrCompile,
   hashSource,
   leavingScripts,
   normalizeHash,
   scriptCache,
   type Script,
 } from '../../scripts/script-cache.js';
-import { runScript, type ScriptExecution } from './script-run.js';
+import { requirePermissions } from '../support/undeclared-keys.js';
+import { Callees } from './script-calls.js';
+import { runScript, toReply } from './script-run.js';
 
 const define = createCommandBuilder('scripting');
 
@@ -59,7 +62,7 @@ async function findScriptInCluster(hash: string, job: JobContext | undefined): P
     const source =
       job.scripts.findLoadedSource(hash) ??
       (misses.has(hash) ? undefined : await job.scripts.fetchSource(hash));
-    if (source !== undefined) return compileAndCache(source);
+    if (source !== undefined) return findOrCompile(source);
     missesByJob.set(job, misses.add(hash));
   }
   throw new CommandError('NOSCRIPT No matching script. Please use EVAL.');
@@ -83,6 +86,13 @@ async function checkScriptsExist(
   );
 }
 
+function replaceScript(argv: readonly Buffer[], name: string, script: Buffer): readonly Buffer[] {
+  const copy = argv.slice();
+  copy[0] = encodeAscii(name);
+  copy[1] = script;
+  return copy;
+}
+
 /**
  * Creates a function that rewrites EVALSHA to EVAL with the cached source, because the leader may
  * not have seen the script.
@@ -95,7 +105,7 @@ const createEvalRewriter =
     const reference = `${hash} ${argv[2]?.toString('latin1') ?? ''} ${argv.length}`;
     const script = resolved.has(reference) ? undefined : scriptCache.get(hash);
     resolved.add(reference);
-    return script === undefined ? argv : [Buffer.from(name), script.source, ...argv.slice(2)];
+    return script === undefined ? argv : replaceScript(argv, name, script.source);
   };
 
 /** Creates a function that rewrites EVAL to EVALSHA. ioredis sends each script once per connection. */
@@ -103,7 +113,7 @@ const createEvalShortener =
   (name: string) =>
   (argv: readonly Buffer[]): readonly Buffer[] => {
     const hash = hashSource(argv[1]);
-    return scriptCache.has(hash) ? [Buffer.from(name), Buffer.from(hash), ...argv.slice(2)] : argv;
+    return scriptCache.has(hash) ? replaceScript(argv, name, encodeAscii(hash)) : argv;
   };
 
 /**
@@ -112,19 +122,18 @@ const createEvalShortener =
  */
 function cacheForwardedScript(argv: readonly Buffer[]): readonly Buffer[] {
   // If the script does not compile, the leader reports that to the client.
-  compileAndCache(argv[1]).catch(() => undefined);
+  const found = findOrCompile(argv[1]);
+  if (found instanceof Promise) found.catch(() => undefined);
   return argv;
 }
 
-function splitKeysAndArgs([countArg, ...rest]: readonly Buffer[]): Pick<
-  ScriptExecution,
-  'keys' | 'args'
-> {
-  const count = parseIntegerArg(countArg);
-  if (count > rest.length)
+/** Returns the index of the first argument after the script, the number of keys and the keys. */
+function findKeysEnd(args: readonly Buffer[]): number {
+  const count = parseIntegerArg(args[1]);
+  if (count > args.length - 2)
     throw new CommandError("ERR Number of keys can't be greater than number of args");
   if (count < 0) throw new CommandError("ERR Number of keys can't be negative");
-  return { keys: rest.slice(0, count), args: rest.slice(count) };
+  return 2 + count;
 }
 
 const scriptHelp = [
@@ -203,31 +212,30 @@ const scriptOptions = {
 
 /** Defines the scripting commands. Scripts look up the commands that they call with `findCommand`. */
 export function createScriptingCommands(
-  findCommand: ScriptExecution['findCommand'],
+  findCommand: (name: string) => Command | undefined,
 ): readonly Command[] {
+  const callees = new Callees(findCommand);
   const createEvalHandler =
     (
       findScript: (arg?: Buffer, job?: JobContext) => Script | Promise<Script>,
       isReadOnly: boolean,
     ): SlotHandler =>
-    async ([arg, ...rest], keyspace, job) => {
-      const { keys, args } = splitKeysAndArgs(rest);
-      const found = await findScript(arg, job);
+    async (args, keyspace, job) => {
+      const keysEnd = findKeysEnd(args);
+      const finding = findScript(args[0], job);
+      const found = finding instanceof Promise ? await finding : finding;
       if (isReadOnly && found.declaresWrites)
         throw new CommandError('ERR Can not execute a script with write flag using *_ro command.');
-      // A spread would give this object a new V8 hidden class each time, which slows every call.
-      const execution = {
-        code: found.code,
-        hash: found.hash,
-        keys,
-        args,
+      const scope = {
+        keys: args.slice(2, keysEnd),
         keyspace,
-        job: job && { ...job, isInScript: true },
-        findCommand,
+        // A spread would give this object a new V8 hidden class each time, which slows every call.
+        job: Object.assign({ isInScript: true }, requirePermissions(job)),
+        callees,
         isReadOnly: isReadOnly || found.isReadOnly,
       };
       try {
-        return await runScript(execution);
+        return toReply(await runScript(found, args.slice(keysEnd), scope), found);
       } catch (cause) {
         if (cause instanceof KvError && isCrossSlotError(cause) && keyspace.database === 0)
           leavingScripts.set(found.hash, true);
@@ -241,11 +249,11 @@ export function createScriptingCommands(
     rewriteForLeader: cacheForwardedScript,
   };
   return [
-    define.write('eval', -3, createEvalHandler(compileAndCache, false), {
+    define.write('eval', -3, createEvalHandler(findOrCompile, false), {
       ...evalOptions,
       shortenForLeader: createEvalShortener('evalsha'),
     }),
-    define.read('eval_ro', -3, createEvalHandler(compileAndCache, true), {
+    define.read('eval_ro', -3, createEvalHandler(findOrCompile, true), {
       ...evalOptions,
       shortenForLeader: createEvalShortener('evalsha_ro'),
     }),
