@@ -28,7 +28,7 @@ export const scriptMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'script-call-skips-permission',
-    breaks: "A script writes a key that its user may only read",
+    breaks: 'A script writes a key that its user may only read',
     file: 'src/resp/commands/scripting/script-calls.ts',
     find: 'if (permissions !== allPermissions)',
     replace: 'if (permissions !== allPermissions && callee.isRead)',

@@ -54,7 +54,12 @@ export function pushStrings(machine: LuaMachine, state: number, strings: readonl
   }
 }
 
-export function pushReply(machine: LuaMachine, state: number, reply: Reply, version: RespVersion): void {
+export function pushReply(
+  machine: LuaMachine,
+  state: number,
+  reply: Reply,
+  version: RespVersion,
+): void {
   new ReplyPusher(machine, state, version).push(reply);
 }
 
@@ -94,7 +99,9 @@ class ReplyPusher {
         return 0;
       case 'status':
       case 'error':
-        this.pushWrapped(reply.kind === 'error' ? 'err' : 'ok', () => machine.pushString(state, reply.text));
+        this.pushWrapped(reply.kind === 'error' ? 'err' : 'ok', () =>
+          machine.pushString(state, reply.text),
+        );
         return 0;
       case 'double':
         if (this.version === 2) machine.pushString(state, formatDouble(reply.value));
@@ -155,7 +162,8 @@ class ReplyPusher {
   }
 }
 
-const isNestedMap = (reply: AggregateReply): boolean => reply.kind === 'map' && reply.isNested === true;
+const isNestedMap = (reply: AggregateReply): boolean =>
+  reply.kind === 'map' && reply.isNested === true;
 
 function countResp2Elements(reply: AggregateReply): number {
   if (reply.kind === 'array' || reply.kind === 'set') return reply.items.length;
@@ -258,9 +266,14 @@ class ResultReader {
     if (number !== undefined) return double(machine.getNumber(number));
     const map = find('map', luaTypeTags.table);
     if (map !== undefined)
-      return { kind: 'map', entries: this.mapEntries(map, (key, slot) => [key, this.read(slot)] as const) };
+      return {
+        kind: 'map',
+        entries: this.mapEntries(map, (key, slot) => [key, this.read(slot)] as const),
+      };
     const set = find('set', luaTypeTags.table);
-    return set === undefined ? undefined : { kind: 'set', items: this.mapEntries(set, (key) => key) };
+    return set === undefined
+      ? undefined
+      : { kind: 'set', items: this.mapEntries(set, (key) => key) };
   }
 
   /** Converts the entries of a table in the order of Lua's `next`. */

@@ -96,7 +96,11 @@ function copyTable(machine: LuaMachine, address: number, budget: CopyBudget): Lu
 type UnfilledTables = [address: number, content: LuaTable][];
 
 /** Pushes the results of a C function, and returns their number. */
-export function pushResults(machine: LuaMachine, state: number, values: readonly LuaValue[]): number {
+export function pushResults(
+  machine: LuaMachine,
+  state: number,
+  values: readonly LuaValue[],
+): number {
   const isPacked = values.length > pushedValuesMax;
   if (isPacked) machine.pop(state, machine.getStackSize(state));
   // Nested tables are filled iteratively, so that nesting needs no stack space. Each table is
@@ -116,7 +120,12 @@ export function pushResults(machine: LuaMachine, state: number, values: readonly
   return values.length;
 }
 
-function pushValue(machine: LuaMachine, state: number, value: LuaValue, unfilled: UnfilledTables): void {
+function pushValue(
+  machine: LuaMachine,
+  state: number,
+  value: LuaValue,
+  unfilled: UnfilledTables,
+): void {
   if (typeof value === 'string') machine.pushString(state, value);
   else if (typeof value === 'number') machine.pushNumber(state, value);
   else if (typeof value === 'boolean') machine.pushBoolean(state, value);

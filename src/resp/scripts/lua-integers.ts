@@ -69,7 +69,8 @@ export function install64BitIntegerWrappers(machine: LuaMachine): void {
   });
   machine.wrap('tonumber', (state, original) => {
     const slot = machine.getStackSlotAddress(state, 1);
-    const isOneString = machine.getStackSize(state) === 1 && machine.getType(slot) === luaTypeTags.string;
+    const isOneString =
+      machine.getStackSize(state) === 1 && machine.getType(slot) === luaTypeTags.string;
     // The build's `strtod` is slow, because it emulates floats of 128 bits.
     const integer = isOneString ? machine.parseDigits(slot) : undefined;
     if (integer !== undefined) {

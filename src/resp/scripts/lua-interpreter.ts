@@ -82,9 +82,7 @@ const hostFunctions = [
   { name: 'acl_check_cmd', kind: 'checkPermission', raisesErrors: true },
 ] as const;
 
-const wrongArgumentReply = error(
-  'ERR Lua redis lib command arguments must be strings or integers',
-);
+const wrongArgumentReply = error('ERR Lua redis lib command arguments must be strings or integers');
 
 /** The functions that the prelude returns. */
 type Request = 'compile' | 'start' | 'setVersion' | 'resume' | 'forget' | 'fail' | 'collect';
@@ -344,7 +342,8 @@ export class LuaInterpreter {
     machine.define('redis.setresp', (state) => {
       const run = this.beginCall(true);
       const slot = machine.getStackSlotAddress(state, 1);
-      const isNumber = machine.getStackSize(state) > 0 && machine.getType(slot) === luaTypeTags.number;
+      const isNumber =
+        machine.getStackSize(state) > 0 && machine.getType(slot) === luaTypeTags.number;
       const version = isNumber ? machine.getNumber(slot) : 0;
       if (version !== 2 && version !== 3)
         return answer(state, run, error('ERR RESP version must be 2 or 3.'));

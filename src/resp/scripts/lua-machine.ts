@@ -140,12 +140,12 @@ export class LuaMachine {
   }
 
   /**
-   * Calls the function below the arguments on the main stack, and leaves its results there. If it throws,
-   * the machine must not be used again.
+   * Calls the trusted function below the arguments on the main stack, and leaves its results there. The call
+   * is not protected, because that takes a detour through JavaScript. If it throws, the machine must
+   * not be used again.
    */
   call(argumentCount: number, resultCount: number): void {
-    if (this.build.api.lua_pcall(this.mainState, argumentCount, resultCount, 0) !== 0)
-      throw new LuaAbort(this.readString(this.mainState, -1));
+    this.build.api.lua_call(this.mainState, argumentCount, resultCount);
   }
 
   /**
@@ -314,7 +314,9 @@ export class LuaMachine {
   /** Returns the slot of an index in a table's array part, or undefined if that part is shorter. */
   findArraySlot(table: number, index: number): number | undefined {
     if (index > this.readUint32(table + structLayout.table.arrayLength)) return undefined;
-    return this.readUint32(table + structLayout.table.array) + (index - 1) * structLayout.value.size;
+    return (
+      this.readUint32(table + structLayout.table.array) + (index - 1) * structLayout.value.size
+    );
   }
 
   /** Visits the values in a table's array part. In Lua's `next`, they precede those of the hash part. */
@@ -390,7 +392,8 @@ export class LuaMachine {
     const { size, type } = structLayout.value;
     const capacity = 1 << (32 - Math.clz32(length - 1));
     const array = this.allocate(capacity * size);
-    for (let at = 0; at < capacity; at++) this.writeUint32(array + at * size + type, luaTypeTags.nil);
+    for (let at = 0; at < capacity; at++)
+      this.writeUint32(array + at * size + type, luaTypeTags.nil);
     this.writeUint32(table + structLayout.table.array, array);
     this.writeUint32(table + structLayout.table.arrayLength, capacity);
     const global = this.readUint32(state + structLayout.state.global);
@@ -402,7 +405,8 @@ export class LuaMachine {
   popElement(state: number, table: number, index: number): void {
     const slot = this.findArraySlot(table, index);
     // A black table needs the collector's write barrier, which only Lua's own functions have.
-    const isBlack = ((this.build.bytes[table + structLayout.table.color] ?? 0) & luaBlackMask) !== 0;
+    const isBlack =
+      ((this.build.bytes[table + structLayout.table.color] ?? 0) & luaBlackMask) !== 0;
     if (slot === undefined || isBlack) {
       this.pushTaggedValue(state, luaTypeTags.table, table);
       this.pushNumber(state, index);

@@ -66,7 +66,9 @@ function parseShebangFlags(source: string): readonly string[] {
 /** Returns a promise only if the source must be hashed. */
 export function findOrCompile(arg = noBytes): Awaitable<Script> {
   const rewritten = scriptsBySource.get(arg);
-  return rewritten !== undefined && scriptCache.has(rewritten.hash) ? rewritten : compileAndCache(arg);
+  return rewritten !== undefined && scriptCache.has(rewritten.hash)
+    ? rewritten
+    : compileAndCache(arg);
 }
 
 export async function compileAndCache(arg = noBytes): Promise<Script> {

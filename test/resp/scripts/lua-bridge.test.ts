@@ -34,12 +34,17 @@ async function runEverywhere(
   const results = [
     await runLua(script, atOnce),
     await runLua(script, (_, argv) => Promise.resolve(answer(argv))),
-    await runInWorker({ script, timeLeftMs: 10 * scriptTimeoutMs }, atOnce, () => Promise.resolve()),
+    await runInWorker({ script, timeLeftMs: 10 * scriptTimeoutMs }, atOnce, () =>
+      Promise.resolve(),
+    ),
   ];
   const [first = '', ...others] = results.map((result) =>
     result.kind === 'value' ? show(result.value) : JSON.stringify(result),
   );
-  expect(others.map((other) => other === first), first.slice(0, 200)).to.deep.equal([true, true]);
+  expect(
+    others.map((other) => other === first),
+    first.slice(0, 200),
+  ).to.deep.equal([true, true]);
   return first;
 }
 
@@ -88,7 +93,10 @@ function predict(reply: Reply, version: 2 | 3): string {
   const number = (value: number): string =>
     `n${Buffer.from(Float64Array.of(value).buffer).reverse().toString('hex')}`;
   const table = (fields: readonly (readonly [string, string])[]): string =>
-    `{${fields.flatMap(([key, value]) => (value === 'nil' ? [] : [`${key}=${value}`])).sort().join()}}`;
+    `{${fields
+      .flatMap(([key, value]) => (value === 'nil' ? [] : [`${key}=${value}`]))
+      .sort()
+      .join()}}`;
   const wrap = (name: string, value: string): string => table([[text(name), value]]);
   const convert = (each: Reply): string => predict(each, version);
   const list = (items: readonly Reply[]): string =>
@@ -117,9 +125,9 @@ describe('D952: the bridge between Lua and the node', () => {
     it(`converts replies of every type and nesting in RESP${version}`, async () => {
       const call = `redis.setresp(${version}) local reply = redis.pcall("a")`;
       const agrees = fc.asyncProperty(anyReply, async (reply) => {
-        expect(await runEverywhere(`${describeInLua} ${call} return describe(reply)`, () => reply)).to.equal(
-          show(bulk(predict(reply, version))),
-        );
+        expect(
+          await runEverywhere(`${describeInLua} ${call} return describe(reply)`, () => reply),
+        ).to.equal(show(bulk(predict(reply, version))));
         await runEverywhere(`${call} return reply`, () => reply);
       });
       await fc.assert(agrees, { numRuns: cases(150, 30) });
@@ -138,7 +146,10 @@ describe('D952: the bridge between Lua and the node', () => {
       const word = Buffer.alloc(length, Buffer.of(0xff, 0, 0x0d, 0x80, length % 251));
       const source = 'return redis.call(KEYS[1], "between", ARGV[1])';
       const result = await runEverywhere(source, echo, [word]);
-      expect(result === show(echo([word, Buffer.from('between'), word])), `${length} bytes`).to.equal(true);
+      expect(
+        result === show(echo([word, Buffer.from('between'), word])),
+        `${length} bytes`,
+      ).to.equal(true);
     }
   });
 
@@ -164,12 +175,18 @@ describe('D952: the bridge between Lua and the node', () => {
 
   for (const [source, expected] of [
     ['local t = {} for n = 3, 1, -1 do t[n] = n end t.x = 1 return t', '*3 :1 :2 :3'],
-    ['return {-0.5, 2^53, -2^63, 0 / 0}', '*4 :0 :9007199254740992 :-9223372036854775808 :-9223372036854775808'],
+    [
+      'return {-0.5, 2^53, -2^63, 0 / 0}',
+      '*4 :0 :9007199254740992 :-9223372036854775808 :-9223372036854775808',
+    ],
     ['return {1, err = 2, ok = true, double = "x", map = 1, set = 1}', '*1 :1'],
     ['return {{map = {7, [9] = 8}}, {set = {7}}, type, 1}', '*4 %2 :1 :7 :9 :8 ~1 :1 _ :1'],
     ['local t = {1} t[2] = t return t', '*2 :1 -ERR reached lua stack limit'],
     ['local t = redis.call(1, 2, 3) t[2] = nil return #t', ':1'],
-    ['return {tonumber("007"), tonumber("999999999999999"), tonumber("1e2"), not tonumber(""), not tonumber("1:")}', '*5 :7 :999999999999999 :100 :1 :1'],
+    [
+      'return {tonumber("007"), tonumber("999999999999999"), tonumber("1e2"), not tonumber(""), not tonumber("1:")}',
+      '*5 :7 :999999999999999 :100 :1 :1',
+    ],
   ] as const)
     it(`converts the result of: ${source}`, async () => {
       expect((await runEverywhere(source, echo)).replaceAll('\r\n', ' ')).to.equal(`${expected} `);

@@ -29,7 +29,7 @@ const noCalls: HostCallHandler = () => Promise.reject(new Error('the script shou
  */
 async function runAsJob(source: string, createHost: () => HostCallHandler): Promise<unknown> {
   const script = { source, keys: [Buffer.from('key')], args: [], seed: 0.5 };
-  for (let restarts: ScriptRestarts | undefined; ; )
+  for (let restarts: ScriptRestarts | undefined; ;)
     try {
       return toPlainValue(await runLua(script, createHost(), undefined, restarts));
     } catch (cause) {
@@ -250,7 +250,10 @@ describe('a Lua script that shares the interpreter with other users', () => {
       isShared: true,
     });
     const start = (code: string): readonly [LuaRun, ReturnType<LuaInterpreter['start']>] => {
-      const luaRun = new LuaRun({ source: code, keys: [], args: [], seed: 0 }, { handleCall: () => integer(1) });
+      const luaRun = new LuaRun(
+        { source: code, keys: [], args: [], seed: 0 },
+        { handleCall: () => integer(1) },
+      );
       [luaRun.deadlineMs, luaRun.preemptionMs] = [Infinity, 0];
       return [luaRun, interpreter.start(luaRun)];
     };
@@ -260,7 +263,10 @@ describe('a Lua script that shares the interpreter with other users', () => {
       start('for _ = 1, 5 do local _ = ("x"):rep(1e4) .. math.random() end');
       result = interpreter.resume(luaRun, bulk('no reply'));
     }
-    expect(result).to.deep.equal({ kind: 'value', value: integer(2 + 3 * 1500 * 3001 + 8 * 3000 + 1500) });
+    expect(result).to.deep.equal({
+      kind: 'value',
+      value: integer(2 + 3 * 1500 * 3001 + 8 * 3000 + 1500),
+    });
     expect(pauses).to.be.above(50);
   });
 
@@ -337,17 +343,20 @@ describe('a Lua script that shares the interpreter with other users', () => {
       expect(await run(source, () => nil)).to.equal(1);
     });
 
-    itWithAllCases('takes a worker thread if other scripts keep ruining its interpreter (D951)', async () => {
-      let runs = 0;
-      const ruin = async (): Promise<Reply> => {
-        await run(`setfenv(1, {}) return ${++crashCount}`);
-        return integer(runs);
-      };
-      const result = await runAsJob('return redis.call("a")', () => {
-        expect(++runs).to.be.below(10);
-        return ruin;
-      });
-      expect(result).to.equal(restartsMax + 2);
-    });
+    itWithAllCases(
+      'takes a worker thread if other scripts keep ruining its interpreter (D951)',
+      async () => {
+        let runs = 0;
+        const ruin = async (): Promise<Reply> => {
+          await run(`setfenv(1, {}) return ${++crashCount}`);
+          return integer(runs);
+        };
+        const result = await runAsJob('return redis.call("a")', () => {
+          expect(++runs).to.be.below(10);
+          return ruin;
+        });
+        expect(result).to.equal(restartsMax + 2);
+      },
+    );
   });
 });

@@ -61,7 +61,9 @@ describe('a script that moves to a worker thread midway', () => {
     const multi = connect().multi().incr('a');
     for (let n = 0; n < 10; n++) multi.eval(incrementTwice(), 1, 'a');
     const replies = await multi.incr('a').exec();
-    expect(replies?.map(([, reply]) => reply)).to.deep.equal([1, 3, 5, 7, 9, 11, 13, 15, 17, 19, 21, 22]);
+    expect(replies?.map(([, reply]) => reply)).to.deep.equal([
+      1, 3, 5, 7, 9, 11, 13, 15, 17, 19, 21, 22,
+    ]);
   });
 
   it('D65: keeps the order of its connection, and fails no other job of its slot', async () => {
@@ -78,6 +80,21 @@ describe('a script that moves to a worker thread midway', () => {
     expect(replies).to.deep.equal(Array.from({ length: 4 }, () => [1, 3, 4]));
     expect(await connect(1).hget('shared', 'n')).to.equal('4');
   });
+
+  it('D65: fails alone and without effect if it never ends', async () => {
+    const [before, slow, after] = [connect(1), connect(1), connect(1)];
+    await Promise.all(clients.map((client) => client.ping()));
+    const increment = 'return redis.call("incr", "a")';
+    const endless = `redis.call("incrby", "a", 100) ${moveToWorker()} while true do end`;
+    const [first, problem, last] = await Promise.all([
+      before.eval(increment, 0),
+      slow.eval(endless, 0).catch(String),
+      after.eval(increment, 0),
+    ]);
+    expect(problem).to.include('the script was stopped, and has changed nothing');
+    expect([first, last]).to.have.members([1, 2]);
+    expect(await before.get('a')).to.equal('2');
+  });
 });
 
 describe('the calls of a script', () => {
@@ -87,7 +104,11 @@ describe('the calls of a script', () => {
     const world = await World.start();
     try {
       const redis = new WorldRedis(world);
-      const [own, shown, hidden] = [1, 2, 3].map((shard) => keyOn(shard)) as [string, string, string];
+      const [own, shown, hidden] = [1, 2, 3].map((shard) => keyOn(shard)) as [
+        string,
+        string,
+        string,
+      ];
       const grant = { user: 'u', read: [bytes(own), bytes(shown)], write: [bytes(own)] };
       redis.permissions = UserPermissions.fromGrant(grant, () => undefined);
       const script = `local allowed = {}

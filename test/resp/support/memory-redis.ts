@@ -74,7 +74,11 @@ export class MemoryRedis {
     return encodeReply(await this.reply(command, words), this.version);
   }
 
-  private async reply(command: SlotCommand, words: readonly Buffer[], scriptRestarts?: ScriptRestarts): Promise<Reply> {
+  private async reply(
+    command: SlotCommand,
+    words: readonly Buffer[],
+    scriptRestarts?: ScriptRestarts,
+  ): Promise<Reply> {
     const { arity, name } = command;
     if (arity > 0 ? words.length !== arity : words.length < -arity)
       return error(`ERR wrong number of arguments for '${name}' command`);
@@ -86,14 +90,16 @@ export class MemoryRedis {
         // The golden-ratio sequence is evenly distributed and deterministic.
         random: () => (this.draws++ * 0.618_033_988_749) % 1,
       });
-      const job = command.group === 'scripting' ? { ...createScriptJob(), scriptRestarts } : undefined;
+      const job =
+        command.group === 'scripting' ? { ...createScriptJob(), scriptRestarts } : undefined;
       const reply = await command.execute(words.slice(1), keyspace, job);
       await this.keep(keyspace);
       return reply;
     } catch (problem) {
       if (problem instanceof CommandError || problem instanceof WrongTypeError)
         return error(problem.message);
-      if (problem instanceof ScriptRestartError) return this.reply(command, words, problem.restarts);
+      if (problem instanceof ScriptRestartError)
+        return this.reply(command, words, problem.restarts);
       throw problem;
     }
   }

@@ -1,4 +1,9 @@
-import { LuaInterpreter, LuaRun, suspended, type LuaResult } from '../../../src/resp/scripts/lua-interpreter.js';
+import {
+  LuaInterpreter,
+  LuaRun,
+  suspended,
+  type LuaResult,
+} from '../../../src/resp/scripts/lua-interpreter.js';
 import { copiedValueBytesMax } from '../../../src/resp/scripts/lua-values.js';
 
 /** Returns a script's number or string, the text of its error, or else its reply. */
