@@ -14,8 +14,8 @@ export const redisFlowMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'script-reads-not-reported',
     breaks: 'A cache stays outdated after a script has read an undeclared key (D947)',
     file: 'src/resp/commands/scripting/script-calls.ts',
-    find: "if (command.flags.includes('readonly')) job?.scriptReads",
-    replace: "if (!command.flags.includes('readonly')) job?.scriptReads",
+    find: 'if (callee.isRead) job.scriptReads',
+    replace: 'if (!callee.isRead) job.scriptReads',
     checks: [tests('resp/tracking/tracking', 'D947')],
   },
   {

@@ -40,7 +40,7 @@ export const scriptMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/resp/scripts/lua-machine.ts',
     find: 'slot === undefined || isBlack',
     replace: 'slot === undefined',
-    checks: [tests('resp/scripts/lua-bridge', 'D952')],
+    checks: [tests('resp/scripts/lua-bridge', 'collector passes')],
   },
   {
     name: 'any-user-evicts-scripts',
