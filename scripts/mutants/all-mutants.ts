@@ -43,6 +43,7 @@ import { redisMutants } from './redis-mutants.js';
 import { fieldExpiryMutants } from './field-expiry-mutants.js';
 import { redisRoundMutants } from './redis-round-mutants.js';
 import { serviceMutants } from './service-mutants.js';
+import { receiptBufferMutants } from './receipt-buffer-mutants.js';
 import { sessionBufferMutants } from './session-buffer-mutants.js';
 import { speedMutants } from './speed-mutants.js';
 import { stagedRoundMutants } from './staged-round-mutants.js';
@@ -102,6 +103,7 @@ export const allMutants: readonly Mutant[] = [
   ...historyMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...journalMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...followMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...receiptBufferMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...sessionBufferMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...importMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...speedMutants,

@@ -41,6 +41,7 @@ import { encodePrepare } from '../../src/shard/apply/transactions/part-codec.js'
 import type { Part } from '../../src/shard/apply/transactions/part.js';
 import type { StageStep } from '../../src/shard/apply/transactions/stage.js';
 import { metaCommands } from './metadata-codes.js';
+import { encodeBufferedReceipt } from '../../src/shard/apply/sessions/receipt-buffer.js';
 import { encodeCommit } from '../../src/shard/apply/commands/optimistic-commit.js';
 import { encodeElement, encodeGarbageMarker } from '../../src/shard/values/element-codec.js';
 import {
@@ -128,6 +129,10 @@ const writes: Readonly<Record<string, Write>> = {
   revoke: { operation: { kind: 'revoke', key, revision: 5, ifRenewal: 6 }, session: undefined },
   onePhase: { operation: onePhase, session: undefined },
   onePhaseWithReceipt: { operation: { ...onePhase, receipt }, session: undefined },
+  onePhaseWithBufferedReceipt: {
+    operation: { ...onePhase, receipt: { ...receipt, mayBeBuffered: true } },
+    session: undefined,
+  },
   namesLeases: {
     operation: { ...operations.put, lease: { key, revision: 5 } },
     session,
@@ -521,6 +526,16 @@ export function codesNow(): Codes {
           },
         ],
       }),
+    ),
+    'mutation bufferedReceipt': hex(
+      encodeCommit({
+        readSet: [],
+        writeSet: [],
+        receipts: [{ kind: 'receipt', ...receipt, result: value, mayBeBuffered: true }],
+      }),
+    ),
+    'buffered receipt': hex(
+      encodeBufferedReceipt({ ...receipt, slot: home, notAfterMs: 8, result: value }),
     ),
     'mutation keptLeaseStore': hex(
       encodeCommit({

@@ -15,6 +15,7 @@
  */
 import { randomBytes } from 'node:crypto';
 import type { CommandRequest } from '../../../proto/messages.js';
+import type { ClusterFeatures } from '../../config/level.js';
 import { ByteReader, ByteWriter } from '../../runtime/bytes.js';
 import { sumBy } from '../../runtime/collections.js';
 import { invalid, KvError } from '../../runtime/errors.js';
@@ -42,6 +43,8 @@ export interface SessionTicket {
   readonly sequence: number;
   /** True if the job must not run, and only its outcome is wanted. No replies mean no effect. */
   readonly isInquiry: boolean;
+  /** The leader sets this if the receipt may wait in the shard's receipt buffer. */
+  readonly mayBeBuffered?: boolean;
 }
 
 /** A request with the channels that its receipt must list. */
@@ -51,11 +54,17 @@ type Replies = readonly Reply[];
 
 type JobStore = Pick<Store, 'executeJob' | 'monotonicMs'>;
 
-/** The last tickets of the sessions without a job. Reuse keeps the stored sessions few. */
+/**
+ * The last tickets of the sessions without a job. Reuse keeps the stored sessions few. A session returns
+ * here only when no attempt of its job can still arrive, because its next job may overwrite the receipt.
+ */
 const idleSessions: SessionTicket[] = [];
 
 /** Returns the ticket of a forwarded job, if it has one. Throws KvError if that is malformed. */
-export function decodeTicket(request: CommandRequest): SessionTicket | undefined {
+export function decodeTicket(
+  request: CommandRequest,
+  features: ClusterFeatures,
+): SessionTicket | undefined {
   const { session, database = 0, plainPort } = request;
   if (!session) return undefined;
   const { id, sequence = 0, isInquiry = false } = session;
@@ -64,7 +73,9 @@ export function decodeTicket(request: CommandRequest): SessionTicket | undefined
     throw invalid(
       `a session needs an id of ${sessionIdBytes} bytes, and the plain port or a numbered database`,
     );
-  return { id: Buffer.from(id), sequence, isInquiry };
+  // The receipt of an inquiry stops an attempt that may still arrive, so nothing may overwrite it.
+  const mayBeBuffered = !isInquiry && features.has('receiptBuffer');
+  return { id: Buffer.from(id), sequence, isInquiry, mayBeBuffered };
 }
 
 /** Makes a job store a receipt or, if the ticket is an inquiry, do nothing but that. */
@@ -89,6 +100,7 @@ function toJobSession(
   return {
     id: ticket.id,
     sequence: ticket.sequence,
+    mayBeBuffered: ticket.mayBeBuffered,
     encodeResult: (replies) => {
       const writer = new ByteWriter();
       writer.u32(replies.length);

@@ -84,6 +84,8 @@ export interface OnePhaseReceipt {
   readonly sequence: number;
   /** The start of the stored result. `apply` appends the new values of the counters. */
   readonly resultPrefix: Uint8Array;
+  /** See receipt-buffer.ts. Requires cluster level 9. */
+  readonly mayBeBuffered?: boolean | undefined;
 }
 
 /** Identifies a write so that retries are deduplicated (exactly-once semantics). */

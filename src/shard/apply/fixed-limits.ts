@@ -7,6 +7,15 @@ import { KiB, MiB } from '../../runtime/bytes.js';
 /** A receipt is kept for at least this much log time. */
 export const receiptLifetimeMs = 60_000;
 
+/** The receipt buffer holds the receipts of this many sessions. */
+export const bufferedReceiptsMax = 2048;
+
+/** A receipt with a larger result is stored in its slot. */
+export const bufferedReceiptBytesMax = 4 * KiB;
+
+/** The results in the receipt buffer have at most this size together. Every replica keeps them in memory. */
+export const receiptBufferBytesMax = MiB;
+
 /** The session buffer holds this many clients. A migration writes a record for each of them in every slot. */
 export const bufferedSessionsMax = 64;
 

@@ -83,6 +83,8 @@ import {
   type DecisionRecord,
   type RoundEvent,
 } from './transactions/stored-rounds.js';
+import { ReceiptBuffer } from './sessions/receipt-buffer.js';
+import { writeBackReceipts } from './sessions/receipts.js';
 import { SessionBuffer } from './sessions/session-buffer.js';
 import { SessionChecksums } from './sessions/session-checksums.js';
 import { listSlotsToWriteBack, writeBackSessions } from './sessions/stored-sessions.js';
@@ -138,6 +140,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   expiringKeys = new ExpiringKeys();
   readonly prefixBitmaps = new PrefixBitmaps();
   readonly sessionChecksums = new SessionChecksums();
+  readonly receiptBuffer: ReceiptBuffer;
   readonly keyIndex: KeyIndex;
   readonly ranks: RankCache;
   readonly leaseCheckpoints: StoredCheckpoints;
@@ -230,6 +233,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.keyIndex = new KeyIndex(prefix);
     this.summaryKey = stateMachineKey(prefix, 'summary');
     this.sessionBuffer = new SessionBuffer(prefix);
+    this.receiptBuffer = new ReceiptBuffer(prefix);
     this.leaseCheckpoints = new StoredCheckpoints(prefix);
     this.rounds = new StoredRounds(prefix);
     this.locks = this.rounds.locks;
@@ -382,6 +386,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     await this.keyJournal?.load(index);
     await this.rounds.load(this.engine, pause);
     await this.sessionBuffer.load(this.engine, pause);
+    await this.receiptBuffer.load(this.engine, pause);
     await this.leaseCheckpoints.load(this.engine, pause);
     await pause();
     const states = await this.slotJournal.load(this.engine, pause);
@@ -446,8 +451,9 @@ export class ShardMachine implements StateMachine<CommandResult> {
       state.entryTerm = entry.term;
       state.entryIndex = entry.index;
       const timeBeforeMs = state.logTimeMs;
-      for (const slot of listSlotsToWriteBack(command))
-        await writeBackSessions(state, overlay, slot);
+      const copiedSlots = listSlotsToWriteBack(command);
+      for (const slot of copiedSlots) await writeBackSessions(state, overlay, slot);
+      if (copiedSlots.length > 0) await writeBackReceipts(state, overlay, copiedSlots, nextTick);
       // Loading on demand may evict records, so all later commands must do the same.
       isLoaded &&= canPrefetch(command);
       if (isLoaded) {
@@ -498,6 +504,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
       rounds: this.rounds,
       keyIndex: this.keyIndex,
       sessionBuffer: this.sessionBuffer,
+      receiptBuffer: this.receiptBuffer,
       sessionChecksums: this.sessionChecksums,
       leaseCheckpoints: this.leaseCheckpoints,
     });
@@ -575,7 +582,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     const dropped = this.isFlushing ? 'any' : this.unwrittenState.droppedStreams;
     const { events, leaseChanges, hasLevel5Records, closure, entryTerm, mismatchedSlots } =
       this.unwrittenState;
-    const { revisionFloor } = this.unwrittenState;
+    const { revisionFloor, hasLevel9Records } = this.unwrittenState;
     const roundEvents = this.rounds.publish();
     for (const slot of this.unwrittenState.repairedSlots) this.ranks.dropSlot(slot);
     this.prefixBitmaps.onInserted(this.unwrittenState.insertedKeys);
@@ -589,6 +596,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
       hasLevel4Records,
       hasSlotJournal,
       hasLevel5Records,
+      hasLevel9Records,
       closure,
       revisionFloor,
     };

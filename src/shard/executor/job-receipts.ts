@@ -7,9 +7,9 @@
 import { KeyKind, slotKey } from '../../../storage/index.js';
 import { KiB, toMapKey } from '../../runtime/bytes.js';
 import { KvError } from '../../runtime/errors.js';
-import { noKey } from '../../slots/slot.js';
+import { noKey, type Slot } from '../../slots/slot.js';
 import type { Receipt } from '../apply/commands/optimistic-commit.js';
-import { findReceipt } from '../apply/sessions/receipts.js';
+import { findReceipt, pickLatestRecord } from '../apply/sessions/receipts.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { writeSetTooLargeError } from '../values/collection-value.js';
 import type { TransactionKeyspace } from '../values/keyspace.js';
@@ -25,14 +25,21 @@ export type SessionReader = (
 ) => Promise<Uint8Array | undefined>;
 
 export function createSessionReader(machine: ShardMachine): SessionReader {
-  return async ({ keys }, sessionId) => {
-    const slot = machine.findSlot(keys[0] ?? noKey);
-    const { instance } = machine.slotState(slot);
-    const [stored] = await machine.engine.getMany([
-      slotKey(machine.prefix, { slot, instance }, KeyKind.session, sessionId),
-    ]);
-    return stored;
-  };
+  return ({ keys }, sessionId) =>
+    readSession(machine, machine.findSlot(keys[0] ?? noKey), sessionId);
+}
+
+/** Reads a session's record in a slot, or its buffered receipt if that is of a later job. */
+export async function readSession(
+  machine: ShardMachine,
+  slot: Slot,
+  sessionId: Uint8Array,
+): Promise<Uint8Array | undefined> {
+  const { instance } = machine.live.slotState(slot);
+  const [stored] = await machine.engine.getMany([
+    slotKey(machine.prefix, { slot, instance }, KeyKind.session, sessionId),
+  ]);
+  return pickLatestRecord(stored, machine.receiptBuffer.find(sessionId));
 }
 
 export class JobReceipts {
@@ -86,11 +93,17 @@ export class JobReceipts {
     let bytes = 0;
     for (const [job, value] of results) {
       if (job.session === undefined || this.settled.has(job)) continue;
-      const { id: sessionId, sequence } = job.session;
+      const { id: sessionId, sequence, mayBeBuffered } = job.session;
       // `apply` compares a receipt only with earlier commits.
       if (receipts.has(toMapKey(sessionId))) throw new Error('two jobs of one session in a commit');
       const result = job.session.encodeResult(value);
-      receipts.set(toMapKey(sessionId), { kind: 'receipt', sessionId, sequence, result });
+      receipts.set(toMapKey(sessionId), {
+        kind: 'receipt',
+        sessionId,
+        sequence,
+        result,
+        mayBeBuffered,
+      });
       bytes += result.length;
     }
     if (bytes > receiptBytesMax) throw writeSetTooLargeError('bytes', bytes, receiptBytesMax);

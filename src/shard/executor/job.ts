@@ -58,6 +58,8 @@ export interface CommitPosition {
 export interface JobSession<T> {
   readonly id: Uint8Array;
   readonly sequence: number;
+  /** True if the receipt may wait in the shard's receipt buffer. */
+  readonly mayBeBuffered?: boolean | undefined;
   encodeResult(result: T): Uint8Array;
   /** Throws KvError if the result was not stored in full. */
   decodeResult(bytes: Uint8Array): T;

@@ -222,20 +222,24 @@ describe('Redis jobs over the keys of three shards', () => {
     expect(await redis.run(`WATCH ${b}`, `INCR ${a}`)).to.not.deep.equal([inSlot, 2]);
   });
 
-  it('D140: take effect once for each receipt, also at the next leader and within one round', async () => {
-    const session = { id: Buffer.alloc(16, 1), sequence: 1, isInquiry: false };
-    const send = (fields = {}): Promise<RedisValue[]> =>
-      redis.submit([`INCR ${a}`, `INCR ${b}`], { session: { ...session, ...fields } });
-    expect(await world.resolve(Promise.all([send(), send()]))).to.deep.equal([
-      [1, 1],
-      [1, 1],
-    ]);
-    await world.elect(1, 2);
-    expect(await world.resolve(send({ isInquiry: true }))).to.deep.equal([1, 1]);
-    expect(await world.resolve(send({ sequence: 2, isInquiry: true }))).to.deep.equal([]);
-    expect(await world.resolve(send({ sequence: 2 }))).to.deep.equal([]);
-    expect(await world.finalValues([a, b])).to.deep.equal(['1', '1']);
-  });
+  for (const [rule, mayBeBuffered] of [
+    ['D140', false],
+    ['D960', true],
+  ] as const)
+    it(`${rule}: take effect once for each ${mayBeBuffered ? 'buffered ' : ''}receipt, also at the next leader and within one round`, async () => {
+      const session = { id: Buffer.alloc(16, 1), sequence: 1, isInquiry: false, mayBeBuffered };
+      const send = (fields = {}): Promise<RedisValue[]> =>
+        redis.submit([`INCR ${a}`, `INCR ${b}`], { session: { ...session, ...fields } });
+      expect(await world.resolve(Promise.all([send(), send()]))).to.deep.equal([
+        [1, 1],
+        [1, 1],
+      ]);
+      await world.elect(1, 2);
+      expect(await world.resolve(send({ isInquiry: true }))).to.deep.equal([1, 1]);
+      expect(await world.resolve(send({ sequence: 2, isInquiry: true }))).to.deep.equal([]);
+      expect(await world.resolve(send({ sequence: 2 }))).to.deep.equal([]);
+      expect(await world.finalValues([a, b])).to.deep.equal(['1', '1']);
+    });
 
   it('report what they have replaced to a client that caches keys', async () => {
     const written = world.write(2, write(put(b, 'old')));

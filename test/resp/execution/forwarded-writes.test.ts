@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import type { CommandRequest } from '../../../proto/messages.js';
-import { KeyKind } from '../../../storage/index.js';
 import { decodeOnePhaseReceipt } from '../../../src/resp/execution/one-phase-replies.js';
 import { integer, ok } from '../../../src/resp/protocol/reply.js';
+import { slotOf } from '../../../src/slots/slot.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { waitUntil } from '../../api/client-port.js';
 import type { RedisClient } from '../../support/redis-client.js';
@@ -50,7 +50,15 @@ describe('MSET and pipelined writes through a node that does not lead', () => {
     expect(await client.askAll(pipeline)).to.deep.equal([11, 'OK', 16, -1, 'OK']);
     expect([requests.length, group.proposed.length]).to.deep.equal([sent + 1, logged + 1]);
     expect(count()).to.deep.equal({ commits: 1, jobs: 0 });
-    expect(await replica.count('b', KeyKind.session)).to.equal(1);
+    const receipts = [...replica.machine.receiptBuffer.list()];
+    expect(receipts.map(({ slot }) => slot)).to.deep.equal([slotOf(Buffer.from('b'))]);
+  });
+
+  it('D964: store their receipt in its slot below cluster level 9', async () => {
+    leader.served.level = 8;
+    await expectOneEffect();
+    expect(count()).to.deep.equal({ commits: 1, jobs: 0 });
+    expect([...leader.served.replica.machine.receiptBuffer.list()]).to.deep.equal([]);
   });
 
   const duplicate: Link = (send, done) => {

@@ -198,14 +198,40 @@ describe('a Redis command in a numbered database whose leader is lost', () => {
     expect(await reply).to.equal(1);
   });
 
-  it('keeps one receipt for consecutive commands, and removes it after a minute', async () => {
+  /** Counts the receipts in the slot of the database, and those in the buffer. */
+  async function countReceipts(): Promise<readonly number[]> {
+    const { replica } = leader.served;
+    const inSlot = await replica.count('{redis.db1}', KeyKind.session);
+    return [inSlot, [...replica.machine.receiptBuffer.list()].length];
+  }
+
+  it('D964: keeps one receipt in the slot below cluster level 9, and removes it after a minute', async () => {
     const { served } = leader;
-    const countReceipts = (): Promise<number> =>
-      served.replica.count('{redis.db1}', KeyKind.session);
+    served.level = 8;
     for (let n = 0; n < 5; n++) await client.ask('RPUSH l a');
-    expect(await countReceipts()).to.equal(1);
+    expect(await countReceipts()).to.deep.equal([1, 0]);
     for (let n = 0; n < 3; n++) await served.pass(receiptLifetimeMs / 2);
     await served.pass(1000);
-    expect(await countReceipts()).to.equal(0);
+    expect(await countReceipts()).to.deep.equal([0, 0]);
+  });
+
+  it('D964: buffers one receipt for consecutive commands, but none for an inquiry', async () => {
+    for (let n = 0; n < 5; n++) await client.ask('RPUSH l a');
+    expect(await countReceipts()).to.deep.equal([0, 1]);
+    links.push(loseRequest);
+    await client.ask('RPUSH l a');
+    expect(await countReceipts()).to.deep.equal([1, 1]);
+  });
+
+  it('D964: takes effect once if the level rises before its inquiry', async () => {
+    leader.served.level = 8;
+    links.push((send, done) => {
+      send(() => {
+        leader.served.level = 9;
+        breakConnection(done);
+      });
+    });
+    expect(await client.ask('RPUSH l a')).to.equal(1);
+    expect(await direct.ask('LLEN l')).to.equal(1);
   });
 });

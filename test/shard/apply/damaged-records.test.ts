@@ -38,13 +38,22 @@ async function fillReplica(): Promise<Replica> {
     encodeWrites(writes, 1000),
     encodeWrites([{ ...write(put('f', 'old'), session(1, 1)), opensSessionBuffer: true }], 1000),
   ]);
+  const receipt = {
+    kind: 'receipt',
+    sessionId: bytes('id'),
+    sequence: 1,
+    result: bytes('r'),
+    mayBeBuffered: true,
+  } as const;
   const plan = (key: string) => readPart(replica, key, change(store(key, 'new')));
   const slots = [{ slot: slotOf(bytes('c')), change: replica.change('c'), lastPin: 0 }];
   const piece = { parts: [{ ...(await plan('c')), readSet: [] }], keptCollections: [] };
   const votes = await vote(
     replica,
     prepare(1, [await plan('a')]),
-    commit(2, [await plan('b')]),
+    commit(2, [
+      await readPart(replica, 'b', { ...change(store('b', 'new')), receipts: [receipt] }),
+    ]),
     stage(0, { kind: 'lock', slots, footprint: [] }),
     stage(1, { kind: 'piece', piece, isLast: true }),
   );
@@ -94,6 +103,7 @@ describe('a replica with a damaged record of its state machine', () => {
     'slot/': 'slot state',
     'journal/': 'slot journal',
     'session/': 'buffered session',
+    'receipt/': 'buffered receipt',
     'prepared/': 'round record',
     'decided/': 'round record',
     'staged/': 'staged round',

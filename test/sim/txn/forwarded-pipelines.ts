@@ -2,8 +2,12 @@
  * Plays a node that forwards pipelines of increments, which a leader may commit in one phase. Each
  * pipeline is a transfer between the bank's accounts, so the tellers check that it is atomic. It
  * also increments a counter, which shows that it counts exactly when its receipt says so.
+ *
+ * Like a real node, it reuses a session only if no attempt of its pipelines can still arrive.
  */
+import { bufferedReceiptsMax } from '../../../src/shard/apply/fixed-limits.js';
 import { isOnePhase } from '../../../src/shard/apply/commands/write-slot.js';
+import { ShardMachine } from '../../../src/shard/apply/shard-machine.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { KvError } from '../../../src/runtime/errors.js';
 import { ClientCalls } from '../node/clients/client-calls.js';
@@ -17,7 +21,9 @@ const attemptsMax = 10;
 
 interface Pipeline {
   readonly lines: readonly string[];
+  readonly session: number;
   readonly sequence: number;
+  readonly prefersOnePhase: boolean;
   readonly firstKeyPosition: number;
 }
 
@@ -41,19 +47,27 @@ export class PipelineForwarder {
   private readonly counts = new Map<string, number>();
   private address = addressOf(1);
   private sequence = 0;
-  /** After an unknown outcome, the pipelines go on with a new session and new counters. */
+  private session = 0;
+  /** After an unknown outcome, the pipelines go on with new counters. */
   private generation = 0;
+  /** Some runs fill a receipt buffer, once the cluster level allows its use. */
+  private mustFillBuffer: boolean;
 
   constructor(world: TxnWorld, place: number, random: SimRandom) {
     this.world = world;
     this.random = random;
     this.calls = new ClientCalls(world.sim, place, random.split());
+    this.mustFillBuffer = world.sim.plan.seed % 8 === 7;
   }
 
   async transfer(): Promise<void> {
     const { random, counts } = this;
     const { sim, coverage } = this.world;
     const from = random.pick(sim.plan.tags);
+    const buffered = this.countBufferedReceipts();
+    if (buffered > 0) coverage.count('receipt buffered');
+    if (buffered === bufferedReceiptsMax) coverage.count('receipt buffer full');
+    if (buffered > 0 && this.mustFillBuffer) await this.fillBuffer(from);
     const to = random.chance(0.5) ? from : random.pick(sim.plan.tags);
     const counter = `{${from}}pipelines${this.generation}`;
     const lines = [
@@ -62,7 +76,13 @@ export class PipelineForwarder {
       `INCR {${to}}deposit`,
       `INCR ${counter}`,
     ];
-    const pipeline = { lines, sequence: ++this.sequence, firstKeyPosition: random.integer(1, 3) };
+    const pipeline = {
+      lines,
+      session: this.session,
+      sequence: ++this.sequence,
+      firstKeyPosition: random.integer(1, 3),
+      prefersOnePhase: random.chance(0.7),
+    };
     const sending = this.send(pipeline, false);
     // The inquiry of an impatient sender races with the pipeline.
     let replies = random.chance(0.6) ? await sending : undefined;
@@ -72,10 +92,9 @@ export class PipelineForwarder {
       if (replies?.length === 0) coverage.count('pipeline stopped by an inquiry');
       else if (replies !== undefined) coverage.count('pipeline answered by its receipt');
     }
-    const others = [
-      await sending,
-      random.chance(0.2) ? await this.send(pipeline, false) : undefined,
-    ];
+    const others = [await sending];
+    if (random.chance(0.2)) others.push(await this.send(pipeline, false));
+    if (others.includes(undefined) || random.chance(0.2)) this.session++;
     if (replies === undefined) {
       this.generation++;
       return;
@@ -90,17 +109,46 @@ export class PipelineForwarder {
     counts.set(counter, count + 2);
   }
 
+  /** Returns the size of the fullest receipt buffer. */
+  private countBufferedReceipts(): number {
+    const shards = this.world.sim.nodes.flatMap(({ port }) => [
+      ...(port?.components.shards.all() ?? []),
+    ]);
+    return Math.max(
+      0,
+      ...shards.map(({ machine }) =>
+        machine instanceof ShardMachine ? [...machine.receiptBuffer.list()].length : 0,
+      ),
+    );
+  }
+
+  /** Sends more jobs than a buffer has room for, each in a session of its own. */
+  private async fillBuffer(tag: string | undefined): Promise<void> {
+    this.mustFillBuffer = false;
+    const job = {
+      lines: [`HDEL {${tag}}absent f`],
+      sequence: 1,
+      firstKeyPosition: 1,
+      prefersOnePhase: false,
+    };
+    const send = (): Promise<unknown> => this.send({ ...job, session: ++this.session }, false);
+    // The first job finds the leader for the others.
+    await send();
+    await Promise.all(Array.from({ length: bufferedReceiptsMax + 100 }, send));
+    this.session++;
+  }
+
   /** Looks for the leader, and returns its replies. Returns undefined if faults have prevented that. */
   private async send(
-    { lines, ...ticket }: Pipeline,
+    { lines, session, ...ticket }: Pipeline,
     isInquiry: boolean,
   ): Promise<readonly string[] | undefined> {
     const id = Buffer.alloc(16, 0xfd);
-    id.writeUInt32BE(this.generation);
+    id.writeUInt32BE(session);
     const request = rpc.command.request.encode({
       commands: lines.map((line) => ({ words: line.split(' ').map((word) => Buffer.from(word)) })),
       plainPort: { allowsAnyKeys: true },
-      session: { ...ticket, id, isInquiry, prefersOnePhase: true },
+      session: { ...ticket, id, isInquiry },
     });
     for (let attempt = 0; attempt < attemptsMax; attempt++) {
       try {

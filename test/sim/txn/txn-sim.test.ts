@@ -17,8 +17,10 @@ import { createTxnWorld, txnCovered } from './txn-world.js';
  * draws the same numbers for it.
  */
 const fullDiskSeed = 20_270_122;
+/** With this seed, the cluster level rises among forwarded pipelines, which then fill a receipt buffer. */
+const upgradeSeed = 7;
 /** The release suite runs more seeds. */
-const seeds = [1, 2, 3, fullDiskSeed];
+const seeds = [1, 2, 3, upgradeSeed, fullDiskSeed];
 
 describe('the simulation of transactions over any keys', function () {
   this.timeout(600_000);
@@ -38,6 +40,7 @@ describe('the simulation of transactions over any keys', function () {
       'script ok',
       'transfer ok',
       'forwarded one-phase commit applied',
+      'receipt buffered',
       'slot handed over',
       'several pieces committed',
     ])

@@ -20,6 +20,8 @@ export const txnCovered = [
   'forwarded one-phase commit rejected',
   'pipeline answered by its receipt',
   'pipeline stopped by an inquiry',
+  'receipt buffered',
+  'receipt buffer full',
   'total read',
   'total backed up',
   'key persisted',

@@ -40,6 +40,7 @@
  *                          one-phase commit with a receipt (11) the fields of a transaction, key index u32,
  *                                  session id, sequence u64, result prefix
  *                          put that keeps the expiry (12) a put, including its kind
+ *                          one-phase commit with a receipt that may be buffered (13) the fields of 11
  *   lease       = key, grant revision u64
  *   condition   = kind u8: none (0), absent (1), revision (2) u64
  *   key, value, session id, result prefix = length u32, bytes
@@ -116,6 +117,7 @@ const operationKind = {
   onePhase: 10,
   onePhaseWithReceipt: 11,
   keepsExpiry: 12,
+  onePhaseWithBufferedReceipt: 13,
 } as const;
 const sessionKind = { none: 0, plain: 1, opensBuffer: 2, keepsLargeResult: 3 } as const;
 const namesLeasesFlag = 128;
@@ -581,7 +583,8 @@ function encodeWithReceipt(
 ): void {
   // A wrong index must fail its request here, because in the log it would stop every replica.
   findReceiptKey(commit, receipt);
-  writer.u8(operationKind.onePhaseWithReceipt);
+  const { onePhaseWithReceipt, onePhaseWithBufferedReceipt } = operationKind;
+  writer.u8(receipt.mayBeBuffered === true ? onePhaseWithBufferedReceipt : onePhaseWithReceipt);
   encodeTransaction(writer, commit);
   writer.u32(receipt.keyIndex);
   writer.lengthPrefixed(receipt.sessionId);
@@ -599,9 +602,10 @@ function decodeOperation(
     case operationKind.onePhase:
       return Object.assign(decodeTransaction(reader), { isOnePhase: true });
     case operationKind.onePhaseWithReceipt:
+    case operationKind.onePhaseWithBufferedReceipt:
       return Object.assign(decodeTransaction(reader), {
         isOnePhase: true,
-        receipt: decodeReceipt(reader),
+        receipt: decodeReceipt(reader, kind === operationKind.onePhaseWithBufferedReceipt),
       });
     case operationKind.grant:
       return { kind: 'grant', key: reader.lengthPrefixed(), ttlMs: reader.u64() };
@@ -666,11 +670,12 @@ function decodeTransaction(reader: ByteReader): Transaction {
   };
 }
 
-function decodeReceipt(reader: ByteReader): OnePhaseReceipt {
+function decodeReceipt(reader: ByteReader, mayBeBuffered: boolean): OnePhaseReceipt {
   return {
     keyIndex: reader.u32(),
     sessionId: reader.lengthPrefixed(),
     sequence: reader.u64(),
     resultPrefix: reader.lengthPrefixed(),
+    mayBeBuffered,
   };
 }

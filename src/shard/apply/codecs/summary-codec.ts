@@ -7,7 +7,8 @@
  *
  * Version 2 means that the shard has records of cluster level 4, such as collections. Version 3
  * means that it also has a slot journal, and version 4 that it has taken part in a round or
- * buffered a session. Version 5 means that it has ever been closed, or has a revision floor.
+ * buffered a session. Version 5 means that it has ever been closed or buffered a receipt, or has a
+ * revision floor.
  */
 import { ByteReader, ByteWriter } from '../../../runtime/bytes.js';
 import type { ShardClosure } from '../command.js';
@@ -23,6 +24,7 @@ export const emptySummary: ShardSummary = {
   hasLevel4Records: false,
   hasSlotJournal: false,
   hasLevel5Records: false,
+  hasLevel9Records: false,
   closure: neverClosed,
   revisionFloor: 0,
 };
@@ -42,7 +44,8 @@ export function encodeSummary(summary: ShardSummary): Uint8Array {
 }
 
 function chooseVersion(summary: ShardSummary): (typeof summaryVersions)[number] {
-  if (summary.closure.mapVersion > 0 || summary.revisionFloor > 0) return 5;
+  if (summary.hasLevel9Records || summary.closure.mapVersion > 0 || summary.revisionFloor > 0)
+    return 5;
   if (summary.hasLevel5Records) return 4;
   if (summary.hasSlotJournal) return 3;
   return summary.hasLevel4Records ? 2 : 1;
@@ -59,6 +62,7 @@ export function decodeSummary(stored: Uint8Array): ShardSummary {
     hasLevel4Records: version > 1,
     hasSlotJournal: version > 3 ? reader.bool() : version > 2,
     hasLevel5Records: version > 3,
+    hasLevel9Records: version > 4,
     closure: version > 4 ? decodeClosure(reader) : neverClosed,
     revisionFloor: version > 4 ? reader.u64() : 0,
   };

@@ -74,6 +74,7 @@ export class CommandApplier {
     this.state.logTimeMs = Math.max(this.state.logTimeMs, command.logTimeMs);
     const { logTimeMs } = this.state;
     this.state.sessionBuffer.dropExpired(logTimeMs, this.state.batch);
+    this.state.receiptBuffer.dropExpired(logTimeMs, this.state.batch);
     const refusal = this.state.closure.isClosed ? refuseWhileClosed(command, logTimeMs) : undefined;
     if (refusal !== undefined) return refusal;
     switch (command.kind) {

@@ -17,6 +17,7 @@
  *                take (5) key
  *              or, for a session (see receipts.ts):
  *                receipt (6) session id, sequence u64, result
+ *                receipt that may be buffered (9) the fields of a receipt; from level 9
  */
 import { ByteWriter, type ByteReader } from '../../../runtime/bytes.js';
 import {
@@ -71,6 +72,8 @@ export interface Receipt {
   readonly sessionId: Uint8Array;
   readonly sequence: number;
   readonly result: Uint8Array;
+  /** See receipt-buffer.ts. Requires cluster level 9. */
+  readonly mayBeBuffered?: boolean | undefined;
 }
 
 export interface OptimisticCommit {
@@ -95,6 +98,7 @@ const mutationCodes = {
   receipt: 6,
   leasedStore: 7,
   keptLeaseStore: 8,
+  bufferedReceipt: 9,
 } as const;
 const expandedFlag = 128;
 
@@ -112,8 +116,9 @@ export function encodeCommit({ readSet, writeSet, receipts = [] }: OptimisticCom
   return writer.finish();
 }
 
-export function encodeReceipt(writer: ByteWriter, { sessionId, sequence, result }: Receipt): void {
-  writer.u8(mutationCodes.receipt);
+export function encodeReceipt(writer: ByteWriter, receipt: Receipt): void {
+  const { sessionId, sequence, result, mayBeBuffered = false } = receipt;
+  writer.u8(mayBeBuffered ? mutationCodes.bufferedReceipt : mutationCodes.receipt);
   writer.lengthPrefixed(sessionId);
   writer.u64(sequence);
   writer.lengthPrefixed(result);
@@ -195,11 +200,13 @@ export function decodeMutation(reader: ByteReader): Mutation | Receipt {
     case mutationCodes.take:
       return { kind: 'take', key };
     case mutationCodes.receipt:
+    case mutationCodes.bufferedReceipt:
       return {
         kind: 'receipt',
         sessionId: key,
         sequence: reader.u64(),
         result: reader.lengthPrefixed(),
+        mayBeBuffered: kind === mutationCodes.bufferedReceipt,
       };
     default:
       throw new RangeError(`effect kind ${kind}: use a newer program`);

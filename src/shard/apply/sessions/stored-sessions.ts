@@ -91,7 +91,7 @@ export class SessionWrite {
 }
 
 /** Returns false for a slot whose records may be copied to another shard, or to or from a pin. */
-function usesBuffer({ ownership, pins }: SlotState): boolean {
+export function usesBuffer({ ownership, pins }: SlotState): boolean {
   return ownership === SlotOwnership.owned && pins.length === 0;
 }
 

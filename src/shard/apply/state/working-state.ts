@@ -38,6 +38,7 @@ import type { StoredCheckpoints } from '../leases/stored-checkpoints.js';
 import type { CachedRecord, Overlay, RecordId } from './overlay.js';
 import type { InsertedKey } from './prefix-bitmaps.js';
 import type { RecentRemovals } from './recent-removals.js';
+import type { ReceiptBuffer } from '../sessions/receipt-buffer.js';
 import type { SessionBuffer } from '../sessions/session-buffer.js';
 import type { SessionChecksums } from '../sessions/session-checksums.js';
 import type { Locks } from '../transactions/lock-table.js';
@@ -80,6 +81,8 @@ export interface ShardSummary {
   readonly hasSlotJournal: boolean;
   /** Whether the shard may have locks or buffered sessions, which older binaries would ignore. */
   readonly hasLevel5Records: boolean;
+  /** Whether the shard may have buffered receipts, which older binaries would ignore. */
+  readonly hasLevel9Records: boolean;
   readonly closure: ShardClosure;
   /** The change number to which the last forced recovery raises every slot, or 0; see apply-floor.ts. */
   readonly revisionFloor: number;
@@ -105,6 +108,7 @@ export interface WorkingStateOptions {
   readonly rounds: StoredRounds;
   readonly keyIndex: KeyIndex;
   readonly sessionBuffer: SessionBuffer;
+  readonly receiptBuffer: ReceiptBuffer;
   readonly sessionChecksums: SessionChecksums;
   readonly leaseCheckpoints: StoredCheckpoints;
 }
@@ -140,6 +144,7 @@ export class WorkingState {
   hasLevel4Records: boolean;
   hasSlotJournal: boolean;
   hasLevel5Records: boolean;
+  hasLevel9Records: boolean;
   closure: ShardClosure;
   revisionFloor: number;
   /** The Raft term of the entry that is being applied. */
@@ -149,6 +154,7 @@ export class WorkingState {
   readonly rounds: StoredRounds;
   readonly keyIndex: KeyIndex;
   readonly sessionBuffer: SessionBuffer;
+  readonly receiptBuffer: ReceiptBuffer;
   readonly sessionChecksums: SessionChecksums;
   readonly leaseCheckpoints: StoredCheckpoints;
   /** The locked slots, including the changes of this batch. No command may change one. */
@@ -202,11 +208,13 @@ export class WorkingState {
     this.hasLevel4Records = summary.hasLevel4Records;
     this.hasSlotJournal = summary.hasSlotJournal;
     this.hasLevel5Records = summary.hasLevel5Records;
+    this.hasLevel9Records = summary.hasLevel9Records;
     this.closure = summary.closure;
     this.revisionFloor = summary.revisionFloor;
     this.rounds = options.rounds;
     this.keyIndex = options.keyIndex;
     this.sessionBuffer = options.sessionBuffer;
+    this.receiptBuffer = options.receiptBuffer;
     this.sessionChecksums = options.sessionChecksums;
     this.leaseCheckpoints = options.leaseCheckpoints;
     this.locks = options.rounds.workingLocks;
