@@ -18,6 +18,8 @@ import type { TxnWorld } from './txn-world.js';
 
 const timeoutMs = 500;
 const attemptsMax = 10;
+/** This many jobs fill a receipt buffer at once. The simulator allows a node 500 waiting calls. */
+const fillingJobs = 128;
 
 interface Pipeline {
   readonly lines: readonly string[];
@@ -57,7 +59,7 @@ export class PipelineForwarder {
     this.world = world;
     this.random = random;
     this.calls = new ClientCalls(world.sim, place, random.split());
-    this.mustFillBuffer = world.sim.plan.seed % 8 === 7;
+    this.mustFillBuffer = world.sim.plan.seed % 4 === 3;
   }
 
   async transfer(): Promise<void> {
@@ -66,7 +68,6 @@ export class PipelineForwarder {
     const from = random.pick(sim.plan.tags);
     const buffered = this.countBufferedReceipts();
     if (buffered > 0) coverage.count('receipt buffered');
-    if (buffered === bufferedReceiptsMax) coverage.count('receipt buffer full');
     if (buffered > 0 && this.mustFillBuffer) await this.fillBuffer(from);
     const to = random.chance(0.5) ? from : random.pick(sim.plan.tags);
     const counter = `{${from}}pipelines${this.generation}`;
@@ -134,8 +135,11 @@ export class PipelineForwarder {
     const send = (): Promise<unknown> => this.send({ ...job, session: ++this.session }, false);
     // The first job finds the leader for the others.
     await send();
-    await Promise.all(Array.from({ length: bufferedReceiptsMax + 100 }, send));
+    for (let sent = 0; sent < bufferedReceiptsMax + fillingJobs; sent += fillingJobs)
+      await Promise.all(Array.from({ length: fillingJobs }, send));
     this.session++;
+    if (this.countBufferedReceipts() === bufferedReceiptsMax)
+      this.world.coverage.count('receipt buffer full');
   }
 
   /** Looks for the leader, and returns its replies. Returns undefined if faults have prevented that. */

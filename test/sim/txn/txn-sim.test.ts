@@ -17,8 +17,8 @@ import { createTxnWorld, txnCovered } from './txn-world.js';
  * draws the same numbers for it.
  */
 const fullDiskSeed = 20_270_122;
-/** With this seed, the cluster level rises among forwarded pipelines, which then fill a receipt buffer. */
-const upgradeSeed = 7;
+/** With this seed, the cluster level rises among forwarded pipelines, migrations and pins. */
+const upgradeSeed = 21;
 /** The release suite runs more seeds. */
 const seeds = [1, 2, 3, upgradeSeed, fullDiskSeed];
 
