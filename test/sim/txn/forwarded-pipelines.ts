@@ -135,8 +135,11 @@ export class PipelineForwarder {
     const send = (): Promise<unknown> => this.send({ ...job, session: ++this.session }, false);
     // The first job finds the leader for the others.
     await send();
-    for (let sent = 0; sent < bufferedReceiptsMax + fillingJobs; sent += fillingJobs)
-      await Promise.all(Array.from({ length: fillingJobs }, send));
+    for (let sent = 0; sent < bufferedReceiptsMax + fillingJobs; sent += fillingJobs) {
+      const replies = await Promise.all(Array.from({ length: fillingJobs }, send));
+      // Jobs without a reply may still wait on a node, and more of them would pile up there.
+      if (replies.includes(undefined)) break;
+    }
     this.session++;
     if (this.countBufferedReceipts() === bufferedReceiptsMax)
       this.world.coverage.count('receipt buffer full');
