@@ -5,11 +5,12 @@
  * conflict, and the next run looks for the receipt.
  */
 import { KeyKind, slotKey } from '../../../storage/index.js';
+import { mapAwaitable, type Awaitable } from '../../runtime/awaitable.js';
 import { KiB, toMapKey } from '../../runtime/bytes.js';
 import { KvError } from '../../runtime/errors.js';
-import { noKey } from '../../slots/slot.js';
+import { noKey, type Slot } from '../../slots/slot.js';
 import type { Receipt } from '../apply/commands/optimistic-commit.js';
-import { findReceipt } from '../apply/sessions/receipts.js';
+import { findReceipt, pickLatestRecord } from '../apply/sessions/receipts.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { writeSetTooLargeError } from '../values/collection-value.js';
 import type { TransactionKeyspace } from '../values/keyspace.js';
@@ -22,17 +23,24 @@ export const receiptBytesMax = 256 * KiB;
 export type SessionReader = (
   job: Job<unknown>,
   sessionId: Uint8Array,
-) => Promise<Uint8Array | undefined>;
+) => Awaitable<Uint8Array | undefined>;
 
 export function createSessionReader(machine: ShardMachine): SessionReader {
-  return async ({ keys }, sessionId) => {
-    const slot = machine.findSlot(keys[0] ?? noKey);
-    const { instance } = machine.slotState(slot);
-    const [stored] = await machine.engine.getMany([
-      slotKey(machine.prefix, { slot, instance }, KeyKind.session, sessionId),
-    ]);
-    return stored;
-  };
+  return ({ keys }, sessionId) =>
+    readSession(machine, machine.findSlot(keys[0] ?? noKey), sessionId);
+}
+
+/** Reads a session's record in a slot, or its buffered receipt if that is of a later job. */
+export function readSession(
+  machine: ShardMachine,
+  slot: Slot,
+  sessionId: Uint8Array,
+): Awaitable<Uint8Array | undefined> {
+  const { instance } = machine.live.slotState(slot);
+  const key = slotKey(machine.prefix, { slot, instance }, KeyKind.session, sessionId);
+  return mapAwaitable(machine.engine.getManyWithinBytes([key], Infinity), ([stored]) =>
+    pickLatestRecord(stored ?? undefined, machine.receiptBuffer.find(sessionId)),
+  );
 }
 
 export class JobReceipts {
@@ -86,11 +94,17 @@ export class JobReceipts {
     let bytes = 0;
     for (const [job, value] of results) {
       if (job.session === undefined || this.settled.has(job)) continue;
-      const { id: sessionId, sequence } = job.session;
+      const { id: sessionId, sequence, mayBeBuffered } = job.session;
       // `apply` compares a receipt only with earlier commits.
       if (receipts.has(toMapKey(sessionId))) throw new Error('two jobs of one session in a commit');
       const result = job.session.encodeResult(value);
-      receipts.set(toMapKey(sessionId), { kind: 'receipt', sessionId, sequence, result });
+      receipts.set(toMapKey(sessionId), {
+        kind: 'receipt',
+        sessionId,
+        sequence,
+        result,
+        mayBeBuffered,
+      });
       bytes += result.length;
     }
     if (bytes > receiptBytesMax) throw writeSetTooLargeError('bytes', bytes, receiptBytesMax);

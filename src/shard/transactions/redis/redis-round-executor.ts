@@ -254,7 +254,7 @@ async function readReceipts(
   reader: RoundReader,
 ): Promise<JobReceipts> {
   const records = new Map<Job<unknown>, Uint8Array | undefined>();
-  const receipts = new JobReceipts((job) => Promise.resolve(records.get(job)));
+  const receipts = new JobReceipts((job) => records.get(job));
   const read = async ({ job, keys }: RedisRoundJob): Promise<void> => {
     if (job.session === undefined) return;
     const query = { kind: 'record', recordKind: KeyKind.session, key: job.session.id } as const;
