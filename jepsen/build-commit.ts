@@ -119,7 +119,9 @@ function compileProduct(directory: string): void {
   // Compile only the product, and skip the type check, which the commit has already passed.
   // The client's bundles are left out, because `CommitBuild.client` is the unbundled entry point.
   const steps = ['scripts/embed-protos', 'scripts/bundle-node'];
-  const include = ['proto', 'raft', 'storage', 'src', ...steps.map((step) => `${step}.ts`)];
+  // The benchmark of the CLI runs the last script itself, because its output depends on Node.js.
+  const scripts = [...steps, 'scripts/bundle-cli'].map((name) => `${name}.ts`);
+  const include = ['proto', 'raft', 'storage', 'src', ...scripts];
   const compilerOptions = {
     noCheck: true,
     incremental: false,

@@ -20,10 +20,7 @@ import { measureNeighbours } from './bench/isolation/neighbours.js';
 import { measureOverload } from './bench/isolation/overload.js';
 import { measureMemory } from './bench/memory/peak-memory.js';
 import { measureMigrations } from './bench/scenarios/migrations.js';
-import { measureJobQueue } from './bench/compare/job-queue.js';
-import { compareLayouts } from './bench/compare/layouts.js';
 import { comparePipelines, type OtherBuild } from './bench/compare/pipelines.js';
-import { compareScripts } from './bench/compare/script-comparison.js';
 import { compareRedisWithCommit, compareWithRedis } from './bench/compare/redis-comparison.js';
 import { compareWithCommit, compareWithEtcd } from './bench/compare/grpc-comparisons.js';
 import { measureScale } from './bench/scenarios/scale-cluster.js';
@@ -44,6 +41,7 @@ import { measureWatchLatency } from './bench/coordination/watch-latency.js';
 import { measurePointCost } from './bench/recovery/point-cost.js';
 import { measureStandby } from './bench/recovery/standby.js';
 import { measureLargeValues } from './bench/compare/large-values.js';
+import { measureWidth } from './bench/width/width.js';
 
 const execFileAsync = promisify(execFile);
 /**
@@ -66,6 +64,10 @@ interface BenchOptions {
   readonly turns: number;
   /** Number of keys loaded for the comparisons, and for the memory and restart measurements. */
   readonly keys: number;
+  /** The number of shards of `width`. */
+  readonly shards: number;
+  /** The Redis database of `width`. */
+  readonly database: number;
   /** Number of times that the failover benchmark kills the leader. */
   readonly kills: number;
   /** Number of Raft groups in the idle and scale benchmarks. */
@@ -82,7 +84,7 @@ interface BenchOptions {
   readonly memoryMib: number;
   /** True if `large` fills its shard by an import. */
   readonly import: boolean | undefined;
-  /** The steps of `large` or the cases of `layouts`, `memory`, `neighbours`, `overload` and `pipelines`, or undefined for all. */
+  /** The steps of `large` or the cases of `memory`, `neighbours`, `overload`, `pipelines` and `width`, or undefined for all. */
   readonly steps: readonly string[] | undefined;
   /** True if `neighbours` and `overload` name the functions of long event-loop turns. */
   readonly profile: boolean | undefined;
@@ -106,9 +108,8 @@ const scenarios: Readonly<Record<string, (options: BenchOptions) => Promise<void
   renewal: measureRenewal,
   distance: measureDistance,
   viewers: measureViewers,
-  layouts: compareLayouts,
+  width: measureWidth,
   pipelines: comparePipelines,
-  queue: measureJobQueue,
   sizes: measureLargeValues,
   'large-writes': measureLargeWrites,
   streams: measureStreams,
@@ -147,10 +148,12 @@ function defineProgram(): Command {
     .option('--turns <n>', 'rounds of each case', parseCount, 3)
     .option(
       '--keys <n>',
-      'keys for --vs, --only layouts and --only standby, and for the figures of memory and restart',
+      'keys for --vs, --only width and --only standby, and for the figures of memory and restart',
       parseCount,
       1e6,
     )
+    .option('--shards <n>', 'shards of --only width', parseCount, 1)
+    .option('--database <n>', 'numbered Redis database of --only width', parseCount, 0)
     .option('--kills <n>', 'number of leader kills', parseCount, 20)
     .option('--groups <n>', 'idle groups on each of three nodes', parseCount, 1000)
     .option(
@@ -160,7 +163,7 @@ function defineProgram(): Command {
     .option('--vs <other>', 'compare with etcd, redis, or the build of a commit')
     .option(
       '--scale <share>',
-      'factor for the keys, rounds and warm-up of --vs, layouts and pipelines, for the entries of streams, for the sizes of distance, history, watch, watchers, ranges, queue-head, locks, lock-queues, large-writes, memory and neighbours, for the keys and the interval of points and standby, or for the 1 GiB of catch-up',
+      'factor for the keys, rounds and warm-up of --vs and pipelines, for the entries of streams, for the sizes of distance, history, watch, watchers, ranges, queue-head, locks, lock-queues, large-writes, memory and neighbours, for the keys and the interval of points and standby, or for the 1 GiB of catch-up',
       parsePositiveNumber,
       1,
     )
@@ -171,7 +174,7 @@ function defineProgram(): Command {
     .option('--import', 'fill the shard of --only large in slot order, which is faster than SET')
     .option(
       '--steps <list>',
-      `steps of --only large, among ${largeDataStepNames.join(', ')}; or parts of the case names of --only layouts, large-writes, memory, neighbours, overload or pipelines`,
+      `steps of --only large, among ${largeDataStepNames.join(', ')}; or parts of the case names of --only width, large-writes, memory, neighbours, overload or pipelines`,
       (list) => list.split(','),
     );
 }
@@ -183,6 +186,7 @@ async function compareBuilds(
   options: BenchOptions,
 ): Promise<void> {
   const other: OtherBuild = { name, program: build.server };
+  if (options.only === 'width') return measureWidth(options, { name, build });
   if (options.only === 'history') return measureHistoryCost(options, other);
   if (options.only === 'pipelines') return comparePipelines(options, other);
   if (options.only === 'large-writes') return measureLargeWrites(options, other);
@@ -194,15 +198,14 @@ async function compareBuilds(
     return measure({ ...options, program: undefined });
   }
   const terms = options.only?.split(',').map((term) => term.trim());
-  for (const compare of [compareWithCommit, compareRedisWithCommit, compareScripts]) {
+  for (const compare of [compareWithCommit, compareRedisWithCommit]) {
     const own = terms?.filter((term) => findComparison(term) === compare);
     if (own?.length !== 0) await compare(name, build, { ...options, only: own?.join(',') });
   }
 }
 
 function findComparison(term: string): typeof compareWithCommit {
-  if (term.startsWith('redis')) return compareRedisWithCommit;
-  return term.startsWith('script') ? compareScripts : compareWithCommit;
+  return term.startsWith('redis') ? compareRedisWithCommit : compareWithCommit;
 }
 
 async function main(): Promise<void> {

@@ -72,12 +72,15 @@ export function sumCpuSeconds(pids: readonly number[]): number {
   return pids.reduce((sum, pid) => sum + readCpuSeconds(pid), 0);
 }
 
-const idleWindowMs = 250;
 /** Processes count as idle if together they use at most this share of one core. */
 const idleCoreShareMax = 0.2;
 
 /** Waits until the processes have finished their background work. Returns false at the timeout. */
-export async function waitUntilIdle(pids: readonly number[], timeoutMs: number): Promise<boolean> {
+export async function waitUntilIdle(
+  pids: readonly number[],
+  timeoutMs: number,
+  idleWindowMs = 250,
+): Promise<boolean> {
   const deadlineMs = performance.now() + timeoutMs;
   while (performance.now() < deadlineMs) {
     const before = sumCpuSeconds(pids);

@@ -7,6 +7,13 @@ import {
 } from '../../scripts/bench/compare/rounds.js';
 import { formatRow } from '../../scripts/bench/compare/tables.js';
 import { formatWorkRows } from '../../scripts/bench/compare/work-table.js';
+import {
+  formatCase,
+  formatHead,
+  sortWorstFirst,
+  type CaseResult,
+  type StoreResult,
+} from '../../scripts/bench/width/width-table.js';
 
 describe('the selection of benchmark cases', () => {
   const all = ['put 64 x 1', 'put 64 x 16', 'get 64 x 1'].map((name) => ({ name }));
@@ -75,5 +82,56 @@ describe('the output of a comparison', () => {
     expect(describeRun(full)).not.to.contain('SHORTENED');
     for (const change of [{ keys: 1000 }, { turns: 2 }, { keys: 4_000_000, scale: 0.5 }])
       expect(describeRun({ ...full, ...change })).to.contain('SHORTENED');
+  });
+});
+
+describe('the table of the width', () => {
+  const buildStore = (name: string, ...rates: number[]): StoreResult => ({
+    name,
+    rounds: rates.map((perSecond) => ({ perSecond, cpuUs: 1e6 / perSecond })),
+  });
+  const buildCase = (name: string, ...rivals: StoreResult[]): CaseResult => ({
+    name,
+    own: buildStore('own', 100, 200, 400),
+    rivals,
+    commit: undefined,
+  });
+
+  it('shows the ratios of both builds from the same turns, and names a load that has failed', () => {
+    const result = buildCase('queue', buildStore('Kvrocks', 200, 200, 200), buildStore('Redis'));
+    const row = formatCase({ ...result, commit: buildStore('old', 50, 50, 100) });
+    expect(
+      row
+        .split('|')
+        .slice(1, -1)
+        .map((cell) => cell.trim()),
+    ).to.deep.equal([
+      'queue',
+      '200',
+      'Kvrocks; Redis',
+      '200; failed',
+      '1.00 (0.50 to 2.00); failed',
+      '5,000',
+      '5,000; failed',
+      '0.25 (0.25 to 0.50); failed',
+      '4.00 (2.00 to 4.00)',
+      '20,000',
+    ]);
+    expect(formatHead('old').split('\n')[0]?.split('|')).to.have.length(row.split('|').length);
+  });
+
+  it('puts the worst ratio first, and the cases without a ratio last', () => {
+    const results = [
+      buildCase('alone'),
+      buildCase('fast', buildStore('etcd', 10, 10, 10)),
+      buildCase('failed', buildStore('etcd')),
+      buildCase('slow', buildStore('etcd', 900, 900, 900)),
+    ];
+    expect(sortWorstFirst(results).map(({ name }) => name)).to.deep.equal([
+      'slow',
+      'fast',
+      'alone',
+      'failed',
+    ]);
   });
 });

@@ -1,30 +1,14 @@
-/** The loads that applications send besides plain SET and GET: keys with a TTL, MSET, HSET, INFO and job queues. */
+/** The loads that applications send besides plain SET and GET: keys with a TTL, MSET and HSET. */
 import { valueBytes } from '../load/key-space.js';
-import { LoadRecorder, type LoadStats } from '../load/load-stats.js';
 import { formatKeyNumber, runRedisBenchmark, type RespServer } from '../load/redis-benchmark.js';
-import { setKeys, withRedisClient } from '../load/redis-keys.js';
-import { runQueueLoad } from './job-queue.js';
+import { setKeys } from '../load/redis-keys.js';
 import { runByDuration, type Workload } from './rounds.js';
-import type { ComparisonTable } from './tables.js';
 
 const firstCallCount = 4000;
 const cacheKeysMax = 20_000;
 /** No key expires during a run, so every GET finds its key. */
 const ttlSeconds = 86_400;
 const value = 'v'.repeat(valueBytes);
-
-/** Sends INFO on one connection, because concurrent calls would share their count of the keys. */
-function runInfo({ port }: RespServer, seconds: number): Promise<LoadStats> {
-  return withRedisClient(port, async (client) => {
-    const recorder = new LoadRecorder();
-    for (const endMs = performance.now() + seconds * 1000; performance.now() < endMs;) {
-      const sentMs = performance.now();
-      if (/^db0:keys=/m.test(await client.info())) recorder.recordSuccess(sentMs);
-      else recorder.recordFailure();
-    }
-    return recorder.summarize();
-  });
-}
 
 /** The server must have `keyCount` keys without a TTL, under redis-benchmark's usual names. */
 export function buildApplicationLoads(
@@ -73,18 +57,5 @@ export function buildApplicationLoads(
       name: `${label}: HSET of random keys`,
       baseline: buildLoad('set', 'key:__rand_int__', value),
     },
-    { name: `${label}: INFO`, codePath: 'info', run: runInfo },
   ];
-}
-
-export function buildQueueTable(label: string): ComparisonTable<RespServer> {
-  const run = (
-    { port, followerPort = port, pids }: RespServer,
-    duration: number,
-  ): Promise<LoadStats> => runQueueLoad({ port: followerPort, pids }, duration);
-  return {
-    title: 'BullMQ jobs in database 1, one shard, plain port of a follower',
-    shards: 1,
-    workloads: [{ name: `${label}: BullMQ`, codePath: 'queue', run }],
-  };
 }

@@ -1,32 +1,23 @@
 /** The comparisons over gRPC, which `npm run bench -- --vs NAME` selects. */
 import type { CommitBuild } from '../../../jepsen/build-commit.js';
-import { requirePrograms } from '../required-programs.js';
 import type { ComparedStore } from '../stores/compared-store.js';
 import { requireEtcd, startEtcd } from '../stores/etcd-cluster.js';
 import { startQuorate, type QuorateOptions } from '../stores/quorate-cluster.js';
 import { buildManyKeyTables } from './many-key-tables.js';
 import { scaleKeyCount, type ComparisonOptions } from './rounds.js';
-import { buildSingleKeyTable } from './single-key-table.js';
-import { requireParity, runComparison, type ComparisonTable, type Competitor } from './tables.js';
-
-const h2loadPackage = { h2load: 'nghttp2-client' };
+import { requireParity, runComparison, type Competitor } from './tables.js';
 
 function defineVariant(name: string, options: QuorateOptions = {}): Competitor<ComparedStore> {
   return { name, start: (directory, shards) => startQuorate(directory, { ...options, shards }) };
 }
 
-function buildAllTables(options: ComparisonOptions): readonly ComparisonTable<ComparedStore>[] {
-  return [...buildManyKeyTables(scaleKeyCount(options)), buildSingleKeyTable()];
-}
-
 export function compareWithEtcd(options: ComparisonOptions): Promise<void> {
   requireEtcd();
-  requirePrograms(h2loadPackage);
   const base: Competitor<ComparedStore> = {
     name: 'etcd',
     start: (directory) => startEtcd(directory),
   };
-  const tables = buildAllTables(options);
+  const tables = buildManyKeyTables(scaleKeyCount(options));
   return runComparison({ base, measured: defineVariant('Quorate'), tables }, options);
 }
 
@@ -36,8 +27,7 @@ export function compareWithCommit(
   { server, client }: CommitBuild,
   options: ComparisonOptions,
 ): Promise<void> {
-  requirePrograms(h2loadPackage);
   const base = defineVariant(name, { program: server, library: client, flags: { http2: 'lean' } });
-  const tables = buildAllTables(options).map(requireParity);
+  const tables = buildManyKeyTables(scaleKeyCount(options)).map(requireParity);
   return runComparison({ base, measured: defineVariant('this build'), tables }, options);
 }

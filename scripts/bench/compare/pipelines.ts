@@ -1,27 +1,17 @@
 /**
- * `npm run bench -- --only pipelines` measures Redis pipelines at a follower of three nodes with one
- * shard. It compares short pipelines on many connections with Kvrocks. With `--vs`, it also compares
- * them, and one long pipeline, with another commit.
+ * `npm run bench -- --only pipelines` measures one long Redis pipeline at a follower of three nodes
+ * with one shard. With `--vs`, it compares the rates with those of another commit.
  */
 import { shapeLinks, type Distance } from '../../../src/testing/network/distances.js';
 import { LoopbackNetwork } from '../../../src/testing/network/loopback.js';
 import type { LoadStats } from '../load/load-stats.js';
-import { runRedisBenchmark, type RespServer } from '../load/redis-benchmark.js';
-import { loadRedisKeys } from '../load/redis-keys.js';
+import type { RespServer } from '../load/redis-benchmark.js';
 import { encodeCommands, RespConnection } from '../load/resp-connection.js';
-import { requirePrograms } from '../required-programs.js';
 import { withSystem } from '../stores/compared-store.js';
 import { startDefaultCluster, type DefaultCluster } from '../stores/default-cluster.js';
-import { requireKvrocks, startKvrocks } from '../stores/redis-server.js';
 import { warmUpSeconds } from '../warm-up.js';
-import { runByDuration, selectWorkloads, type RoundOptions } from './rounds.js';
-import {
-  createClusterRow,
-  createRow,
-  StoreTable,
-  type AimedCase,
-  type Row,
-} from './store-table.js';
+import { runByDuration, selectWorkloads, type RoundOptions, type Workload } from './rounds.js';
+import { createClusterRow, StoreTable } from './store-table.js';
 
 interface PipelineOptions extends RoundOptions {
   readonly steps: readonly string[] | undefined;
@@ -37,15 +27,13 @@ interface Builds {
   readonly other?: { readonly name: string; readonly cluster: DefaultCluster };
 }
 
-type PipelineCase = AimedCase<RespServer>;
+type PipelineCase = Workload<RespServer>;
 type Command = 'GET' | 'SET';
 
-/** A round lasts this share of `--seconds`, so that all cases together take about three minutes. */
+/** A round lasts this share of `--seconds`, so that all cases together take about two minutes. */
 const roundShare = 0.4;
 /** The number of commands in the first run of a case, whose rate is not yet known. */
 const firstCallCount = 1600;
-/** The number of keys with values of 256 bytes that the short pipelines pick from. */
-const shortPipelineKeys = 100_000;
 /** A long pipeline cycles through this many keys, which is more than a node keeps in flight. */
 const longPipelineKeys = 10_000;
 const smallValue = 'value';
@@ -80,14 +68,6 @@ async function sendLongPipeline(
     command === 'SET' ? head === '+OK' : head !== '$-1' && String(lastBulk) === smallValue;
   if (error !== undefined || !isRight) throw new Error(`${command} has returned ${error ?? head}`);
   return { operations, failures: 0, seconds, p50Us: NaN, p99Us: NaN };
-}
-
-function defineShortCase(command: Command, aim?: number): PipelineCase {
-  const test = { name: command.toLowerCase(), keyRange: shortPipelineKeys, depth: 16 };
-  const run = runByDuration<RespServer>(firstCallCount, (server, calls) =>
-    runRedisBenchmark(server, { ...test, prefersCluster: false, calls }),
-  );
-  return { name: `${command} -P 16`, codePath: command, aim, run };
 }
 
 function defineLongCase(place: 'local' | 'distant', command: Command): PipelineCase {
@@ -130,34 +110,9 @@ function withBuilds(
 const listClusters = ({ own, other }: Builds): readonly DefaultCluster[] =>
   other === undefined ? [own] : [own, other.cluster];
 
-/** Measures a case on both builds and on `stores`. Its aim refers to the first store. */
-function measureCase(
-  table: StoreTable,
-  { own, other }: Builds,
-  load: PipelineCase,
-  stores: readonly Row<RespServer>[] = [],
-): Promise<void> {
-  const bases = [...stores];
-  if (other !== undefined)
-    bases.push(createClusterRow(other.name, other.cluster, { ...load, aim: undefined }, stores));
-  const row = createClusterRow('this build', own, load, bases);
-  return table.measureCase(load.name, [...bases, row]);
-}
-
-async function measureShortCases(
-  table: StoreTable,
-  builds: Builds,
-  cases: readonly PipelineCase[],
-): Promise<void> {
-  if (cases.length === 0) return;
-  await withSystem(startKvrocks, async (kvrocks) => {
-    await Promise.all([
-      loadRedisKeys(kvrocks.port, shortPipelineKeys),
-      ...listClusters(builds).map((cluster) => cluster.loadKeys(shortPipelineKeys)),
-    ]);
-    for (const load of cases)
-      await measureCase(table, builds, load, [createRow('Kvrocks', kvrocks, load)]);
-  });
+function measureCase(table: StoreTable, { own, other }: Builds, load: PipelineCase): Promise<void> {
+  const bases = other === undefined ? [] : [createClusterRow(other.name, other.cluster, load, [])];
+  return table.measureCase(load.name, [...bases, createClusterRow('this build', own, load, bases)]);
 }
 
 /** Writes the keys for at least `loadSeconds`, and then measures the cases. */
@@ -183,28 +138,20 @@ export async function comparePipelines(
   other?: OtherBuild,
 ): Promise<void> {
   const groups = [
-    [defineShortCase('GET', 0.85), defineShortCase('SET')],
     [defineLongCase('local', 'GET'), defineLongCase('local', 'SET')],
     [defineLongCase('distant', 'GET'), defineLongCase('distant', 'SET')],
   ];
   const selected = selectWorkloads(groups.flat(), options.steps?.join(), '--steps');
-  const [short = [], local = [], distant = []] = groups.map((cases) =>
+  const [local = [], distant = []] = groups.map((cases) =>
     cases.filter((each) => selected.includes(each)),
   );
-  if (short.length > 0) {
-    requirePrograms({ 'redis-benchmark': 'redis-tools' });
-    requireKvrocks();
-  }
   console.log(
     `Clients use a follower of one shard. Figures are medians of ${options.turns} rounds.\n` +
-      'A "local" or "distant" case is one long pipeline. A distant follower is 150 ms from its leader.',
+      'Each case is one long pipeline. A distant follower is 150 ms from its leader.',
   );
   const table = new StoreTable({ ...options, seconds: roundShare * options.seconds });
-  if (short.length + local.length > 0)
-    await withBuilds('local', other, async (builds) => {
-      await measureShortCases(table, builds, short);
-      await measureLongCases(table, builds, local);
-    });
+  if (local.length > 0)
+    await withBuilds('local', other, (builds) => measureLongCases(table, builds, local));
   // The writes warm the distant nodes up, and give them time to measure their round trips.
   if (distant.length > 0)
     await withBuilds('distant', other, (builds) =>

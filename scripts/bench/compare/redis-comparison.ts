@@ -1,7 +1,7 @@
 /**
  * `npm run bench -- --vs redis` runs redis-benchmark in alternating rounds against redis-server, Kvrocks
  * and three Quorate nodes. `--vs COMMIT` runs
- * the main table, the job queue and the microbenchmarks against another build of Quorate.
+ * the main table against another build of Quorate.
  */
 import type { CommitBuild } from '../../../jepsen/build-commit.js';
 import { deriveValue } from '../load/key-space.js';
@@ -16,7 +16,7 @@ import {
 import { setKeys, withRedisClient } from '../load/redis-keys.js';
 import { isInstalled, printVersion, requirePrograms } from '../required-programs.js';
 import { startKvrocks, startQuorateRedis, startRedis } from '../stores/redis-server.js';
-import { buildApplicationLoads, buildQueueTable } from './application-loads.js';
+import { buildApplicationLoads } from './application-loads.js';
 import {
   runByDuration,
   scaleKeyCount,
@@ -107,73 +107,6 @@ async function verifyKeyCount(server: RespServer, loaded: number): Promise<void>
     throw new Error(`${loaded} keys were loaded, but after redis-benchmark there are ${stored}`);
 }
 
-const microKeyCount = 100_000;
-const otherTests = ['incr', 'lpush', 'rpop', 'sadd', 'hset', 'zadd', 'mset', 'lrange_100'];
-/** These tests send the same number of requests to both servers, so their collections are equal. */
-const otherCallsPerSecond = 10_000;
-
-function buildOtherWorkload(label: string, name: string, depth: number): Workload<RespServer> {
-  const buildTest = (seconds: number): RedisTest => ({
-    name,
-    calls: seconds * otherCallsPerSecond * (name === 'lrange_100' ? 0.1 : 1),
-    keyRange: microKeyCount,
-    depth,
-    prefersCluster: false,
-  });
-  // These tests build no collection. With a fixed count, their rounds would be far too short.
-  if (name === 'incr' || name === 'mset')
-    return {
-      name: formatCaseName(label, name, depth),
-      codePath: name,
-      run: runByDuration(firstCallCount, (server, calls) =>
-        runRedisBenchmark(server, { ...buildTest(0), calls }),
-      ),
-    };
-  return {
-    name: formatCaseName(label, name, depth),
-    codePath: 'set',
-    reset: async (server, seconds) => {
-      const collections = ['mylist', 'myset', 'myhash', 'myzset'];
-      await withRedisClient(server.port, (client) => client.del(collections));
-      if (name === 'rpop')
-        await runRedisBenchmark(server, { ...buildTest(seconds), name: 'lpush', depth: 16 });
-    },
-    run: (server, seconds) => runRedisBenchmark(server, buildTest(seconds)),
-  };
-}
-
-function buildMicroTable(label: string, keyCount: number): ComparisonTable<RespServer> {
-  const strings = buildStringTable(label, {
-    title: 'one shard, connections only to the leader (a microbenchmark)',
-    shards: 1,
-    keyCount: Math.min(keyCount, microKeyCount),
-  });
-  const others = otherTests.flatMap((name) =>
-    pipelineDepths.map((depth) => buildOtherWorkload(label, name, depth)),
-  );
-  return { ...strings, workloads: [...strings.workloads, ...others] };
-}
-
-/** Builds a table of the writes of several keys that a follower forwards to the leader of the only shard. */
-function buildForwardingTable(label: string, keyCount: number): ComparisonTable<RespServer> {
-  const keyRange = Math.min(keyCount, microKeyCount);
-  const title = 'one shard, plain port of a follower';
-  const buildWorkload = (name: string, depth: number): Workload<RespServer> => ({
-    name: formatCaseName(label, name, depth),
-    codePath: name,
-    run: runByDuration(firstCallCount, (server, calls) =>
-      runRedisBenchmark(
-        { ...server, port: server.followerPort ?? server.port },
-        { name, calls, keyRange, depth, prefersCluster: false },
-      ),
-    ),
-  });
-  return {
-    ...buildStringTable(label, { title, shards: 1, keyCount: keyRange }),
-    workloads: [buildWorkload('mset', 1), buildWorkload('set', 16)],
-  };
-}
-
 function buildMainTable(label: string, keyCount: number): ComparisonTable<RespServer> {
   const table = buildStringTable(label, {
     title: '4 shards, plain port of one node',
@@ -190,9 +123,7 @@ export async function compareWithRedis(options: ComparisonOptions): Promise<void
   const secondBase = isInstalled('kvrocks') ? { name: 'Kvrocks', start: startKvrocks } : undefined;
   const tables = [
     { ...buildMainTable('plain', keyCount), secondBase },
-    buildQueueTable('follower'),
     buildStringTable('cluster', { title: '4 shards, cluster port', shards: 4, keyCount }),
-    buildMicroTable('micro', keyCount),
   ];
   console.log('Three replicas of Quorate on shared cores are compared with one process.');
   printVersion('redis-server');
@@ -220,12 +151,6 @@ export function compareRedisWithCommit(
       startQuorateRedis(directory, shards, { program: server }),
   };
   const measured = { name: 'this build', start: startQuorateRedis };
-  const keyCount = scaleKeyCount(options);
-  const tables = [
-    buildMainTable('redis plain', keyCount),
-    buildQueueTable('redis follower'),
-    buildForwardingTable('redis follower', keyCount),
-    buildMicroTable('redis', keyCount),
-  ].map(requireParity);
+  const tables = [requireParity(buildMainTable('redis plain', scaleKeyCount(options)))];
   return runComparison<RespServer>({ base, measured, tables }, options);
 }

@@ -3,7 +3,7 @@
  * them equally. Only the ratio within a round is meaningful.
  */
 import { printTable } from '../../../src/cli/output.js';
-import type { LoadStats } from '../load/load-stats.js';
+import { LoadRecorder, type LoadStats } from '../load/load-stats.js';
 import { median } from '../median.js';
 import { readThreadCpuSeconds, sumCpuSeconds, waitUntilIdle } from '../process-figures.js';
 import type { ComparedSystem } from '../stores/compared-store.js';
@@ -202,7 +202,7 @@ export interface ComparedSystems<System> {
 }
 
 /** Reverses the sides in every other round, so that a drift of the machine affects them equally. */
-const orderSides = <Item>(sides: readonly Item[], turn: number): readonly Item[] =>
+export const orderSides = <Item>(sides: readonly Item[], turn: number): readonly Item[] =>
   turn % 2 === 0 ? sides : sides.toReversed();
 
 /** Warms the systems up, and runs a workload on them in alternating rounds. */
@@ -285,14 +285,8 @@ export async function measureRate(
   seconds: number,
   operations: readonly (() => Promise<unknown>)[],
 ): Promise<number> {
-  const startMs = performance.now();
-  let count = 0;
-  await Promise.all(
-    operations.map(async (operation) => {
-      for (; performance.now() < startMs + seconds * 1000; count++) await operation();
-    }),
-  );
-  return (count * 1000) / (performance.now() - startMs);
+  const stats = await LoadRecorder.repeat(operations, seconds);
+  return stats.operations / stats.seconds;
 }
 
 /** Prints pairs of figures, with their ratios beside the targets. */

@@ -13,19 +13,13 @@ import {
 } from './rounds.js';
 import { formatRatios } from './tables.js';
 
-export interface AimedCase<System> extends Workload<System> {
-  /** The ratio that Quorate should reach to the first store with which it is compared. */
-  readonly aim?: number | undefined;
-}
-
 /** One store in one case. */
 export interface Row<System> extends Side<System> {
   readonly store: string;
   /** The rows whose rates are the denominators of this row's ratios. */
   readonly bases: readonly Row<System>[];
-  readonly aim?: number | undefined;
   /** The distinct layouts that a cluster of Quorate has had after its runs. */
-  readonly layouts?: ReadonlySet<string>;
+  readonly layouts: ReadonlySet<string>;
 }
 
 const columnTitles = [
@@ -33,15 +27,13 @@ const columnTitles = [
   'store',
   'operations/s',
   'ratio (spread)',
-  'aim',
-  'p99 ms',
   'CPU us/op',
   'busiest loop us/op',
   'shards, led by the follower',
   'failed',
 ];
 
-function formatCells<System>({ store, results, bases, aim, layouts }: Row<System>): string[] {
+function formatCells<System>({ store, results, bases, layouts }: Row<System>): string[] {
   const formatMedian = (read: (round: RoundMeasurement) => number, digits = 0): string => {
     const figure = median(results.map(read));
     return Number.isNaN(figure) ? '-' : figure.toFixed(digits);
@@ -53,28 +45,18 @@ function formatCells<System>({ store, results, bases, aim, layouts }: Row<System
     store,
     formatMedian(({ perSecond }) => perSecond),
     ratios.map((each, n) => `${formatRatios(each)} of ${bases[n]?.store}`).join('; '),
-    aim === undefined ? '' : `${aim} ${median(ratios[0] ?? []) >= aim ? 'met' : 'MISSED'}`,
-    formatMedian(({ p99Us }) => p99Us / 1000, 1),
     formatMedian(({ cpuUs }) => cpuUs, 1),
     formatMedian(({ busiestLoopUs = NaN }) => busiestLoopUs, 1),
-    [...(layouts ?? [])].join(' and '),
+    [...layouts].join(' and '),
     String(sumBy(results, ({ failures }) => failures)),
   ];
-}
-
-export function createRow<System>(
-  store: string,
-  system: System,
-  load: Workload<System>,
-): Row<System> {
-  return { store, system, load, bases: [], results: [] };
 }
 
 /** Creates a row that checks the layout after each run, because the autopilot or an election can change it. */
 export function createClusterRow<System>(
   store: string,
   cluster: System & DefaultCluster,
-  load: AimedCase<System>,
+  load: Workload<System>,
   bases: readonly Row<System>[],
 ): Row<System> {
   const layouts = new Set<string>();
@@ -85,7 +67,7 @@ export function createClusterRow<System>(
     if (led > 0 || layouts.size > 1) process.exitCode = 1;
     return stats;
   };
-  return { ...createRow<System>(store, cluster, { ...load, run }), bases, aim: load.aim, layouts };
+  return { store, system: cluster, load: { ...load, run }, results: [], bases, layouts };
 }
 
 export class StoreTable {

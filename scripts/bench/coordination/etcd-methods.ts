@@ -8,7 +8,12 @@ const { root } = protobuf.parse(`
   message Key { bytes key = 1; }
   message Put { bytes key = 1; bytes value = 2; }
   message RangeRequest { bytes key = 1; bytes end = 2; int64 limit = 3; }
-  message RangeReply { repeated Empty kvs = 2; }
+  message Value { bytes value = 5; }
+  message RangeReply { repeated Value kvs = 2; }
+  message Compare { int32 target = 2; bytes key = 3; bytes value = 7; }
+  message Operation { Put put = 2; }
+  message TxnRequest { repeated Compare compare = 1; repeated Operation success = 2; }
+  message TxnReply { bool succeeded = 2; }
   message WatchRequest { Key create = 1; }
   message WatchReply { repeated Empty events = 11; }
   message Lease { int64 ttl = 1; int64 id = 2; }
@@ -36,10 +41,14 @@ interface Key {
 
 export const etcdMethods = {
   put: defineMethod<Key & { value: Uint8Array }>('/etcdserverpb.KV/Put', 'Put'),
-  range: defineMethod<Key & { end: Uint8Array; limit: number }, { kvs: readonly object[] }>(
-    '/etcdserverpb.KV/Range',
-    'RangeRequest',
-    'RangeReply',
+  range: defineMethod<
+    Key & { end?: Uint8Array; limit?: number },
+    { kvs: readonly { value: Uint8Array }[] }
+  >('/etcdserverpb.KV/Range', 'RangeRequest', 'RangeReply'),
+  txn: defineMethod<{ compare: object[]; success: object[] }, { succeeded: boolean }>(
+    '/etcdserverpb.KV/Txn',
+    'TxnRequest',
+    'TxnReply',
   ),
   watch: defineMethod<{ create: Key }, { events: readonly object[] }>(
     '/etcdserverpb.Watch/Watch',

@@ -12,11 +12,37 @@ export interface LoadStats {
   readonly maxUs?: number;
 }
 
+/** A load whose clients stay connected between its runs. */
+export interface ConnectedLoad {
+  /** Runs the load for about the given time, and rejects if a reply is wrong. */
+  run(seconds: number): Promise<LoadStats>;
+  /** Returns the CPU time so far, if it is not that of the store's processes. */
+  readonly readCpuSeconds?: () => number;
+  close?(): void | Promise<void>;
+}
+
 /** Collects the latencies of a load, which starts when the recorder is created. */
 export class LoadRecorder {
   private readonly startMs = performance.now();
   private readonly latenciesMs: number[] = [];
   private failures = 0;
+
+  /** Repeats each operation in a loop of its own, at least once and for the given time. */
+  static async repeat(
+    operations: readonly (() => Promise<unknown>)[],
+    seconds: number,
+  ): Promise<LoadStats> {
+    const recorder = new LoadRecorder();
+    const runLoop = async (operation: () => Promise<unknown>): Promise<void> => {
+      do {
+        const sentMs = performance.now();
+        await operation();
+        recorder.recordSuccess(sentMs);
+      } while (performance.now() < recorder.startMs + seconds * 1000);
+    };
+    await Promise.all(operations.map(runLoop));
+    return recorder.summarize();
+  }
 
   recordSuccess(sentMs: number): void {
     this.latenciesMs.push(performance.now() - sentMs);

@@ -21,8 +21,6 @@ export interface RespServer extends ComparedSystem {
   readonly port: number;
   /** The port for Redis Cluster clients, if the server has one. */
   readonly clusterPort?: number;
-  /** The plain port of a node that forwards to the leader, if the server is replicated. */
-  readonly followerPort?: number;
   /** True if DBSIZE is missing, or reports an earlier scan. */
   readonly lacksKeyCount?: boolean;
   /**
@@ -48,7 +46,10 @@ export interface RedisTest {
 }
 
 /** Runs one test. Rejects if the server counted fewer commands than the clients sent. */
-export async function runRedisBenchmark(server: RespServer, test: RedisTest): Promise<LoadStats> {
+export async function runRedisBenchmark(
+  server: Pick<RespServer, 'port' | 'clusterPort' | 'readCommandCount'>,
+  test: RedisTest,
+): Promise<LoadStats> {
   const { name, keyRange, depth, prefersCluster } = test;
   const [command = ''] = name.split('_');
   const calls = Math.ceil(test.calls / depth) * depth;

@@ -3,7 +3,7 @@
  * equivalent without two-phase commit. The Redis clients all connect to one node.
  */
 import { QuorateClient, slotOf } from '../../../src/client/index.js';
-import { runQueueRound } from '../compare/job-queue.js';
+import { openJobQueue } from '../load/job-queue.js';
 import { valueBytes } from '../load/key-space.js';
 import { runRedisBenchmark, type RedisTest, type RespServer } from '../load/redis-benchmark.js';
 import { median } from '../median.js';
@@ -142,8 +142,11 @@ async function compareQueues(compare: Compare, server: QuorateRespServer): Promi
     );
   const measure =
     (database: number): Side =>
-    async (seconds) =>
-      (await runQueueRound(server, seconds, database)).jobsPerSecond;
+    async (seconds) => {
+      const queue = await openJobQueue(server.port, database);
+      const stats = await queue.run(seconds).finally(() => queue.close?.());
+      return stats.operations / stats.seconds;
+    };
   const before = await readCounters();
   await compare(
     { name: 'BullMQ, 50 workers, database 0', comparedWith: 'database 1', unit: '/s', target: 0.1 },

@@ -39,8 +39,6 @@ export interface ComparedStore extends ComparedSystem {
   /** Writes the keys whose numbers are below `count`, in batches. */
   loadKeys(count: number): Promise<void>;
   findFollower(): Promise<Follower>;
-  /** Returns a counter that increases by exactly one for each applied put to one of the keys. */
-  countAppliedPuts(keys: readonly Uint8Array[]): Promise<number>;
   /** Returns a counter that increases by exactly one for each applied put of a new key. */
   countInserts(): Promise<number>;
 }

@@ -14,8 +14,6 @@ const followerId = 3;
 const timeoutMs = 45_000;
 
 export interface DefaultCluster extends ComparedStore, QuorateRespServer {
-  /** The plain Redis ports of the nodes besides the follower. */
-  readonly otherPorts: readonly number[];
   /** Returns the current number of shards, and how many of them the follower leads. */
   countShards(): Promise<{ readonly total: number; readonly led: number }>;
 }
@@ -79,7 +77,6 @@ export async function startDefaultCluster(
     ...(await describeRespServer(probed)),
     ...(await connectGrpcStore(probed)),
     port: findPlainPort(cluster, followerId),
-    otherPorts: [1, 2].map((node) => findPlainPort(cluster, node)),
     findFollower: () => Promise.resolve(follower),
     loadKeys: (count) => loadKeys(cluster, count),
     countShards: async () => {

@@ -226,7 +226,6 @@ export async function startEtcd(directory: string, nameKey = buildKey): Promise<
       const [, address = ''] = await listAddressesLeaderFirst(members);
       return { address, forwardsKey: () => true };
     },
-    countAppliedPuts: fetchRevision,
     countInserts: fetchRevision,
     stop: () => stopMembers(members),
   };

@@ -147,12 +147,6 @@ export async function connectGrpcStore(
       await runPuts(cluster.endpoints, 16, enumerateKeys(count));
     },
     findFollower: () => findFollower(cluster, client),
-    // Revisions are counted per slot, and each benchmark key is in a different slot. So the sum of
-    // the keys' revisions grows by one with each put.
-    countAppliedPuts: async (keys) => {
-      const found = await Promise.all(keys.map((key) => client.get({ key })));
-      return found.reduce((sum, { kv }) => sum + Number(kv?.revision ?? 0), 0);
-    },
     countInserts: () => countKeys(cluster),
     stop: async () => {
       client.close();

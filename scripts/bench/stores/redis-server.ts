@@ -10,7 +10,6 @@ import type { LocalCluster, LocalClusterOptions } from '../../../src/testing/loc
 import { freePortBlock, parsePort } from '../../../src/testing/ports.js';
 import { readWorkCounts, sumMetric } from '../node-metrics.js';
 import type { RespServer } from '../load/redis-benchmark.js';
-import { isInstalled, printVersion } from '../required-programs.js';
 import { startProbedCluster, type ProbedCluster } from './quorate-cluster.js';
 
 const execFileAsync = promisify(execFile);
@@ -43,7 +42,6 @@ export async function describeRespServer({
     cluster,
     port: parsePort(redisPlainAddress),
     clusterPort: parsePort(redisAddress),
-    followerPort: parsePort(cluster.node(leader === 1 ? 2 : 1).redisPlainAddress ?? ''),
     readWorkCounts: () => readWorkCounts(cluster),
     readCommandCount: (command) =>
       sumMetric(cluster, `quorate_redis_commands_total{command="${command}",error=""}`),
@@ -73,12 +71,6 @@ export async function startRedis(
     'warning',
     ...flags,
   ]);
-}
-
-export function requireKvrocks(): void {
-  if (!isInstalled('kvrocks'))
-    throw new Error('not installed: kvrocks. conda-forge has a package.');
-  printVersion('kvrocks');
 }
 
 /** Starts the kvrocks on the PATH. */
