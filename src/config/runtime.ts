@@ -17,6 +17,12 @@ const v8Flags = [
   // Young-generation collections are so short that parallel threads lose more time synchronizing
   // than they save.
   '--no-parallel-scavenge',
+  // From version 13, V8 lets young buffers accumulate beyond the 64 MiB at which it marks the whole
+  // heap, so large values cause one full collection after another. In a running process, this flag
+  // makes it collect the young generation after 16 MiB of buffers, and does not resize that generation.
+  ...(Number.parseInt(process.versions.v8) >= 13
+    ? ['--scavenger-max-new-space-capacity-mb=4']
+    : []),
 ];
 
 /** The environment variables that configure glibc's allocator. A running process cannot change them. */
