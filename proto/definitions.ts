@@ -15,26 +15,31 @@ const emptyBuffer = Buffer.alloc(0);
  * absent oneof member the default of its type, which is indistinguishable from a value that was
  * sent.
  */
-function setFieldDefaults(namespace: protobuf.NamespaceBase): void {
-  for (const nested of namespace.nestedArray) {
-    if (nested instanceof protobuf.Type) {
-      for (const field of nested.fieldsArray) {
-        const value = field.partOf !== null ? null : emptyBuffer;
-        if (value === emptyBuffer && (field.type !== 'bytes' || field.repeated)) continue;
-        Object.defineProperty(nested.ctor.prototype, field.name, { value, writable: true });
-      }
-    }
-    if (nested instanceof protobuf.Namespace) setFieldDefaults(nested);
+function setFieldDefaults(type: protobuf.Type): void {
+  for (const field of type.fieldsArray) {
+    const value = field.partOf !== null ? null : emptyBuffer;
+    if (value === emptyBuffer && (field.type !== 'bytes' || field.repeated)) continue;
+    Object.defineProperty(type.ctor.prototype, field.name, { value, writable: true });
   }
 }
 
-const root = protobuf.Root.fromJSON(schema);
-root.resolveAll();
-setFieldDefaults(root);
+const preparedTypes = new Set<protobuf.Type>();
+
+/** Prepares a type on its first use, because generating the classes of all types would slow every start. */
+function prepareType(type: protobuf.Type): protobuf.Type {
+  if (preparedTypes.has(type)) return type;
+  preparedTypes.add(type);
+  setFieldDefaults(type);
+  for (const { resolvedType } of type.fieldsArray)
+    if (resolvedType instanceof protobuf.Type) prepareType(resolvedType);
+  return type;
+}
+
+const root = protobuf.Root.fromJSON(schema).resolveAll();
 
 /** Returns the protobufjs reflection object of a message type, given its fully qualified name. */
 export function lookupMessageType(name: string): protobuf.Type {
-  return root.lookupType(name);
+  return prepareType(root.lookupType(name));
 }
 
 /** Creates the codec of a message type. The compiler cannot verify that `T` is the type of `name`. */
@@ -64,10 +69,11 @@ function encodeMessage(type: protobuf.Type, message: object): Uint8Array {
 }
 
 function createCodecForType<T extends object>(type: protobuf.Type): Codec<T> {
+  let prepared: protobuf.Type | undefined;
   return {
     encode: (message) => encodeMessage(type, message),
     // The cast is safe because protobufjs fills exactly the fields that the .proto file declares.
-    decode: (bytes) => type.decode(bytes) as unknown as T,
+    decode: (bytes) => (prepared ??= prepareType(type)).decode(bytes) as unknown as T,
   };
 }
 

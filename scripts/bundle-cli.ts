@@ -1,23 +1,44 @@
 /**
- * Bundles the CLI into one file, and writes V8's code cache for it. Part of `npm run build`.
- * `src/cli/load-bundle.ts` loads both.
+ * Bundles the CLI into two files, and writes V8's code cache for each. Part of `npm run build`.
+ * `src/cli/load-bundle.ts` loads them.
  */
 import { dirname, resolve } from 'node:path';
 import { build, type Plugin } from 'esbuild';
-import { bundlePath, codeCachePath, loadBundle } from '../src/cli/load-bundle.js';
+import {
+  keyCommands,
+  loadBundle,
+  locateBundle,
+  locateCodeCache,
+  type BundleName,
+} from '../src/cli/load-bundle.js';
 import { formatLicenses, formatSpecifier, keepModuleLocations, replaceFile } from './bundling.js';
 import { projectRoot } from './project-root.js';
 
-const bundleDirectory = dirname(bundlePath);
+const bundleDirectory = dirname(locateBundle('quorate'));
 
-/** The warm-up loads what the common commands load. It runs no command, and so needs no server. */
-const entry = `
-export { runProcess } from './run-process.js';
-export async function warmUp() {
-  const program = await (await import('./program.js')).loadFullProgram();
-  program.helpInformation();
-  await import('./backup/repository-commands.js');
-}`;
+/** A warm-up loads what the common commands load. It runs no command, and so needs no server. */
+const warmUps: Readonly<Record<BundleName, string>> = {
+  quorate: `
+    (await (await import('./program.js')).loadFullProgram()).helpInformation();
+    await import('./backup/repository-commands.js');`,
+  'quorate-keys': `
+    for (const name of ${JSON.stringify(keyCommands)})
+      (await (await import('./program.js')).loadProgramFor([name])).helpInformation();`,
+};
+
+/** Leaves out the modules of all commands but `keyCommands`, which `program.ts` imports on demand. */
+const omitOtherCommands: Plugin = {
+  name: 'omit-other-commands',
+  setup: (bundler) => {
+    bundler.onResolve({ filter: /^\.\// }, ({ kind, path, importer }) =>
+      kind === 'dynamic-import' &&
+      importer === resolve(bundleDirectory, 'program.js') &&
+      !/^\.\/(kv\/kv-commands|coordination\/)/.test(path)
+        ? { path, external: true }
+        : undefined,
+    );
+  },
+};
 
 /** Few commands need these large libraries, and every command would pay for reading them. */
 const externalLibraries = [
@@ -58,21 +79,28 @@ function wrapInFunction(code: string): string {
   ].join('\n');
 }
 
-const { outputFiles, metafile } = await build({
-  absWorkingDir: projectRoot,
-  stdin: { contents: entry, resolveDir: bundleDirectory },
-  bundle: true,
-  format: 'cjs',
-  platform: 'node',
-  external: externalLibraries,
-  metafile: true,
-  write: false,
-  plugins: [importInsteadOfBundling, keepModuleLocations(bundleDirectory, 'cjs')],
-});
-const code = wrapInFunction(outputFiles.map(({ text }) => text).join(''));
-replaceFile(bundlePath, code + formatLicenses(metafile));
+async function writeBundle(name: BundleName, plugins: readonly Plugin[]): Promise<void> {
+  const contents = `export { runProcess } from './run-process.js';
+    export async function warmUp() {${warmUps[name]}}`;
+  const { outputFiles, metafile } = await build({
+    absWorkingDir: projectRoot,
+    stdin: { contents, resolveDir: bundleDirectory },
+    bundle: true,
+    format: 'cjs',
+    platform: 'node',
+    external: externalLibraries,
+    metafile: true,
+    write: false,
+    plugins: [...plugins, importInsteadOfBundling, keepModuleLocations(bundleDirectory, 'cjs')],
+  });
+  const code = wrapInFunction(outputFiles.map(({ text }) => text).join(''));
+  replaceFile(locateBundle(name), code + formatLicenses(metafile));
 
-// V8 accepts a cache only under the flags that it was made with, so this process must set none.
-const bundle = loadBundle();
-await bundle.exports.warmUp();
-replaceFile(codeCachePath, bundle.createCodeCache());
+  // V8 accepts a cache only under the flags that it was made with, so this process must set none.
+  const bundle = loadBundle(name);
+  await bundle.exports.warmUp();
+  replaceFile(locateCodeCache(name), bundle.createCodeCache());
+}
+
+await writeBundle('quorate', []);
+await writeBundle('quorate-keys', [omitOtherCommands]);

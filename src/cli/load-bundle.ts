@@ -1,20 +1,31 @@
 /**
- * Loads the CLI from one bundle with a V8 code cache, which saves resolving, reading and compiling
- * hundreds of modules. `scripts/bundle-cli.ts` writes both files.
+ * Loads the CLI from a bundle with a V8 code cache, which saves resolving, reading and compiling
+ * hundreds of modules. `scripts/bundle-cli.ts` writes both files. The commands that scripts call most
+ * often have a smaller bundle of their own, because a start reads and hashes or parses all of it.
  *
  * Invariant: V8 gets only the cache that the build has made of this bundle, on this version of
  * Node.js. A cache is executable code, and V8 compares little more than the length of its source,
  * so the cache file begins with the version and a digest of the bundle and the cached code. Without
  * a matching cache, V8 compiles the bundle.
  */
-import { createHash } from 'node:crypto';
-import { existsSync, readFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { join } from 'node:path';
 import { Script } from 'node:vm';
 
-export const bundlePath = join(import.meta.dirname, 'quorate.bundle.js');
-export const codeCachePath = join(import.meta.dirname, 'quorate.bundle.cache');
+// An import would evaluate every export of these modules, which loads Web Crypto and file streams.
+const { createHash } = process.getBuiltinModule('node:crypto');
+const { existsSync, readFileSync } = process.getBuiltinModule('node:fs');
+
+export type BundleName = 'quorate' | 'quorate-keys';
+
+export const locateBundle = (name: BundleName): string =>
+  join(import.meta.dirname, `${name}.bundle.js`);
+export const locateCodeCache = (name: BundleName): string =>
+  join(import.meta.dirname, `${name}.bundle.cache`);
+
+/** The bundle `quorate-keys` has only these commands. It lacks `kv`, whose dump needs the code of backups. */
+export const keyCommands: readonly string[] = ['get', 'put', 'del', 'lease', 'lock', 'elect'];
+
 /** Releases of Node.js patch V8 without changing the version that V8 checks, so the release counts. */
 const runtimeLine = Buffer.from(
   `${process.version} ${process.versions.v8} ${process.platform} ${process.arch}\n`,
@@ -47,19 +58,22 @@ interface LoadedBundle {
   readonly createCodeCache: () => Buffer;
 }
 
-/** Returns whether to run a command line from the bundle. One without a command only prints help. */
-export function shouldUseBundle(args: readonly string[]): boolean {
+/** Returns the bundle that runs a command line, if any. A line without a command only prints help. */
+export function chooseBundle(args: readonly string[]): BundleName | undefined {
   const command = args.find((arg) => !arg.startsWith('-'));
-  if (command === undefined || unbundledCommands.has(command)) return false;
-  return process.env['QUORATE_UNBUNDLED'] !== '1' && existsSync(bundlePath);
+  if (command === undefined || unbundledCommands.has(command)) return undefined;
+  const name = keyCommands.includes(command) ? 'quorate-keys' : 'quorate';
+  const isUsable = process.env['QUORATE_UNBUNDLED'] !== '1' && existsSync(locateBundle(name));
+  return isUsable ? name : undefined;
 }
 
-export function loadBundle(): LoadedBundle {
+export function loadBundle(name: BundleName): LoadedBundle {
+  const bundlePath = locateBundle(name);
   const source = readFileSync(bundlePath);
   const script = new Script(source.toString(), {
     // V8 keeps this name in the cache, so a full path would be that of the machine which built it.
-    filename: 'quorate/dist/src/cli/quorate.bundle.js',
-    cachedData: readCodeCache(source),
+    filename: `quorate/dist/src/cli/${name}.bundle.js`,
+    cachedData: readCodeCache(locateCodeCache(name), source),
   });
   const evaluate = script.runInThisContext() as BundleFunction;
   return {
@@ -74,10 +88,10 @@ export function loadBundle(): LoadedBundle {
 }
 
 /** Returns undefined if the cache is unreadable, damaged, or made for other code or another Node.js. */
-function readCodeCache(source: Buffer): Buffer | undefined {
+function readCodeCache(path: string, source: Buffer): Buffer | undefined {
   let file: Buffer;
   try {
-    file = readFileSync(codeCachePath);
+    file = readFileSync(path);
   } catch {
     return undefined;
   }

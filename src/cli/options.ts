@@ -1,6 +1,8 @@
 /** The flags that many CLI commands share, and the parsers for their values. */
 import type { Command } from 'commander';
-import { QuorateClient, SessionToken, type ClientOptions } from '../client/index.js';
+import type { ClientOptions } from '../client/client-options.js';
+import { QuorateClient } from '../client/quorate-client.js';
+import { SessionToken } from '../client/session-token.js';
 import { ReadLevel } from '../../proto/messages.js';
 import { completeClientAddress } from '../config/address.js';
 import { parseDurationMs } from './duration.js';

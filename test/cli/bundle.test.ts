@@ -16,9 +16,9 @@ import { join } from 'node:path';
 import { pathToFileURL } from 'node:url';
 import { expect } from 'chai';
 import { projectRoot } from '../../scripts/project-root.js';
-import { shouldUseBundle } from '../../src/cli/load-bundle.js';
+import { chooseBundle, keyCommands } from '../../src/cli/load-bundle.js';
 
-const [bundleName, cacheName] = ['quorate.bundle.js', 'quorate.bundle.cache'];
+const [bundleName, cacheName] = ['quorate-keys.bundle.js', 'quorate-keys.bundle.cache'];
 /** The copy has no other modules and no libraries, so a command that succeeds has run from the bundle. */
 const copiedNames = [
   'quorate.js',
@@ -26,6 +26,7 @@ const copiedNames = [
   '../runtime/signals.js',
   bundleName,
   cacheName,
+  'quorate.bundle.js',
 ];
 
 describe('the bundle of the CLI', () => {
@@ -64,7 +65,7 @@ describe('the bundle of the CLI', () => {
       '--eval',
       `${prelude}
       const { loadBundle } = await import(${JSON.stringify(pathToFileURL(locate('load-bundle.js')))});
-      const bundle = loadBundle();
+      const bundle = loadBundle('quorate-keys');
       ${script}`,
     ]);
     expect(stderr).to.equal('');
@@ -140,7 +141,7 @@ describe('the bundle of the CLI', () => {
     const stack = runWithBundle(`process.stdout.on = () => { throw new Error('fault'); };
       await bundle.exports.runProcess().catch((error) => process.stdout.write(error.stack));`);
     const [, line] =
-      /runProcess \(quorate\/dist\/src\/cli\/quorate\.bundle\.js:(\d+):/.exec(stack) ?? [];
+      /runProcess \(quorate\/dist\/src\/cli\/quorate-keys\.bundle\.js:(\d+):/.exec(stack) ?? [];
     const above = readFileSync(locate(bundleName), 'utf8').split('\n', Number(line));
     expect(above.at(-1), stack).to.contain('process.stdout.on(');
     expect(above.findLast((text) => text.startsWith('// dist/'))).to.equal(
@@ -159,8 +160,16 @@ describe('the bundle of the CLI', () => {
     expect(runNode(args).stdout).to.equal('modules\n');
   });
 
+  it('has the commands for keys in the small bundle, and the others in the full one', () => {
+    expect(readFileSync(locate(bundleName), 'utf8')).not.to.contain('// dist/src/cli/backup/');
+    for (const command of [...keyCommands, 'backup'])
+      expect(runNode([locate('quorate.js'), command, '--help']).stdout).to.contain(
+        `Usage: quorate ${command}`,
+      );
+  });
+
   it('never runs a server or a recovery', () => {
     for (const args of [['server'], ['--', 'server', '--help'], ['recover', 'plan']])
-      expect(shouldUseBundle(args), args.join(' ')).to.equal(false);
+      expect(chooseBundle(args), args.join(' ')).to.equal(undefined);
   });
 });
