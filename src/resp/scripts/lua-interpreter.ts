@@ -70,6 +70,11 @@ export const stepsMax = 10_000_000;
 export const stepsPerCall = 200;
 /** Limits the nesting of a result, because the node converts and encodes it recursively. */
 export const resultDepthMax = 200;
+/**
+ * Copying arguments or a reply into Lua may exceed the script's deadline by this much. A size limit is not
+ * enough: Lua hashes at most 31 bytes of a string, so long, similar strings take quadratic time.
+ */
+const copyMsMax = 100;
 const cachedSourceBytesMax = 2 * MiB;
 const uncollectedBytesMax = 16 * MiB;
 /** The depth of C calls in a script's own coroutine, outside any callback. */
@@ -244,11 +249,11 @@ export class LuaInterpreter {
       machine.pushFunction(state, this.requestAddresses.get(name) ?? 0);
       const stackSize = machine.getStackSize(state);
       const startMs = stopwatch.monotonicMs();
-      pushArguments?.(state);
-      // The time for copying the arguments does not count toward the script's deadline. The caller
-      // limits their size.
-      if (run !== undefined) run.deadlineMs += stopwatch.monotonicMs() - startMs;
       this.currentRun = run;
+      if (run !== undefined) run.deadlineMs += copyMsMax;
+      pushArguments?.(state);
+      // The copy may abort the script, but takes none of its time.
+      if (run !== undefined) run.deadlineMs += stopwatch.monotonicMs() - startMs - copyMsMax;
       machine.call(machine.getStackSize(state) - stackSize, requestResultCount);
       const result = this.readResult(state, run?.version ?? 2);
       machine.pop(state, requestResultCount);
