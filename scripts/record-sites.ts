@@ -24,13 +24,14 @@ import { connect } from '../src/client/index.js';
 import { decodeOnePhaseReceipt } from '../src/resp/execution/one-phase-replies.js';
 import { MiB } from '../src/runtime/bytes.js';
 import { decodeSessionRecord } from '../src/shard/apply/codecs/value-codec.js';
-import { slotOf } from '../src/slots/slot.js';
+import { ReceiptBuffer, type KeptReceipt } from '../src/shard/apply/sessions/receipt-buffer.js';
+import { slotOf, type Slot } from '../src/slots/slot.js';
 import { LocalCluster, type LocalClusterOptions } from '../src/testing/local-cluster.js';
 import { parsePort } from '../src/testing/ports.js';
 import {
   decodeSlotKey,
   KeyKind,
-  prefixUpperBound,
+  kindRange,
   replicaPrefix,
   RocksEngine,
   slotKey,
@@ -64,7 +65,7 @@ import { projectRoot } from './project-root.js';
 
 /** The damaged node gets a wrong value for this key of shard 2, and is repaired. */
 const repairedKey = 'victim-b';
-/** These keys are in two slots of shard 1. The slot of the first one stores the receipt. */
+/** These keys are in two slots of shard 1. The receipt belongs to the slot of the first one. */
 const receiptKeys = ['receipt-b', 'receipt-c'] as const;
 /** The lease is this old at its checkpoint, so that a test can tell the checkpoint from a full TTL. */
 const leaseAgeMsMin = 60_000;
@@ -222,17 +223,30 @@ function findReceiptSession(
   const copy = join(directory, 'inspected');
   cpSync(nodeDirectory, copy, { recursive: true });
   return withEngine(copy, async (engine) => {
-    const slot = { slot: slotOf(bytesOf(receiptKeys[0])), instance: 0 };
-    // Without the two bytes that end it, the key of an empty id is the prefix of all sessions.
-    const start = slotKey(prefix, slot, KeyKind.session, new Uint8Array()).subarray(0, -2);
-    const pages = engine.iterate({ start, end: prefixUpperBound(start), pageBytesMax: MiB });
-    const [record] = await pages.next();
-    await pages.close();
-    assert(record !== undefined, 'the pipeline has left no receipt');
-    const [entry] = decodeSessionRecord(record.value).entries;
-    assert(entry && decodeOnePhaseReceipt(entry.result), 'the commit did not have one phase');
-    return { sessionId: latin1(decodeSlotKey(record.key).userKey), sequence: entry.sequence };
+    const slot = slotOf(bytesOf(receiptKeys[0]));
+    const buffer = new ReceiptBuffer(prefix);
+    await buffer.load(engine, () => Promise.resolve());
+    const { sessionId, sequence, result } =
+      [...buffer.list()].find((each) => each.slot === slot) ??
+      (await readReceiptInSlot(engine, prefix, slot));
+    assert(decodeOnePhaseReceipt(result), 'the commit did not have one phase');
+    return { sessionId: latin1(sessionId), sequence };
   });
+}
+
+/** Reads the first receipt in a slot, where a release below cluster level 9 stores all of them. */
+async function readReceiptInSlot(
+  engine: RocksEngine,
+  prefix: Uint8Array,
+  slot: Slot,
+): Promise<Pick<KeptReceipt, 'sessionId' | 'sequence' | 'result'>> {
+  const range = kindRange(prefix, { slot, instance: 0 }, KeyKind.session);
+  const pages = engine.iterate({ ...range, pageBytesMax: MiB });
+  const [record] = await pages.next();
+  await pages.close();
+  const entry = record && decodeSessionRecord(record.value).entries[0];
+  assert(record !== undefined && entry !== undefined, 'the pipeline has left no receipt');
+  return { ...entry, sessionId: decodeSlotKey(record.key).userKey };
 }
 
 type RecordedPrimary = Omit<RecordedSites, 'appliedPoint' | 'promoted'>;
@@ -272,7 +286,7 @@ async function recordPrimary(): Promise<RecordedPrimary> {
 
     const primary = await readPrimaryState(cluster);
     const prefix = await findPrefix(cluster, 1, 1);
-    // A receipt lasts only a minute, so it is written last.
+    // A receipt lasts only a minute, and its session's next write would replace it, so it is written last.
     const pipeline = await forwardPipeline(cluster);
     const entries = await readEntries(cluster);
     const recordedMs = Date.now();

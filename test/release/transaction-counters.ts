@@ -2,7 +2,9 @@
  * A workload that detects a transaction that fails, is lost, counts twice or applies in part. Each
  * writer increments its own counters in four shards. The gRPC writers contend for the same slots. A
  * Redis writer has slots of its own, because a Redis command fails if contention delays it for 9 s.
+ * It also passes each count through a list to a blocked BRPOP, which takes the path of a single slot.
  */
+import { expect } from 'chai';
 import { slotOf, type QuorateClient } from '../../src/client/index.js';
 import type { LocalCluster } from '../../src/testing/local-cluster.js';
 import { BackgroundLoad } from '../processes/support/background-load.js';
@@ -34,11 +36,12 @@ function findTagPerShard(prefix: string): readonly string[] {
 
 const sharedTags = findTagPerShard('shared');
 const script = `return{${sharedTags.map((_, n) => `redis.call('incr',KEYS[${n + 1}])`).join()}}`;
+const pushScript = "return(redis.call('lpush',KEYS[1],ARGV[1]))";
 
 export class TransactionCounters {
   private readonly cluster: LocalCluster;
   private readonly loads = new Map<Writer, BackgroundLoad>();
-  private readonly connections = new Map<Writer, RedisClient>();
+  private readonly connections = new Map<Writer, readonly RedisClient[]>();
 
   /** Starts a writer for each gRPC client, and for the plain Redis port of each node. */
   constructor(cluster: LocalCluster, clients: Readonly<Record<string, QuorateClient>>) {
@@ -82,19 +85,34 @@ export class TransactionCounters {
   private async stopWriter(writer: Writer): Promise<void> {
     const load = this.loads.get(writer);
     this.loads.delete(writer);
-    await load?.stop().finally(() => this.connections.get(writer)?.close());
+    await load?.stop().finally(() => {
+      for (const connection of this.connections.get(writer) ?? []) connection.close();
+    });
   }
 
   private connect(writer: Writer): void {
     const { redisPlainAddress } = this.cluster.node(writer.node ?? 0);
-    const redis = new RedisClient(Number(redisPlainAddress?.split(':').at(-1)));
-    this.connections.set(writer, redis);
+    const port = Number(redisPlainAddress?.split(':').at(-1));
+    const [redis, worker] = [new RedisClient(port), new RedisClient(port)];
+    this.connections.set(writer, [redis, worker]);
     this.start(writer, async (keys) => {
-      const commands =
-        writer.count % 8 < 4
-          ? ['MULTI', ...keys.map((key) => `INCR ${key}`), 'EXEC']
-          : [`EVAL ${script} ${keys.length} ${keys.join(' ')}`];
-      return (await redis.askAll(commands)).at(-1);
+      const { name, count } = writer;
+      const queue = `${keys[0]}-queue`;
+      const [increment, push] =
+        count % 8 < 4
+          ? [
+              ['MULTI', ...keys.map((key) => `INCR ${key}`), 'EXEC'],
+              ['MULTI', `LPUSH ${queue} ${count}`, 'EXEC'],
+            ]
+          : [
+              [`EVAL ${script} ${keys.length} ${keys.join(' ')}`],
+              [`EVAL ${pushScript} 1 ${queue} ${count}`],
+            ];
+      const popped = worker.ask(`BRPOP ${queue} 45`);
+      const values = (await redis.askAll(increment)).at(-1);
+      expect(String((await redis.askAll(push)).at(-1)), `${name}: the push`).to.equal('1');
+      expect(await popped, `${name}: the pop`).to.deep.equal([queue, `${count}`]);
+      return values;
     });
   }
 
