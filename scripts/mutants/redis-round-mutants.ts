@@ -22,8 +22,8 @@ export const redisRoundMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'listing-holds-no-slots',
     breaks: 'KEYS in a script sees a renamed key twice',
     file: 'src/shard/transactions/redis/round-source.ts',
-    find: 'if (isIsolated) await listings.holdSlots(prefix, job);',
-    replace: 'if (isIsolated && isPrediction) await listings.holdSlots(prefix, job);',
+    find: 'if (isIsolated) await listings.holdSlots(range, job);',
+    replace: 'if (isIsolated && isPrediction) await listings.holdSlots(range, job);',
     checks: [tests('resp/execution/isolated-listings', 'D949: KEYS')],
   },
   {

@@ -98,6 +98,19 @@ describe('listings in jobs on three shards', function () {
     await world.resolve(renamed);
   });
 
+  it('D991: do not read the values of the keys that RANDOMKEY returns', async () => {
+    const keys = Array.from({ length: 64 }, (_, n) => `{${a}}${n}`);
+    for (const key of keys) await redis.run(['SET', key, 'v'.repeat(1_000_000)]);
+    const script = `local seen, count = {}, 0
+      for _ = 1, 1000 do
+        local key = redis.call('randomkey')
+        if not seen[key] then seen[key], count = true, count + 1 end
+        if count == 43 then break end
+      end
+      return count`;
+    expect(await redis.run(['EVAL', script, 1, b])).to.deep.equal([43]);
+  });
+
   it('D949: run again if a slot changes after their reservations are lost', async () => {
     const count = `return redis.call('set', KEYS[1], redis.call('dbsize'))`;
     const prepares = world.link.hold('prepare', 3);

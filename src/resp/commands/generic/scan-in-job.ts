@@ -2,7 +2,7 @@
  * KEYS, SCAN, RANDOMKEY and DBSIZE inside a script or transaction. The result includes the job's own
  * writes. A numbered database is one slot, so the job's snapshot covers it. Database 0 spans all
  * shards, so the job runs in a round. KEYS, DBSIZE and a SCAN from cursor 0 then hold the slots that they
- * list (isolated-listings.ts). RANDOMKEY does so only if it cannot confirm its key by reading it.
+ * list (isolated-listings.ts). RANDOMKEY holds the slot of its key, and all slots only if it finds none.
  */
 import { MiB, noBytes, startsWith } from '../../../runtime/bytes.js';
 import { crossSlotError } from '../../../shard/base/shard-errors.js';
@@ -16,7 +16,7 @@ import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { entryOverheadBytes } from '../../../shard/values/stored-elements.js';
 import { getDatabasePrefix, getDatabaseSlot, toStoredKey } from '../../../slots/databases.js';
 import { keySuccessor } from '../../../slots/pins.js';
-import { slot as toSlot, slotCount, type Slot } from '../../../slots/slot.js';
+import { slot as toSlot, slotCount, slotOf, type Slot } from '../../../slots/slot.js';
 import type { JobContext, SlotHandler } from '../../definition/command.js';
 import { CommandError } from '../../protocol/errors.js';
 import { array, bulk, integer, nil } from '../../protocol/reply.js';
@@ -24,7 +24,6 @@ import { parseCursorNumber } from '../../store/cursor-numbers.js';
 import { allSlots } from '../../store/key-scan.js';
 import { bulksReply, arrayReply } from '../support/array-replies.js';
 import { compileGlob, parseScanOptions } from '../support/scan-options.js';
-import { loadKeys } from '../support/undeclared-keys.js';
 import {
   candidatesMax,
   highestSuffix,
@@ -100,7 +99,7 @@ export const randomkeyInJob: SlotHandler = async (_, keyspace, job) => {
   requireListing('randomkey', keyspace, job);
   const key = await pickKey(keyspace);
   if (keyspace.database !== 0) return key === undefined ? nil : bulk(key);
-  if (key !== undefined && (await confirmKey(key, keyspace, job))) return bulk(key);
+  if (key !== undefined && (await confirmKey(key, keyspace))) return bulk(key);
   // Only an isolated listing can tell that no key exists.
   for await (const page of scanPages(keyspace, { lengthMax: candidatesMax, isIsolated: true })) {
     const picked = page[Math.floor(keyspace.random() * page.length)];
@@ -109,14 +108,16 @@ export const randomkeyInJob: SlotHandler = async (_, keyspace, job) => {
   return nil;
 };
 
-/** Reads a listed key into the job, so that it exists for the job's other commands if the result is true. */
-async function confirmKey(
-  key: Uint8Array,
-  keyspace: TransactionKeyspace,
-  job: JobContext | undefined,
-): Promise<boolean> {
-  await loadKeys([key], keyspace, job);
-  return keyspace.getType(key) !== undefined;
+/**
+ * Lists a key again while the job holds its slot, so that it exists for the job's other commands if the
+ * result is true. Loading the key instead would count its value against the job's read limit.
+ */
+async function confirmKey(key: Uint8Array, keyspace: TransactionKeyspace): Promise<boolean> {
+  const slot = slotOf(key);
+  const range = { prefix: key, after: encodeCursor({ slot, from: key }), lengthMax: 1, slot };
+  for await (const page of scanPages(keyspace, { ...range, isIsolated: true }))
+    if (page.length > 0) return page.some((each) => Buffer.compare(each.key, key) === 0);
+  return false;
 }
 
 /** In database 0, the search starts at a random slot, and starts again at slot 0 if it finds no key. */

@@ -12,7 +12,7 @@ import { heavyRoundWaitMsMax, jobBudget } from '../../../config/job-budget.js';
 import { toMapKey } from '../../../runtime/bytes.js';
 import { findPrefixSlot } from '../../../slots/key-interval.js';
 import { readTooMuchError } from '../../executor/snapshot-loader.js';
-import type { KeyPage, ScannedKey } from '../../values/key-source.js';
+import type { KeyPage, KeyPageRange, ScannedKey } from '../../values/key-source.js';
 import { keysPerCallMax } from '../coordinator/round-calls.js';
 import type { RoundJob, RoundReader, SlotSnapshot } from '../job.js';
 import { toRoundEntry, type RoundEntry } from './round-entry.js';
@@ -41,9 +41,9 @@ export class IsolatedListings {
     this.reader = reader;
   }
 
-  /** Takes the slots that can hold keys with the prefix into the round. */
-  async holdSlots(prefix: Uint8Array, job: RoundJob): Promise<void> {
-    const slots = await this.reader.holdSlots(findPrefixSlot(prefix), job);
+  /** Takes the slots that can hold keys of the range into the round. */
+  async holdSlots({ prefix, slot: hashSlot }: KeyPageRange, job: RoundJob): Promise<void> {
+    const slots = await this.reader.holdSlots(hashSlot ?? findPrefixSlot(prefix), job);
     if (this.added.has(slots)) return;
     this.added.add(slots);
     for (const slot of slots) this.slots.add(slot);
