@@ -57,6 +57,11 @@ describe('quorate auth user add', () => {
     await rejects(add('ann', 'two'), /exists with other roles/);
   });
 
+  it('says that no cluster exists yet', async () => {
+    [topology, rights] = [{ ...topology, version: 0 }, emptyPermissions];
+    await rejects(add('ann', 'one'), /quorate cluster init/);
+  });
+
   it('adds different users simultaneously, and reports an unknown role', async () => {
     await Promise.all([add('ann', 'one'), add('bob', 'two')]);
     expect(rights.users).to.have.length(2);

@@ -3,7 +3,7 @@ import type { Permissions } from '../../auth/permissions.js';
 import type { QuorateClient } from '../../client/index.js';
 import type { Clock } from '../../runtime/clock.js';
 import { UsageError } from '../../runtime/command-errors.js';
-import { KvError } from '../../runtime/errors.js';
+import { invalid, KvError, noClusterMessage } from '../../runtime/errors.js';
 import { retry } from '../../runtime/retry.js';
 
 type User = Permissions['users'][number];
@@ -22,6 +22,7 @@ export function addUser(
   const attempt = async (): Promise<void> => {
     // A node of 0.6.0 names no version, so an earlier one must do.
     const { version } = await client.topology();
+    if (version === 0) throw invalid(noClusterMessage);
     const { rights, ifVersion } = await client.versionedRights();
     rejectOtherRoles(rights, user);
     await submit(ifVersion || version);
