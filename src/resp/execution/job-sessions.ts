@@ -52,7 +52,7 @@ export type BuiltJobRequest = RedisJobRequest & { readonly channels: ScriptChann
 
 type Replies = readonly Reply[];
 
-type JobStore = Pick<Store, 'executeJob' | 'monotonicMs'>;
+type JobStore = Pick<Store, 'executeJob' | 'monotonicMs' | 'wallMs'>;
 
 /**
  * The last tickets of the sessions without a job. Reuse keeps the stored sessions few. A session returns
@@ -170,6 +170,7 @@ export async function executeExactlyOnce(
     const ticket = { id, sequence: sequence + 1, isInquiry: false };
     const request = build(ticket);
     const startedMs = store.monotonicMs();
+    const startedWallMs = store.wallMs();
     const route = { isForwarded: false };
     try {
       const replies = await store.executeJob(trackRoute(request, route));
@@ -184,7 +185,9 @@ export async function executeExactlyOnce(
           onRecovered(replies);
           return replies;
         }
-        if (store.monotonicMs() - startedMs > inquiryMsMax) throw cause;
+        // A receipt also expires if the clocks step forward, or while this machine is suspended.
+        const ageMs = Math.max(store.monotonicMs() - startedMs, store.wallMs() - startedWallMs);
+        if (ageMs > inquiryMsMax) throw cause;
       }
       if (request.job.blocking !== undefined) return [];
       // The job has had no effect, and would only time out again.

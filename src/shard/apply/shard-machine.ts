@@ -76,7 +76,7 @@ import {
   type ShardSummary,
 } from './state/working-state.js';
 import { RecentRemovals } from './state/recent-removals.js';
-import { decodeSummary, emptySummary, encodeSummary } from './codecs/summary-codec.js';
+import { copySummary, decodeSummary, emptySummary, encodeSummary } from './codecs/summary-codec.js';
 import type { Locks } from './transactions/lock-table.js';
 import {
   StoredRounds,
@@ -577,12 +577,10 @@ export class ShardMachine implements StateMachine<CommandResult> {
   onWritten(appliedIndex = this.lastCommandIndex): void {
     this.hasUnfinishedBatch = false;
     if (this.unwrittenState === undefined) return;
-    const { logTimeMs, keys, hasLevel4Records, hasSlotJournal, initialSlots, changed, dueTimes } =
-      this.unwrittenState;
+    const { logTimeMs, initialSlots, changed, dueTimes } = this.unwrittenState;
     const dropped = this.isFlushing ? 'any' : this.unwrittenState.droppedStreams;
-    const { events, leaseChanges, hasLevel5Records, closure, entryTerm, mismatchedSlots } =
-      this.unwrittenState;
-    const { revisionFloor, hasLevel9Records } = this.unwrittenState;
+    const { events, leaseChanges, entryTerm, mismatchedSlots } = this.unwrittenState;
+    const summary = copySummary(this.unwrittenState);
     const roundEvents = this.rounds.publish();
     for (const slot of this.unwrittenState.repairedSlots) this.ranks.dropSlot(slot);
     this.prefixBitmaps.onInserted(this.unwrittenState.insertedKeys);
@@ -590,16 +588,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.unwrittenState = undefined;
     this.isFlushing = false;
     const wasClosed = this.isClosed;
-    this.summary = {
-      logTimeMs,
-      keys,
-      hasLevel4Records,
-      hasSlotJournal,
-      hasLevel5Records,
-      hasLevel9Records,
-      closure,
-      revisionFloor,
-    };
+    this.summary = summary;
     this.onLogTime(logTimeMs);
     if (this.initialSlots !== initialSlots) this.layoutVersion++;
     this.initialSlots = initialSlots;
@@ -623,7 +612,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
       this.onSlotsMoved();
       this.leaseListener?.onSlotsMoved(moved);
     }
-    if (closure.isClosed !== wasClosed) this.onClosure();
+    if (summary.closure.isClosed !== wasClosed) this.onClosure();
     if (dropped.length > 0) this.onStreamsDropped(dropped);
     if (mismatchedSlots.length > 0) this.onMismatch(mismatchedSlots);
     this.dueTimes.mergeFrom(dueTimes);

@@ -185,6 +185,19 @@ describe('a Redis command in a numbered database whose leader is lost', () => {
     expect(await client.ask('RPUSH l a')).to.match(/^-UNKNOWN/);
   });
 
+  it('D140: does not run a job again whose receipt has expired because the clocks stepped forward', async () => {
+    links.push((send, done) => {
+      send(() => {
+        const { clock } = entry.served;
+        const wallMs = clock.wallMs() + 2 * receiptLifetimeMs;
+        clock.wallMs = () => wallMs;
+        void leader.served.pass(2 * receiptLifetimeMs).then(() => breakConnection(done));
+      });
+    });
+    expect(await client.ask('RPUSH l a')).to.match(/^-UNKNOWN/);
+    expect(await direct.ask('LLEN l')).to.equal(1);
+  });
+
   it('waits for a leader for longer than a cluster client would', async () => {
     const refuse: Link = (_, done) => {
       done(unreachableError('leader', 'refused'), undefined);

@@ -41,6 +41,7 @@ export function createTestStore(
     slotOf,
     limits: defaultLimits,
     monotonicMs: () => 0,
+    wallMs: () => 0,
     waitForTurn: () => Promise.resolve(),
     leads: () => false,
     read: notTested,

@@ -29,6 +29,7 @@ export class HeldStore {
   slotOf = slotOf;
   readonly leads = (): boolean => false;
   readonly monotonicMs = (): number => 0;
+  readonly wallMs = (): number => 0;
   waitForTurn: Store['waitForTurn'] = () => Promise.resolve();
   readonly limits = defaultLimits;
   readonly scan = (): never => {

@@ -67,3 +67,19 @@ export function decodeSummary(stored: Uint8Array): ShardSummary {
     revisionFloor: version > 4 ? reader.u64() : 0,
   };
 }
+
+/** Copies only the summary's fields, so that the copy keeps no working state alive. */
+export function copySummary(summary: ShardSummary): ShardSummary {
+  const { logTimeMs, keys, hasSlotJournal, closure, revisionFloor } = summary;
+  const { hasLevel4Records, hasLevel5Records, hasLevel9Records } = summary;
+  return {
+    logTimeMs,
+    keys,
+    hasLevel4Records,
+    hasSlotJournal,
+    hasLevel5Records,
+    hasLevel9Records,
+    closure,
+    revisionFloor,
+  };
+}

@@ -66,15 +66,21 @@ export class CommandApplier {
     this.values = new StoredValues(state);
   }
 
-  /**
-   * Applies one command. `reserveResult` limits the bytes of the values that its results return.
-   */
-  *apply(command: Command, reserveResult: ResultBudget): ApplySteps<CommandResult> {
+  /** Drops what has expired from the buffers, and returns the new log time. */
+  private advanceLogTime(command: Command): number {
     // Log time is monotonic, even if a new leader's clock is behind.
     this.state.logTimeMs = Math.max(this.state.logTimeMs, command.logTimeMs);
     const { logTimeMs } = this.state;
     this.state.sessionBuffer.dropExpired(logTimeMs, this.state.batch);
     this.state.receiptBuffer.dropExpired(logTimeMs, this.state.batch);
+    return logTimeMs;
+  }
+
+  /**
+   * Applies one command. `reserveResult` limits the bytes of the values that its results return.
+   */
+  *apply(command: Command, reserveResult: ResultBudget): ApplySteps<CommandResult> {
+    const logTimeMs = this.advanceLogTime(command);
     const refusal = this.state.closure.isClosed ? refuseWhileClosed(command, logTimeMs) : undefined;
     if (refusal !== undefined) return refusal;
     switch (command.kind) {
