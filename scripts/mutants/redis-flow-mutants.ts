@@ -27,14 +27,6 @@ export const redisFlowMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('resp/pubsub/relay', 'D948')],
   },
   {
-    name: 'quiet-relay-stream-ends',
-    breaks: 'Subscribers do not notice that a quiet node has crashed with a message (D988)',
-    file: 'src/resp/pubsub/relay.ts',
-    find: 'return !this.isClosed && needsOpenStream(node)',
-    replace: 'return this.isClosed && needsOpenStream(node)',
-    checks: [tests('resp/pubsub/relay', 'D988: count')],
-  },
-  {
     name: 'reads-fill-the-window',
     breaks: 'A connection reads thousands of large values at once (D826)',
     file: 'src/resp/connection/pipeline.ts',

@@ -86,11 +86,7 @@ export class SubscriptionReplicator {
       this.peers.delete(node);
       this.calls.forget(node);
     }
-    for (const node of nodes) {
-      if (!this.peers.has(node)) this.addPeer(node);
-      // This node may just have become a voter.
-      void this.broker.relay.openStream(node);
-    }
+    for (const node of nodes) if (!this.peers.has(node)) this.addPeer(node);
   }
 
   /** Resolves when the responsive voters have this node's current counts. Returns undefined if they already do. */
@@ -114,12 +110,9 @@ export class SubscriptionReplicator {
     const wasIdle = remote.isIdle(batch.nodeId);
     const reply = remote.receive(batch);
     const delivered = wasIdle && !remote.isIdle(batch.nodeId) && relay.waitUntilDelivered();
-    const opened = relay.openStream(batch.nodeId);
     // The wait covers all nodes, so it has a limit in case one of them hangs.
-    if (delivered || opened) {
-      const both = Promise.all([delivered, opened]);
-      await withTimeout(this.calls.options.clock, answerWaitMsMax, both, () => undefined);
-    }
+    if (delivered)
+      await withTimeout(this.calls.options.clock, answerWaitMsMax, delivered, () => undefined);
     return reply;
   }
 

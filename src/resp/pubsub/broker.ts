@@ -44,8 +44,6 @@ export interface RelayWaits {
   waitForRoom(): Promise<void> | undefined;
   /** Resolves when the subscribers on the other nodes have every message that was published here so far. */
   waitUntilDelivered(): Promise<void> | undefined;
-  /** Resolves when a node that has subscribers would notice a crash of this one. */
-  openStream(node: number): Promise<void> | undefined;
 }
 
 /** A channel or pattern that has subscribers on this node. */
@@ -92,11 +90,7 @@ export class PubSubBroker {
 
   constructor(
     relayToOtherNodes: (message: Message) => void,
-    relay: RelayWaits = {
-      waitForRoom: () => undefined,
-      waitUntilDelivered: () => undefined,
-      openStream: () => undefined,
-    },
+    relay: RelayWaits = { waitForRoom: () => undefined, waitUntilDelivered: () => undefined },
     remote = new RemoteSubscriptions({ bytesMax: 0, onFull: () => undefined }),
   ) {
     this.remote = remote;

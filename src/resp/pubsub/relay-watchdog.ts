@@ -2,9 +2,9 @@
  * Notices that a node has crashed while it was relaying messages, because no later batch will reveal
  * the gap.
  *
- * A sender marks its stream as open while this node may have subscribers or gets messages, and sends a
- * batch every second until it has ended the stream, at the latest at an orderly shutdown. So an open
- * stream that falls silent may have lost messages.
+ * A sender marks its stream as open while it has recent messages, and sends a batch every second until
+ * it has ended the stream. It does that after a few quiet seconds, and at an orderly shutdown. So an
+ * open stream that falls silent may have lost messages.
  */
 import type { Clock } from '../../runtime/clock.js';
 import { PeriodicTask } from '../../runtime/tasks.js';

@@ -46,7 +46,6 @@ class CountTable {
 
 interface RemoteNode {
   latestStream: number;
-  mayHaveSubscribers: boolean;
   /** The counts that commands read. */
   current: CountTable | undefined;
   /** The table of the latest stream, which differs from `current` until its copy is complete. */
@@ -81,7 +80,6 @@ export class RemoteSubscriptions {
     const { nodeId, stream, sequence, counts, isCopied } = batch;
     const node = this.nodes.get(nodeId) ?? {
       latestStream: 0,
-      mayHaveSubscribers: false,
       current: undefined,
       receiving: undefined,
     };
@@ -95,7 +93,6 @@ export class RemoteSubscriptions {
       return { isAccepted: false, latestStream };
     table.nextSequence++;
     table.isIdle = batch.isIdle === true;
-    node.mayHaveSubscribers = !table.isIdle;
     const wasTruncated = table.isTruncated;
     const tableBytesMax = this.options.bytesMax - this.sumBytesOfOthers(node);
     for (const count of counts) setCount(table, count, tableBytesMax);
@@ -125,11 +122,6 @@ export class RemoteSubscriptions {
   /** Returns whether the node has promised to tell this one before it takes a subscriber. */
   isIdle(nodeId: number): boolean {
     return this.nodes.get(nodeId)?.current?.isIdle === true;
-  }
-
-  /** Returns whether the node's latest batch has said that it may take subscribers. A failed check does not change that. */
-  mayHaveSubscribers(nodeId: number): boolean {
-    return this.nodes.get(nodeId)?.mayHaveSubscribers === true;
   }
 
   /** Stops counting the subscribers of a node, until it sends a new copy. */

@@ -102,7 +102,7 @@ describe('the plain ports of three nodes, as one Redis server', function () {
     await ended;
   });
 
-  it('D988: leave out a node while it is paused or dead, and include it when it returns', async () => {
+  it('D948: leave out a node while it is paused or dead, and include it when it returns', async () => {
     cluster.pause(3);
     await (await connect(1)).subscribe('meanwhile');
     await waitForWorkers(1, '12');
@@ -110,9 +110,10 @@ describe('the plain ports of three nodes, as one Redis server', function () {
     for (const node of [1, 3]) await waitForWorkers(node, '123');
 
     const oldId = await (await connect(3)).client('ID');
+    await (await connect(3)).publish('jobs', 'last');
     await cluster.kill(3);
     await waitForWorkers(2, '12');
-    // The node may have died with unsent messages, so the others disconnect their subscribers.
+    // The node was relaying messages when it died, so the others disconnect their subscribers.
     await waitForWorkers(2, '');
     for (const node of [1, 2]) await (await connect(node, `worker${node}`)).subscribe('jobs');
     await (await connect(1)).subscribe('meanwhile');

@@ -41,11 +41,10 @@ describe('pub/sub messages to another node', () => {
   let held: (ForwardRequest & { readonly done: UnaryDone })[];
   let isReader: boolean;
   let isIdle: boolean;
-  let needsOpenStream: boolean;
   let subscriber: RedisClient;
 
   beforeEach(async () => {
-    [held, isReader, isIdle, needsOpenStream] = [[], false, false, false];
+    [held, isReader, isIdle] = [[], false, false];
     const broker = new PubSubBroker(() => expect.fail('a message is relayed again'));
     there = await ShardRedis.open({ broker });
     const { router, jobs } = there;
@@ -60,7 +59,6 @@ describe('pub/sub messages to another node', () => {
       locateNode: (node) => ({ node, address: 'there' }),
       isReader: () => isReader,
       isIdle: () => isIdle,
-      needsOpenStream: () => needsOpenStream,
       queuedBytesMax,
     });
     here = await ShardRedis.open({
@@ -256,7 +254,6 @@ describe('pub/sub messages to another node', () => {
       locateNode: (node) => ({ node, address: `node-${node}` }),
       isReader: () => false,
       isIdle: () => false,
-      needsOpenStream: () => false,
       queuedBytesMax,
     }).send({ channel: Buffer.from('c'), payload, isSharded: false });
     let countsByTick = '';
@@ -328,35 +325,13 @@ describe('pub/sub messages to another node', () => {
     expect([await countLossesAfterSilence(), held.length]).to.deep.equal([0, 0]);
   });
 
-  it('D948: do not count as lost if their sender had been quiet, and needs no open stream', async () => {
+  it('D948: do not count as lost if their sender had been quiet', async () => {
     send('1');
     await carry('deliver');
     for (let ms = 0; ms < quietAfterMs; ms += heartbeatIntervalMs) {
       await pass(heartbeatIntervalMs);
       await carry('deliver');
     }
-    expect([await countLossesAfterSilence(), held.length]).to.deep.equal([0, 0]);
-  });
-
-  it('D988: count as lost if their sender crashes with the first after a quiet period', async () => {
-    needsOpenStream = true;
-    void relay.openStream(2);
-    for (let ms = 0; ms < 3 * quietAfterMs; ms += heartbeatIntervalMs) {
-      await carry('deliver');
-      await pass(heartbeatIntervalMs);
-    }
-    expect(lossCount).to.equal(0);
-    send('1');
-    expect(await countLossesAfterSilence()).to.equal(1);
-  });
-
-  it('D988: do not count as lost if a quiet sender has stopped in order', async () => {
-    needsOpenStream = true;
-    void relay.openStream(2);
-    await carry('deliver');
-    const closed = relay.close();
-    await carry('deliver');
-    await closed;
     expect([await countLossesAfterSilence(), held.length]).to.deep.equal([0, 0]);
   });
 

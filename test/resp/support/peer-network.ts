@@ -107,7 +107,6 @@ export class PeerNetwork {
     });
     const relay = {
       waitForRoom: () => undefined,
-      openStream: () => undefined,
       waitUntilDelivered: () => this.deliveries.get(id),
     };
     const broker = new PubSubBroker(() => undefined, relay, remote);
