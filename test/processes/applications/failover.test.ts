@@ -15,13 +15,15 @@ import {
   programTimeoutMs,
   runOnRedis,
 } from './library-comparison.js';
-import { killNode } from './node-kill.js';
+import { killNode, killRelayingNode } from './node-kill.js';
 import { RunningProgram } from './running-program.js';
 
 /** This database is one slot, so one node leads all of it. */
 const database = 1;
 /** A program prints this line in `allowFailover()`, and then waits for a line of input. */
 const readyLine = 'ready for the failover';
+
+const usesPubSub = (command: string): boolean => /socket-io\S* (classic|sharded)/.test(command);
 
 /** The killed node leads the database, and has the program's first connection, which loads its scripts. */
 async function runWithFailover(
@@ -40,7 +42,7 @@ async function runWithFailover(
     try {
       await program.waitForLine(readyLine, programTimeoutMs);
       expect(balancer.countConnections(), 'the connections of each node').not.to.include(0);
-      await killNode(cluster, leader);
+      await (usesPubSub(command) ? killRelayingNode : killNode)(cluster, leader);
       program.writeLine('continue');
       return (await program.finish(programTimeoutMs)).filter((line) => line !== readyLine);
     } finally {
