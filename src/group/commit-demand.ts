@@ -13,7 +13,7 @@ import type { Clock } from '../runtime/clock.js';
 export class CommitDemand {
   private readonly clock: Clock;
   private readonly intervalTicks: number;
-  /** A client waits until this monotonic time. */
+  /** Until this monotonic time, a watcher waits for this follower to apply new entries. */
   private untilMs = Number.NEGATIVE_INFINITY;
   private nextReadTick = 0;
 

@@ -79,7 +79,7 @@ function encodeEvents(events: readonly KeyEvent[]): Uint8Array {
 
 type Progress = Omit<WatchReply, 'events'>;
 
-/** The latest encoded progress. Watchers at one position share their token, and reply in turn. */
+/** Caches the last encoded resume token and flags, because all watchers of an event get the same ones. */
 let latestProgress: { readonly progress: Progress; readonly bytes: Uint8Array } | undefined;
 
 function encodeProgress(reply: WatchReply): Uint8Array {

@@ -52,7 +52,7 @@ export type DecodedToken = WatchPosition & { readonly lastKey?: Uint8Array };
 
 /** Encodes and decodes the tokens of one key or prefix in one cluster. */
 export class TokenCodec {
-  /** The latest resume token of any codec. The watchers of a key get an event in turn, at one position. */
+  /** Caches the last resume token, because the watchers of a key all need the same one after an event. */
   private static latest:
     | { readonly codec: TokenCodec; readonly position: WatchPosition; readonly token: Uint8Array }
     | undefined;

@@ -79,7 +79,7 @@ class ReplyPusher {
     this.fill(this.pushUnfilled(reply), reply);
   }
 
-  /** Returns the address of the table that must get the items of an aggregate, or 0 for any other reply. */
+  /** Pushes a reply onto Lua's stack. For an array, set or map, returns the address of a table to fill, and otherwise 0. */
   private pushUnfilled(reply: Reply): number {
     const { machine, state } = this;
     switch (reply.kind) {
@@ -181,7 +181,7 @@ export function readReply(
 }
 
 const nestedTooDeeplyReply = error('ERR reached lua stack limit');
-/** The length of `double`, which is the longest field name that has a meaning. */
+/** Fields such as `ok`, `err` and `double` give a returned table its reply type. None has a longer name. */
 const fieldNameBytesMax = 6;
 
 class ResultReader {

@@ -95,7 +95,7 @@ function copyTable(machine: LuaMachine, address: number, budget: CopyBudget): Lu
 
 type UnfilledTables = [address: number, content: LuaTable][];
 
-/** Pushes the results of a C function, and returns their number. */
+/** Pushes the return values of a library function onto Lua's stack, and returns their count. */
 export function pushResults(
   machine: LuaMachine,
   state: number,
@@ -110,7 +110,7 @@ export function pushResults(
     pushValue(machine, state, value, unfilled);
   for (const [address, content] of unfilled)
     for (const [key, element] of content) {
-      // A key without a value is not reachable.
+      // Lua's collector cannot reach a key whose value is nil.
       if (element === undefined && isTable(key)) continue;
       pushValue(machine, state, key, unfilled);
       pushValue(machine, state, element, unfilled);

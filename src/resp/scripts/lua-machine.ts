@@ -275,7 +275,7 @@ export class LuaMachine {
     return this.readUint32(slot);
   }
 
-  /** Returns the length of a string. */
+  /** Returns the length in bytes of the Lua string in `slot`. */
   getLength(slot: number): number {
     return this.readUint32(this.readUint32(slot) + structLayout.string.length);
   }
@@ -401,7 +401,7 @@ export class LuaMachine {
     return table;
   }
 
-  /** Pops a value, and stores it at an index of a table that is reachable and has no metatable. */
+  /** Pops a value from Lua's stack into `table[index]`. The table must have no metatable, and be reachable for the collector. */
   popElement(state: number, table: number, index: number): void {
     const slot = this.findArraySlot(table, index);
     // A black table needs the collector's write barrier, which only Lua's own functions have.
@@ -417,7 +417,7 @@ export class LuaMachine {
     this.pop(state, 1);
   }
 
-  /** Pops a value and the key below it, and stores them in a reachable table. */
+  /** Pops a value and its key from Lua's stack into a table, which Lua's collector must be able to reach. */
   popField(state: number, table: number): void {
     this.pushTaggedValue(state, luaTypeTags.table, table);
     this.pushCopy(state, -3);

@@ -76,7 +76,7 @@ const recentlyAborted = new LRUCache<string, true>({
   sizeCalculation: (_, source) => source.length + 100,
 });
 
-/** What a job has learned from the runs that its scripts could not finish. */
+/** How often a job has restarted because a script was aborted, and which scripts were the cause. */
 export interface ScriptRestarts {
   readonly count: number;
   /** The sources of the scripts that need a worker thread. */
@@ -157,7 +157,7 @@ function needsWorker({ source, keys, args }: LuaScript, restarts: ScriptRestarts
 const isScriptMistake = (cause: unknown): cause is Error =>
   cause instanceof CommandError || cause instanceof WrongTypeError;
 
-/** Converts a mistake of the script to an error reply, and rethrows anything else. */
+/** Converts a command's error, such as WRONGTYPE, to the reply that the script sees. Rethrows any other. */
 function toErrorReply(cause: unknown): Reply {
   if (!isScriptMistake(cause)) throw cause;
   return error(cause.message);

@@ -33,7 +33,7 @@ export interface CallScope {
   readonly callees: Callees;
 }
 
-/** A command, with the facts about it that every call needs. */
+/** A command that `redis.call` has named, with its handler and flags looked up in advance. */
 interface Callee {
   /** The name as a script has spelled it. */
   readonly spelling: Buffer;

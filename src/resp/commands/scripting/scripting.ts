@@ -127,7 +127,7 @@ function cacheForwardedScript(argv: readonly Buffer[]): readonly Buffer[] {
   return argv;
 }
 
-/** Returns the index of the first argument after the script, the number of keys and the keys. */
+/** Returns the index at which ARGV begins in the arguments of EVAL: `script numkeys key... arg...`. */
 function findKeysEnd(args: readonly Buffer[]): number {
   const count = parseIntegerArg(args[1]);
   if (count > args.length - 2)
