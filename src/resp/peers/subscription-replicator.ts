@@ -22,10 +22,11 @@ import type {
   SilentSender,
 } from '../../../proto/messages.js';
 import { PeriodicTask } from '../../runtime/tasks.js';
-import { withTimeout } from '../../runtime/waits.js';
+import { sleep, withTimeout } from '../../runtime/waits.js';
 import { rpc } from '../../wire/rpc.js';
 import type { PubSubBroker } from '../pubsub/broker.js';
 import { silenceCheckIntervalMs, silentChecksMax } from '../pubsub/relay-watchdog.js';
+import { relayTimeoutMs } from '../pubsub/relay.js';
 import { peerTimeoutMs, type PeerCalls } from './peer-calls.js';
 import { SubscriptionSender } from './subscription-sender.js';
 
@@ -38,9 +39,14 @@ export const idleAfterChecks = 10;
 /** A node's last message is this much older than the notice of its silence, with a wide margin. */
 const lossBeforeNoticeMs = (silentChecksMax * silenceCheckIntervalMs) / 2;
 
+/** A removed node gets this many checks, which outlast a batch that it sent while it was cut off. */
+const checksAfterRemoval = relayTimeoutMs / checkIntervalMs + 2;
+
 interface Peer {
   readonly sender: SubscriptionSender;
   isChecking: boolean;
+  /** The node's latest address, which the topology forgets at its removal. */
+  address?: string | undefined;
 }
 
 export class SubscriptionReplicator {
@@ -87,17 +93,14 @@ export class SubscriptionReplicator {
     if (!this.checks.isStarted) return;
     const nodes = new Set(this.calls.listPeers());
     this.broker.remote.retainNodes(nodes);
-    for (const [node, { sender }] of this.peers) {
+    for (const [node, { sender, address }] of this.peers) {
       if (nodes.has(node)) continue;
-      // The node may have published while it was cut off, and can no longer report that.
-      const isMissing = !this.calls.isResponsive(node) && !this.broker.senders.hasStopped(node);
-      if (isMissing && this.broker.relay.reportsCrashes()) this.broker.reportLoss(0);
-      this.broker.senders.forget(node);
       sender.stop();
       this.peers.delete(node);
-      this.calls.forget(node);
+      void this.watchRemovedNode(node, address);
     }
     for (const node of nodes) if (!this.peers.has(node)) this.addPeer(node);
+    for (const [node, peer] of this.peers) peer.address = this.calls.options.findAddress(node);
     this.broker.relay.updateStreams();
     const { node: ownNode, listNodes } = this.calls.options;
     if (listNodes().includes(ownNode)) this.wasMember = true;
@@ -202,6 +205,28 @@ export class SubscriptionReplicator {
       broker.remote.dropCounts(node);
     if (reply !== undefined && peer.sender.isStopped) peer.sender.sendCopy();
     for (const silent of reply?.silentSenders ?? []) this.learnOfSilence(silent);
+  }
+
+  /**
+   * A removed node may have published while it was cut off. It reports that only if it stays reachable for
+   * a while, or stops in order. An earlier stop proves nothing, because the node may have restarted since.
+   */
+  private async watchRemovedNode(node: number, address: string | undefined): Promise<void> {
+    const { calls, broker } = this;
+    // Without this node's id, the check asks for no copy of the counts.
+    const request = { nodeId: 0, heldStream: 0 };
+    const isWatching = (): boolean =>
+      this.checks.isStarted && broker.relay.reportsCrashes() && !broker.senders.hasStopped(node);
+    broker.senders.forget(node);
+    let answers = calls.isResponsive(node);
+    for (let count = 0; count < checksAfterRemoval && answers && isWatching(); count++) {
+      answers =
+        (await calls.probe(node, rpc.checkSubscriberCounts, request, address)) !== undefined;
+      if (answers) await sleep(calls.options.clock, checkIntervalMs);
+    }
+    if (!answers && isWatching()) broker.reportLoss(0);
+    broker.senders.forget(node);
+    calls.forget(node);
   }
 
   /** A node that still answers this one reports its gaps itself. */

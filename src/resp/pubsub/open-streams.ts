@@ -4,7 +4,7 @@
  * Invariant: a node is on disk before a message for it counts as published, and until it has acknowledged
  * that message or its loss. For example, a node that is cut off answers a PUBLISH, and crashes. No other node
  * can tell that from the crash of a quiet node, but its next process finds the record, and reports the loss.
- * While the disk is full or slow, it is enough that all other nodes would notice the silence (relay.ts).
+ * The other nodes cannot stand in for a failing disk, because they forget an open stream when they restart.
  */
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';

@@ -31,8 +31,6 @@ export class PeerQueue {
   sending: Promise<void> | undefined;
   /** What a crash could lose according to the latest batch. It is undefined if that batch has ended the stream. */
   scope: LossScope | undefined;
-  /** The send time of the latest acknowledged batch, as long as the stream is open for all messages. */
-  openAtMs = -Infinity;
   cancelHeartbeat: (() => void) | undefined;
   /** Each of these is called when the next batch has been acknowledged, or has failed. */
   readonly batchWaiters: (() => void)[] = [];

@@ -87,9 +87,10 @@ describe('a cluster whose nodes lose their disks, leave and join', function () {
     await expectAllKeys();
   });
 
+  const open = (server: number): RedisClient =>
+    new RedisClient(Number(running.cluster.node(server).redisPlainAddress?.split(':')[1]));
+
   it('D795: delivers a message once to the node that has the address of two removed ones', async () => {
-    const open = (server: number): RedisClient =>
-      new RedisClient(Number(running.cluster.node(server).redisPlainAddress?.split(':')[1]));
     const [publisher, subscriber] = [open(1), open(3)];
     try {
       await subscriber.ask('SUBSCRIBE news');
@@ -123,9 +124,16 @@ describe('a cluster whose nodes lose their disks, leave and join', function () {
     for (let n = 0; n < 2; n++) await cluster.addNode({ join: cluster.endpoints.join(',') });
     await waitForVoters(cluster, [1, 5, 6, 7, 8]);
     const args = ['node', 'decommission', '1', cluster.node(2).clientAddress];
-    await quorate.run(args, '', (out, child) => out !== '' && child.kill('SIGKILL'));
-    await quorate.expect(args, 0, /node 6: removed/);
-    await waitForVoters(cluster, [5, 7, 8]);
+    const subscriber = open(3);
+    try {
+      await subscriber.ask('SUBSCRIBE news');
+      await quorate.run(args, '', (out, child) => out !== '' && child.kill('SIGKILL'));
+      await quorate.expect(args, 0, /node 6: removed/);
+      await waitForVoters(cluster, [5, 7, 8]);
+      expect(String(await subscriber.ask('PING')), 'a bystander').to.equal('pong,');
+    } finally {
+      subscriber.close();
+    }
     expect(await quorate.json(args)).to.deep.equal({ removed: [1, 6] });
     await expectAllKeys();
   });

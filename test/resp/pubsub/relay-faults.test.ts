@@ -157,21 +157,53 @@ describe('pub/sub among three voters and a read replica', () => {
     expect(listener.isConnected).to.equal(true);
   });
 
-  it('D1014: disconnects when an unreachable node is removed, unless it has stopped in order', async () => {
+  for (const cutOffMs of [0, 1000, 4000])
+    it(`D1110: disconnects when a node is removed ${cutOffMs} ms after it was cut off`, async () => {
+      const listener = await subscribe(2);
+      cluster.isolate(1);
+      void cluster.publish(1, 'a');
+      await cluster.advance(cutOffMs);
+      cluster.members.delete(1);
+      await cluster.advance(settleMs);
+      expect(listener.isConnected).to.equal(false);
+    });
+
+  it('D1110: disconnects at the removal of a node that stopped in order, and restarted while it was cut off', async () => {
     const listener = await subscribe(2);
-    await cluster.stop(cluster.reader);
+    await cluster.stop(1);
     cluster.isolate(1);
+    cluster.start(1);
     await publish(1, 'a');
-    await cluster.advance(4000);
-    cluster.members.delete(cluster.reader);
-    await cluster.advance(1000);
-    expect(listener.isConnected).to.equal(true);
     cluster.members.delete(1);
-    await cluster.advance(1000);
+    await cluster.advance(settleMs);
     expect(listener.isConnected).to.equal(false);
   });
 
-  it('D1014: disconnects nobody at a removal below level 9, where an orderly stop is not announced', async () => {
+  it('D1110: disconnects if a removed node answers once, and crashes before it can report its gap', async () => {
+    const listener = await subscribe(2);
+    cluster.isolate(1);
+    void cluster.publish(1, 'a');
+    await cluster.advance(300);
+    cluster.cuts.clear();
+    cluster.members.delete(1);
+    await cluster.advance(2500);
+    cluster.crash(1);
+    await cluster.advance(settleMs);
+    expect(listener.heard).to.deep.equal([]);
+    expect(listener.isConnected).to.equal(false);
+  });
+
+  it('D1110: disconnects nobody if a node is removed and then stopped in order', async () => {
+    const listener = await subscribe(2);
+    await publish(1, 'a');
+    cluster.members.delete(1);
+    await cluster.advance(1000);
+    await cluster.stop(1);
+    await cluster.advance(settleMs);
+    expect(listener.isConnected).to.equal(true);
+  });
+
+  it('D1110: disconnects nobody at a removal below level 9, where an orderly stop is not announced', async () => {
     cluster = await startCluster(8);
     const listener = await subscribe(2);
     await cluster.stop(3);
@@ -191,40 +223,43 @@ describe('pub/sub among three voters and a read replica', () => {
     expect(listener.isConnected).to.equal(true);
   });
 
-  for (const fault of ['full', 'hanging'] as const)
-    it(`D1087: publishes with a ${fault} disk, and a crash is still noticed`, async () => {
-      const listener = await subscribe(2);
-      cluster.diskFaults.set(1, fault);
-      const outcome = cluster.publish(1, 'a');
-      await cluster.advance(1000);
-      expect(listener.heard).to.deep.equal(['a']);
-      await outcome;
-      cluster.crash(1);
-      await cluster.advance(settleMs);
-      expect(listener.isConnected).to.equal(false);
-    });
-
-  it('D1087: refuses to publish with a full disk while it is cut off, and writes its record when it can', async () => {
+  it('D1087: refuses to publish with a full disk, and writes its record when it can', async () => {
+    const listener = await subscribe(2);
     cluster.diskFaults.set(1, 'full');
-    await Promise.all([cluster.publish(1, 'a'), cluster.advance(1000)]);
-    cluster.isolate(1);
-    await cluster.advance(6000);
-    const outcome = cluster.publish(1, 'b').catch(String);
-    await cluster.advance(8000);
+    const outcome = cluster.publish(1, 'a').catch(String);
+    await cluster.advance(1000);
     expect(await outcome).to.contain('cannot write relay.json');
     cluster.diskFaults.clear();
     await cluster.advance(2000);
     expect(cluster.disks.get(1)).to.have.length(3);
+    await publish(1, 'b');
+    expect(listener.heard).to.deep.equal(['b']);
+  });
+
+  it('D1087: publishes once a hanging disk has taken its record', async () => {
+    const listener = await subscribe(2);
+    cluster.diskFaults.set(1, 'hanging');
+    void cluster.publish(1, 'a');
+    await cluster.advance(settleMs);
+    expect(listener.heard).to.deep.equal([]);
+    cluster.diskFaults.clear();
+    await cluster.advance(1000);
+    expect(listener.heard).to.deep.equal(['a']);
   });
 
   for (const fault of ['full', 'hanging'] as const)
-    it(`D1087: hides no loss from a node that is cut off, after a ${fault} disk and a quick restart`, async () => {
-      const listener = await subscribe(3);
-      cluster.isolate(3);
+    it(`D1087: hides no loss after a ${fault} disk, from a node that has restarted while it was cut off`, async () => {
+      await subscribe(3);
       cluster.diskFaults.set(1, fault);
+      cluster.publish(1, 'a').catch(String);
+      await cluster.advance(1000);
+      cluster.isolate(3);
+      cluster.crash(3);
+      cluster.start(3);
+      const listener = await subscribe(3);
       let isAcknowledged = false;
-      cluster.publish(1, 'a').then(() => (isAcknowledged = true), String);
-      await cluster.advance(8000);
+      cluster.publish(1, 'b').then(() => (isAcknowledged = true), String);
+      await cluster.advance(3000);
       cluster.crash(1);
       cluster.diskFaults.clear();
       cluster.start(1);
