@@ -13,6 +13,7 @@ import { Command, InvalidArgumentError, Option } from 'commander';
 import { LocalCluster } from '../src/testing/local-cluster.js';
 import { printTable } from '../src/cli/output.js';
 import { QuorateClient } from '../src/client/index.js';
+import { cpuCostColumns, listCpuCosts, subtractWork, type Work } from './soak/cpu-costs.js';
 import { evaluateMetrics, sampleClients, sampleNode, type MetricSample } from './soak/figures.js';
 import {
   buildHeapSnapshotFlags,
@@ -67,6 +68,8 @@ class SoakTest {
   private readonly client: QuorateClient;
   private readonly heapSnapshotDirectory: string;
   private readonly samplesByProcess = new Map<string, MetricSample[]>();
+  /** The work between each two samples, which leaves out the pauses. */
+  private readonly intervals: Work[] = [];
   private readonly problems: string[] = [];
   private latestLoadReport: LoadReport | undefined;
   private isPaused = false;
@@ -120,6 +123,7 @@ class SoakTest {
     const startedMs = performance.now();
     let migrated = 0;
     let moving = Promise.resolve();
+    let previous: Work | undefined;
     for (let nowMs = startedMs; nowMs < startedMs + ms; nowMs = performance.now()) {
       if (nowMs - startedMs > (migrated + 0.5) * migrateEveryMs) {
         migrated++;
@@ -129,10 +133,22 @@ class SoakTest {
       }
       await sleep(1000);
       this.cluster.assertRunning();
-      for (const node of this.cluster.nodes)
-        this.recordSample(`node ${node.node}`, await sampleNode(node));
+      const total = await this.sampleNodes();
+      if (previous !== undefined) this.intervals.push(subtractWork(total, previous));
+      previous = total;
     }
     await moving;
+  }
+
+  private async sampleNodes(): Promise<Work> {
+    let nodeCpuSeconds = 0;
+    for (const node of this.cluster.nodes) {
+      const sample = await sampleNode(node);
+      this.recordSample(`node ${node.node}`, sample);
+      nodeCpuSeconds += sample.cpuSeconds;
+    }
+    const { operations = 0, cpuSeconds: clientCpuSeconds = 0 } = this.latestLoadReport ?? {};
+    return { seconds: performance.now() / 1000, operations, nodeCpuSeconds, clientCpuSeconds };
   }
 
   private recordSample(name: string, sample: MetricSample): void {
@@ -217,6 +233,7 @@ class SoakTest {
       ['process', 'figure', 'floor before', 'floor at the end', 'highest', ''],
       verdicts.map(({ row }) => row),
     );
+    printTable(cpuCostColumns, listCpuCosts(this.intervals));
     for (const { row, rises } of verdicts)
       if (rises) this.problems.push(`${row[0]}: ${row[1]} rises`);
     const writes = after.writes - before.writes;

@@ -35,7 +35,10 @@ type MetricName = keyof typeof metricSpecs;
 export type MetricSample = Readonly<Partial<Record<MetricName, number>>>;
 
 /** Samples a node's metrics from its HTTP port and its data directory. */
-export async function sampleNode({ httpAddress, directory }: LocalNode): Promise<MetricSample> {
+export async function sampleNode({
+  httpAddress,
+  directory,
+}: LocalNode): Promise<MetricSample & { readonly cpuSeconds: number }> {
   // Avoid keep-alive, because the node would close the idle connection while sampling is paused.
   const headers = { connection: 'close' };
   const text = await (await fetch(`http://${httpAddress}/metrics`, { headers })).text();
@@ -57,6 +60,7 @@ export async function sampleNode({ httpAddress, directory }: LocalNode): Promise
     log: read('quorate_raft_log_bytes') / MiB,
     tables: read('quorate_engine_level_files'),
     'loop late p99': Number(late?.[1]) * 1000,
+    cpuSeconds: read('process_cpu_seconds_total'),
   };
 }
 

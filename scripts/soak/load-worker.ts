@@ -28,6 +28,7 @@ export interface LoadReport {
   readonly firstFailure: string;
   readonly p50Ms: number;
   readonly p99Ms: number;
+  readonly cpuSeconds: number;
   /** The used part of V8's old generation, including its garbage. */
   readonly oldGenerationBytes: number;
   /** The size of the JavaScript heap, including its free space. */
@@ -108,6 +109,7 @@ class SoakLoad {
     const at = (share: number): number => sorted[Math.floor(share * sorted.length)] ?? 0;
     const { heapTotal: heapTotalBytes, rss: rssBytes } = process.memoryUsage();
     const { writes, operations, failures, firstFailure } = this;
+    const { user, system } = process.cpuUsage();
     return {
       isPaused: this.lastControlMessage === 'pause' && this.operationsInFlight === 0,
       writes,
@@ -116,6 +118,7 @@ class SoakLoad {
       firstFailure,
       p50Ms: at(0.5),
       p99Ms: at(0.99),
+      cpuSeconds: (user + system) / 1e6,
       oldGenerationBytes: getHeapSpaceStatistics()
         .filter(({ space_name: name }) => name === 'old_space' || name === 'large_object_space')
         .reduce((sum, space) => sum + space.space_used_size, 0),

@@ -37,14 +37,7 @@ export function computeTrend(samples: readonly number[], { share, least }: Growt
     throw new RangeError(
       `${samples.length} samples are too few to see a trend: ${2 * windowCount}`,
     );
-  const floors = Array.from({ length: windowCount }, (_, n) =>
-    Math.min(
-      ...samples.slice(
-        computeWindowStart(n, samples.length),
-        computeWindowStart(n + 1, samples.length),
-      ),
-    ),
-  );
+  const floors = splitIntoWindows(samples).map((window) => Math.min(...window));
   const earlier = floors.slice(0, -windowsInLastThird);
   const before = Math.max(...earlier);
   const after = floors.at(-1) ?? before;
@@ -57,6 +50,9 @@ export function computeTrend(samples: readonly number[], { share, least }: Growt
   return { before, after, rises: areRecords && after - before > Math.max(least, share * before) };
 }
 
-function computeWindowStart(window: number, length: number): number {
-  return Math.floor((window * length) / windowCount);
+export function splitIntoWindows<T>(samples: readonly T[]): readonly (readonly T[])[] {
+  const findStart = (window: number): number => Math.floor((window * samples.length) / windowCount);
+  return Array.from({ length: windowCount }, (_, n) =>
+    samples.slice(findStart(n), findStart(n + 1)),
+  );
 }

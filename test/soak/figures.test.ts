@@ -20,6 +20,7 @@ function listRisingMetrics(memoryAt: (second: number) => MemoryMib): readonly un
       firstFailure: '',
       p50Ms: 10,
       p99Ms: 50,
+      cpuSeconds: 0,
       handles: 20,
       descriptors: 30,
       oldGenerationBytes: oldGeneration * MiB,
