@@ -99,6 +99,14 @@ export const redisFlowMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('resp/pubsub/relay-faults', 'D1110')],
   },
   {
+    name: 'draining-node-counts-as-crashed',
+    breaks: 'The orderly stop of a decommissioned node disconnects all subscribers (D1120)',
+    file: 'src/resp/peers/subscription-replicator.ts',
+    find: 'const stopNoticeMsMax = 4000;',
+    replace: 'const stopNoticeMsMax = 0;',
+    checks: [tests('resp/pubsub/relay-faults', 'D1120')],
+  },
+  {
     name: 'quiet-voter-loses-notifications',
     breaks: 'The first notification after a quiet period is lost without notice (D1013)',
     file: 'src/resp/pubsub/relay.ts',

@@ -21,6 +21,7 @@ import type {
   SendSubscriberCountsRequest,
   SilentSender,
 } from '../../../proto/messages.js';
+import { pollUntil } from '../../runtime/retry.js';
 import { PeriodicTask } from '../../runtime/tasks.js';
 import { sleep, withTimeout } from '../../runtime/waits.js';
 import { rpc } from '../../wire/rpc.js';
@@ -41,6 +42,8 @@ const lossBeforeNoticeMs = (silentChecksMax * silenceCheckIntervalMs) / 2;
 
 /** A removed node gets this many checks, which outlast a batch that it sent while it was cut off. */
 const checksAfterRemoval = relayTimeoutMs / checkIntervalMs + 2;
+/** A stopping node refuses checks while it drains its clients for up to 2 s, and announces its stop only then. */
+const stopNoticeMsMax = 4000;
 
 interface Peer {
   readonly sender: SubscriptionSender;
@@ -213,6 +216,7 @@ export class SubscriptionReplicator {
    */
   private async watchRemovedNode(node: number, address: string | undefined): Promise<void> {
     const { calls, broker } = this;
+    const { clock } = calls.options;
     // Without this node's id, the check asks for no copy of the counts.
     const request = { nodeId: 0, heldStream: 0 };
     const isWatching = (): boolean =>
@@ -222,9 +226,14 @@ export class SubscriptionReplicator {
     for (let count = 0; count < checksAfterRemoval && answers && isWatching(); count++) {
       answers =
         (await calls.probe(node, rpc.checkSubscriberCounts, request, address)) !== undefined;
-      if (answers) await sleep(calls.options.clock, checkIntervalMs);
+      if (answers) await sleep(clock, checkIntervalMs);
     }
-    if (!answers && isWatching()) broker.reportLoss(0);
+    if (!answers) {
+      const silentAtMs = clock.monotonicMs();
+      const wait = { intervalMs: checkIntervalMs, timeoutMs: stopNoticeMsMax };
+      await pollUntil(clock, wait, () => !isWatching());
+      if (isWatching()) broker.reportLoss(clock.monotonicMs() - silentAtMs);
+    }
     broker.senders.forget(node);
     calls.forget(node);
   }

@@ -203,6 +203,25 @@ describe('pub/sub among three voters and a read replica', () => {
     expect(listener.isConnected).to.equal(true);
   });
 
+  it('D1120: disconnects nobody if a removed node drains its clients before it announces its stop', async () => {
+    const listener = await subscribe(2);
+    cluster.members.delete(1);
+    await cluster.advance(1000);
+    await cluster.stop(1, 2000);
+    await cluster.advance(settleMs);
+    expect(listener.isConnected).to.equal(true);
+  });
+
+  it('D1120: spares a client that connects while the stop of a removed node is awaited in vain', async () => {
+    const early = await subscribe(2);
+    cluster.crash(1);
+    cluster.members.delete(1);
+    await cluster.advance(2000);
+    const late = await subscribe(2);
+    await cluster.advance(settleMs);
+    expect(listConnected(early, late)).to.deep.equal([false, true]);
+  });
+
   it('D1110: disconnects nobody at a removal below level 9, where an orderly stop is not announced', async () => {
     cluster = await startCluster(8);
     const listener = await subscribe(2);

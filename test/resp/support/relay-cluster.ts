@@ -49,6 +49,8 @@ export class RelayCluster {
   readonly disks = new Map<number, readonly OpenStream[]>();
   /** How the disks of some nodes answer writes. */
   readonly diskFaults = new Map<number, 'full' | 'hanging'>();
+  /** The nodes that are stopping, and have closed their client port. */
+  private readonly draining = new Set<number>();
   private readonly processes = new Map<number, Process>();
 
   isRunning(id: number): boolean {
@@ -110,10 +112,16 @@ export class RelayCluster {
     life.isOver = true;
     for (const listener of listeners) listener.isConnected = false;
     this.processes.delete(id);
+    this.draining.delete(id);
   }
 
-  async stop(id: number): Promise<void> {
+  /** Stops a node in order. It first refuses calls for `drainMs`, as while it waits for its clients to leave. */
+  async stop(id: number, drainMs = 0): Promise<void> {
     this.get(id).peers.subscriptions.close();
+    if (drainMs > 0) {
+      this.draining.add(id);
+      await this.advance(drainMs);
+    }
     const state = { isClosed: false };
     void this.get(id)
       .relay.close()
@@ -200,7 +208,7 @@ export class RelayCluster {
         done(error, reply);
       };
       clock.atEndOfTick(() => {
-        const target = this.processes.get(to);
+        const target = this.draining.has(to) ? undefined : this.processes.get(to);
         if (this.cuts.has(`${from}>${to}`)) return;
         if (target === undefined) answer(unreachableError(address, 'refused'), undefined);
         else if (path !== rpc.command.path)
