@@ -116,6 +116,14 @@ export const clientMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('processes/client/locks', 'only a waiter')],
   },
   {
+    name: 'test-cluster-splits-twice',
+    breaks: 'A lost reply makes `splitShard` of a test cluster split the shard twice (D1121)',
+    file: 'src/testing/reshard-request.ts',
+    find: 'if (started !== undefined) return started;',
+    replace: '',
+    checks: [tests('testing/reshard', 'D1121')],
+  },
+  {
     name: 'slow-attempt-gets-no-retry',
     breaks: 'A slow command fails after a leadership transfer, although the next leader is ready',
     file: 'src/router/calls/retry-window.ts',

@@ -17,6 +17,7 @@ import {
   type SenderDelay,
 } from './network/distances.js';
 import { TcpClientProxy, type ClientProxy } from './network/client-proxy.js';
+import { ReshardRequest, type ReshardCommand } from './reshard-request.js';
 
 export interface TestNode {
   /** The number by which faults name this node, from 1. */
@@ -138,7 +139,7 @@ export class TestCluster {
     const bytes = Buffer.from(parseArgument('splitShard', keySchema, key));
     return this.reshard('splitShard', options, (topology) => ({
       kind: 'splitShard',
-      shard: locateKey(topology, bytes).shard,
+      shard: locateKey(topology, bytes).shard ?? 0,
       into: 2,
     }));
   }
@@ -323,9 +324,10 @@ export class TestCluster {
   private async reshard(
     verb: string,
     options: WaitOptions,
-    buildCommand: (topology: TopologyReply) => object,
+    buildCommand: (topology: TopologyReply) => ReshardCommand,
   ): Promise<number> {
     const { timeoutMs } = parseArgument(verb, reshardOptionsSchema, options);
+    let request: ReshardRequest | undefined;
     let issued: IssuedIds | undefined;
     let target = 0;
     await this.poll(verb, 'the slots have moved', { timeoutMs }, async () => {
@@ -336,12 +338,9 @@ export class TestCluster {
       const topology = leader === undefined ? undefined : await this.tryFetchTopology(leader);
       if (leader === undefined || topology === undefined) return false;
       if (issued === undefined) {
-        const reply = await this.launcher.changeClusterAt(
-          leader,
-          buildCommand(topology),
-          timeoutMs,
-        );
-        issued = JSON.parse(reply.issued) as IssuedIds;
+        request ??= new ReshardRequest(this.launcher, buildCommand(topology), topology);
+        issued = await request.submit(leader, topology, timeoutMs);
+        if (issued === undefined) return false;
         if (!issued.migrations?.length)
           throw new FaultUnavailableError(`${verb}: no slot can move`);
       }
