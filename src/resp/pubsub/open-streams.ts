@@ -10,10 +10,14 @@ import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { readCheckedJson, writeCheckedJsonAsync } from '../../config/durable-file.js';
 import type { Log } from '../../observe/log.js';
+import type { Clock } from '../../runtime/clock.js';
 import { messageOf, notAppliedError } from '../../runtime/errors.js';
+import { withTimeout } from '../../runtime/waits.js';
 import type { LossScope } from './broker.js';
 
 const fileName = 'relay.json';
+/** A publisher gives up on a hanging disk after this time, so that its client can turn to another node. */
+const diskWaitMsMax = 30_000;
 
 export interface OpenStream {
   readonly node: number;
@@ -91,8 +95,9 @@ export class OpenStreams {
   }
 
   /** Resolves when every node is on disk. Rejects with KvError. */
-  async waitUntilSaved(): Promise<void> {
-    const reason = await this.save();
+  async waitUntilSaved(clock: Pick<Clock, 'after'>): Promise<void> {
+    const describeTimeout = (): string => `no answer within ${diskWaitMsMax / 1000} s`;
+    const reason = await withTimeout(clock, diskWaitMsMax, this.save(), describeTimeout);
     if (reason !== undefined)
       throw notAppliedError(
         'KV_UNAVAILABLE',

@@ -6,6 +6,7 @@ import { silentLog } from '../../../src/observe/log.js';
 import { noRelay, PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import { createOpenStreamsFile, OpenStreams } from '../../../src/resp/pubsub/open-streams.js';
 import { messageOf, notAppliedError } from '../../../src/runtime/errors.js';
+import { ManualClock } from '../../support/manual-clock.js';
 import { ShardRedis } from '../support/shard-redis.js';
 
 describe('the record of open streams', () => {
@@ -22,7 +23,7 @@ describe('the record of open streams', () => {
   it('D1011: survives a restart, and names every peer if a bit has flipped', async () => {
     const streams = load();
     streams.set(open);
-    await streams.waitUntilSaved();
+    await streams.waitUntilSaved(new ManualClock());
     expect([load().find(2), load().find(3)]).to.deep.equal([open, undefined]);
     const path = join(directory, 'relay.json');
     writeFileSync(path, readFileSync(path, 'utf8').replace('2', '6'));
@@ -32,7 +33,9 @@ describe('the record of open streams', () => {
   it('D1011: fails its publishers while it cannot be written', async () => {
     const streams = load(join(directory, 'missing'));
     streams.set(open);
-    expect(await streams.waitUntilSaved().catch(messageOf)).to.match(/cannot write relay.json/);
+    expect(await streams.waitUntilSaved(new ManualClock()).catch(messageOf)).to.match(
+      /cannot write relay.json/,
+    );
     expect(streams.isSaved).to.equal(false);
   });
 

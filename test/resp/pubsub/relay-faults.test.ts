@@ -255,6 +255,17 @@ describe('pub/sub among three voters and a read replica', () => {
     expect(listener.heard).to.deep.equal(['b']);
   });
 
+  it('D1087: gives up on a disk that hangs for long, and publishes nothing afterwards', async () => {
+    const listener = await subscribe(2);
+    cluster.diskFaults.set(1, 'hanging');
+    const outcome = cluster.publish(1, 'a').catch(String);
+    await cluster.advance(31_000);
+    expect(await outcome).to.contain('cannot write relay.json (no answer within 30 s)');
+    cluster.diskFaults.clear();
+    await cluster.advance(settleMs);
+    expect(listener).to.deep.include({ heard: [], isConnected: true });
+  });
+
   it('D1087: publishes once a hanging disk has taken its record', async () => {
     const listener = await subscribe(2);
     cluster.diskFaults.set(1, 'hanging');
