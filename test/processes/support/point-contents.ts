@@ -23,10 +23,40 @@ export function readPoint(store: BackupStore, number: number): Promise<Contents>
   });
 }
 
-/** Yields all restorable points in order, and asserts that the location has no damaged one. */
+/** Returns a view of a store that reads each file and listing once. Nothing may write to the store meanwhile. */
+function cacheReads(store: BackupStore): BackupStore {
+  const listings = new Map<string, ReadonlyMap<string, number>>();
+  const files = new Map<string, Buffer | undefined>();
+  const refuse = (path: string): Promise<never> =>
+    Promise.reject(new Error(`a reader of points must not change ${path}`));
+  return {
+    name: store.name,
+    async list(directory) {
+      const listing = listings.get(directory) ?? (await store.list(directory));
+      listings.set(directory, listing);
+      return listing;
+    },
+    async read(path, part) {
+      if (!files.has(path)) files.set(path, await store.read(path));
+      const file = files.get(path);
+      return part === undefined ? file : file?.subarray(part.from, part.from + part.length);
+    },
+    measureAgeMs: (path) => store.measureAgeMs(path),
+    write: refuse,
+    create: refuse,
+    remove: refuse,
+  };
+}
+
+/**
+ * Yields all restorable points in order, and asserts that the location has no damaged one. No command
+ * may still write to it. Each point is built from all points since its backup, so without the cache the
+ * number of requests would grow with the square of the test's duration.
+ */
 export async function* readAllPoints(
-  store: BackupStore,
+  location: BackupStore,
 ): AsyncGenerator<{ readonly header: PointHeader; readonly contents: Contents }> {
+  const store = cacheReads(location);
   for (const { number, header, base, damage } of await surveyPoints(new BackupRepository(store))) {
     expect(damage, `the damage of point ${number}`).to.equal(undefined);
     if (header && base) yield { header, contents: await readPoint(store, number) };
