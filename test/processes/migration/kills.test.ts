@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import type { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { SimRandom } from '../../sim/random.js';
-import { chooseSize } from '../../support/cases.js';
+import { chooseSize, itAtFullSize } from '../../support/cases.js';
 import { testSeed } from '../../support/property-seed.js';
 import { type BackgroundLoad } from '../support/background-load.js';
 import { leaderOf, withCluster, type Fixture } from '../support/fixture.js';
@@ -79,6 +79,8 @@ describe('R73, R77: a slot migration whose nodes are killed', function () {
   it('completes and keeps every acknowledged write exactly once, after kills of the source, target and metadata leaders', () =>
     kills([leaderOfSource, leaderOfTarget, leaderOfMetadata]));
 
-  it('completes and keeps every acknowledged write exactly once, after a kill of all nodes', () =>
-    kills(chooseSize({ small: [everyNode], full: [everyNode, everyNode] })));
+  itAtFullSize(
+    'completes and keeps every acknowledged write exactly once, after a kill of all nodes',
+    () => kills([everyNode, everyNode]),
+  );
 });

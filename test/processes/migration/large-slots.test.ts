@@ -4,7 +4,7 @@ import { QuorateClient } from '../../../src/client/index.js';
 import { withLoad, type StepPosition } from '../support/background-load.js';
 import { bytes, text, withCluster, type Fixture } from '../support/fixture.js';
 import { ended, expectNoOthers, migrate, prefixOf, Writing } from '../support/migrating.js';
-import { chooseSize, isFullSize } from '../../support/cases.js';
+import { chooseSize } from '../../support/cases.js';
 
 /** Runs `work` while a client reads keys that no client writes, one at a time. */
 async function whileReading(
@@ -61,10 +61,13 @@ async function expectAll(
 }
 
 /** The documented maximum sizes take more than a minute, so they run only with `FULL_SIZES=1`. */
-const sizes = [
-  { records: isFullSize ? 100 : 30, size: 1_000_000 },
-  { records: isFullSize ? 200_000 : 20_000, size: 20 },
-];
+const sizes = chooseSize({
+  small: [{ records: 30, size: 1_000_000 }],
+  full: [
+    { records: 100, size: 1_000_000 },
+    { records: 200_000, size: 20 },
+  ],
+});
 
 describe('a hash slot with a large amount of data', function () {
   this.timeout(300_000);

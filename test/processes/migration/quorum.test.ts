@@ -1,8 +1,18 @@
 import { expect } from 'chai';
 import { slotOf } from '../../../src/slots/slot.js';
 import { KvError } from '../../../src/client/index.js';
+import { chooseSize } from '../../support/cases.js';
 import { bytes, text, withCluster } from '../support/fixture.js';
-import { ended, expectWhole, fill, migrate, migrationTo, Writing } from '../support/migrating.js';
+import {
+  ended,
+  expectWhole,
+  fill,
+  isAmongManySlots,
+  manySlots,
+  migrate,
+  migrationTo,
+  Writing,
+} from '../support/migrating.js';
 
 describe('a slot migration whose target shard loses its majority', function () {
   this.timeout(180_000);
@@ -72,11 +82,13 @@ describe('a migration while the metadata group has no majority', function () {
       const withData = shards.flatMap(({ nodes }) => nodes);
       const others = cluster.nodes.map(({ node }) => node).filter((n) => !withData.includes(n));
       expect(others, 'nodes with a vote in the metadata group and nothing else').to.have.length(3);
-      const filled = await fill(client, { count: 400, size: 500 });
+      // With fewer batches, the amount of data must keep the migration running until the kills.
+      const size = chooseSize({ small: 2000, full: 500 });
+      const filled = await fill(client, { count: 400, size, acceptsSlot: isAmongManySlots });
       const writing = new Writing(fixture);
       const written = (): Promise<void> => writing.load.waitForSteps(3, 60_000);
       await writing.stopAfter(async () => {
-        const move = { source: 1, target: 2, first: 0, last: 8191, bytesPerSecond: 65_536 };
+        const move = { source: 1, target: 2, ...manySlots, bytesPerSecond: 65_536 };
         const id = await migrate(client, move);
         await migrationTo(fixture, id, 'has begun', ({ moved }) => moved > 0);
         await Promise.all(others.map((node) => cluster.kill(node)));
@@ -97,7 +109,11 @@ describe('a migration while the metadata group has no majority', function () {
           .catch((error: unknown) => error);
         expect(refused, 'of the metadata group').to.be.instanceOf(KvError);
         for (const node of others) cluster.startNode(node);
-        expect(await ended(fixture, id)).to.include({ state: 'done', moved: 8192, reason: '' });
+        expect(await ended(fixture, id)).to.include({
+          state: 'done',
+          moved: manySlots.last + 1,
+          reason: '',
+        });
       });
       await expectWhole(fixture, filled, writing.expected);
     }));

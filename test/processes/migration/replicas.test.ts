@@ -1,10 +1,13 @@
 import { expect } from 'chai';
 import type { LocalCluster } from '../../../src/testing/local-cluster.js';
+import { chooseSize, itAtFullSize } from '../../support/cases.js';
 import { leaderOf, withCluster } from '../support/fixture.js';
 import {
   ended,
   expectWhole,
   fill,
+  isAmongManySlots,
+  manySlots,
   migrate,
   migrationOf,
   migrationTo,
@@ -22,7 +25,7 @@ async function logOf(
   return { first: found?.firstIndex ?? 0, applied: found?.appliedIndex ?? 0 };
 }
 
-const [first, last] = [0, 8191];
+const { first, last } = manySlots;
 
 describe('replicas that change while slots migrate', function () {
   this.timeout(240_000);
@@ -31,8 +34,13 @@ describe('replicas that change while slots migrate', function () {
     const flags = { 'log-kept-mib': '1', 'segment-mib': '1' };
     return withCluster({ shards: 2, flags }, async (fixture) => {
       const { client, cluster } = fixture;
-      const filled = await fill(client, { count: 160, size: 100_000 });
-      const rates = [2_000_000, 100_000_000];
+      const filled = await fill(client, {
+        count: 160,
+        size: 100_000,
+        acceptsSlot: isAmongManySlots,
+      });
+      // Fewer batches take less time, so the rate must keep the first migration running.
+      const rates = [chooseSize({ small: 1_000_000, full: 2_000_000 }), 100_000_000];
       for (const [round, bytesPerSecond] of rates.entries()) {
         const [source, target] = round === 0 ? [1, 2] : [2, 1];
         const leader = await leaderOf(cluster, target);
@@ -52,7 +60,7 @@ describe('replicas that change while slots migrate', function () {
     });
   });
 
-  it('fail no write and complete the migration during a rolling restart', () =>
+  itAtFullSize('fail no write and complete the migration during a rolling restart', () =>
     withCluster({ shards: 2 }, async (fixture) => {
       const { client, cluster } = fixture;
       const filled = await fill(client, { count: 400, size: 500 });
@@ -74,5 +82,6 @@ describe('replicas that change while slots migrate', function () {
         expect(await ended(fixture, id)).to.include({ state: 'done', reason: '' });
       });
       await expectWhole(fixture, filled, writing.expected);
-    }));
+    }),
+  );
 });

@@ -115,13 +115,33 @@ export class Writing {
   }
 }
 
+/**
+ * The slots of a long migration from the first of two shards. Its cost depends on the number of batches,
+ * of which the small size has at least 16. The full size moves the whole shard.
+ */
+export const manySlots = { first: 0, last: chooseSize({ small: 2047, full: 8191 }) } as const;
+
+/** Accepts `manySlots` and as many slots of the second shard, so that half of the keys move at both sizes. */
+export const isAmongManySlots = (slot: number): boolean => slot % (slotCount / 2) <= manySlots.last;
+
+interface FillOptions {
+  readonly count: number;
+  readonly size: number;
+  readonly prefix?: string;
+  /** Chooses the slots that get keys. Default: all. */
+  readonly acceptsSlot?: (slot: number) => boolean;
+}
+
 /** Writes values of the given size, and returns the expected value of each key. */
 export async function fill(
   client: QuorateClient,
-  { count, size, prefix = 'filled' }: { count: number; size: number; prefix?: string },
+  { count, size, prefix = 'filled', acceptsSlot = () => true }: FillOptions,
 ): Promise<ReadonlyMap<string, string>> {
   const expected = new Map<string, string>();
-  for (let n = 0; n < count; n++) expected.set(`${prefix}-${n}`, `${n} `.padEnd(size, 'v'));
+  for (let n = 0; expected.size < count; n++) {
+    const key = `${prefix}-${n}`;
+    if (acceptsSlot(slotOf(bytes(key)))) expected.set(key, `${n} `.padEnd(size, 'v'));
+  }
   await inPieces([...expected], async ([key, value]) => {
     await client.put({ key: bytes(key), value: bytes(value) });
   });
