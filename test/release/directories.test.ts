@@ -42,11 +42,17 @@ import { previousVersion, releaseCommits } from './released-versions.js';
 import { describeRecordedSites } from './sites-suite.js';
 
 /**
- * These releases are also opened with a clock that is a month ahead. The first release has the oldest
- * stored forms, and the previous release has all of those that were added since.
+ * These releases are also opened with a clock that is a month ahead. Only the previous release has
+ * every kind of data that expires.
  */
 const releasesOpenedLater: readonly string[] = chooseSize({
-  small: [releaseCommits['0.1.0'], releaseCommits[previousVersion]],
+  small: [releaseCommits[previousVersion]],
+  full: releases,
+});
+
+/** These releases finish their paused migration in the shared node. The previous one also does a month later. */
+const releasesThatMigrate: readonly string[] = chooseSize({
+  small: [releaseCommits['0.1.0']],
   full: releases,
 });
 
@@ -249,17 +255,22 @@ describe('a data directory written by a release and opened by the current code',
           expect(await readBackupSchedule(opened.cluster)).to.deep.equal(level6.schedule);
         });
 
-      it('finishes its paused slot migration', async () => {
-        const { client, quorate } = opened;
-        // An earlier test has left a lock, which can expire at any time.
-        const readLasting = async (): Promise<readonly object[]> =>
-          (await stateOf(client)).entries.filter(({ key }) => !isLeasedKey(key));
-        const entries = await readLasting();
-        await finishMigration(opened);
-        expect(await readLasting()).to.have.deep.members([...entries]);
-        await quorate.expect('cluster check', 0, /ok/);
-        await quorate.expect('cluster check --deep', 0, /ok: .* 0 damaged/);
-      });
+      if (!releasesThatMigrate.includes(release))
+        it('passes a deep check', async () => {
+          await opened.quorate.expect('cluster check --deep', 0, /ok: .* 0 damaged/);
+        });
+      else
+        it('finishes its paused slot migration', async () => {
+          const { client, quorate } = opened;
+          // An earlier test has left a lock, which can expire at any time.
+          const readLasting = async (): Promise<readonly object[]> =>
+            (await stateOf(client)).entries.filter(({ key }) => !isLeasedKey(key));
+          const entries = await readLasting();
+          await finishMigration(opened);
+          expect(await readLasting()).to.have.deep.members([...entries]);
+          await quorate.expect('cluster check', 0, /ok/);
+          await quorate.expect('cluster check --deep', 0, /ok: .* 0 damaged/);
+        });
 
       if (redisEntries !== undefined) it('keeps its users', () => expectUsers(opened));
     });

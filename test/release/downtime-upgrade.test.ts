@@ -17,7 +17,7 @@ import { releaseCommits, type Version } from './released-versions.js';
 const versions = Object.keys(releaseCommits) as Version[];
 /** With these releases, the missing node also returns. At the small size, the migrations below stand for 0.5.0. */
 const versionsWithReturn = chooseSize<readonly Version[]>({
-  small: ['0.1.0', '0.4.0'],
+  small: ['0.1.0'],
   full: versions,
 });
 

@@ -10,6 +10,7 @@ import {
 } from '../../src/testing/local-cluster.js';
 import { FrameKind } from '../../src/transport/frame.js';
 import { rpc } from '../../src/wire/rpc.js';
+import { itAtFullSize } from '../support/cases.js';
 import { errorOf } from '../client/support/fake-cluster.js';
 import { bytes } from '../processes/support/fixture.js';
 import { argv, QuorateCommand } from '../processes/support/quorate-command.js';
@@ -147,35 +148,38 @@ function describeRolledCluster(): void {
         );
       }));
 
-    it('D925, D927: leaves the service to the old node while another is dead, and raises the level with the next node', () =>
-      withKilledCluster('0.5.0', async (opened) => {
-        const { cluster, client, directory } = opened;
-        // Node 3 is behind in every group, so node 1 wins all elections.
-        cluster.startNode(3);
-        cluster.program = released;
-        await startNodes(cluster, [1]);
-        await waitForLog(cluster, 3, /node 2.*cannot raise the cluster level yet/);
-        await expectRefusals(cluster, 3);
-        await withClientOf(cluster, 1, (old) => expectRecordedWrites(opened, old));
-        expect((await client.topology()).level).to.equal(oldLevel);
+    itAtFullSize(
+      'D925, D927: leaves the service to the old node while another is dead, and raises the level with the next node',
+      () =>
+        withKilledCluster('0.5.0', async (opened) => {
+          const { cluster, client, directory } = opened;
+          // Node 3 is behind in every group, so node 1 wins all elections.
+          cluster.startNode(3);
+          cluster.program = released;
+          await startNodes(cluster, [1]);
+          await waitForLog(cluster, 3, /node 2.*cannot raise the cluster level yet/);
+          await expectRefusals(cluster, 3);
+          await withClientOf(cluster, 1, (old) => expectRecordedWrites(opened, old));
+          expect((await client.topology()).level).to.equal(oldLevel);
 
-        const quorate = new QuorateCommand([cluster.node(1).clientAddress]);
-        const [location, dump] = [join(directory, 'backup'), join(directory, 'dump.jsonl')];
-        mkdirSync(location);
-        writeFileSync(dump, '{"key":"loaded","value":"1"}\n');
-        for (const line of [
-          argv`backup create ${location}`,
-          argv`kv load ${dump}`,
-          argv`kv dump ${join(directory, 'snapshot.jsonl')}`,
-          argv`kv dump --scan ${join(directory, 'scan.jsonl')}`,
-        ])
-          await quorate.expect(line, 1, /needs cluster level 8, and this cluster has level 7/);
-        expect(readdirSync(location)).to.deep.equal([]);
+          const quorate = new QuorateCommand([cluster.node(1).clientAddress]);
+          const [location, dump] = [join(directory, 'backup'), join(directory, 'dump.jsonl')];
+          mkdirSync(location);
+          writeFileSync(dump, '{"key":"loaded","value":"1"}\n');
+          for (const line of [
+            argv`backup create ${location}`,
+            argv`kv load ${dump}`,
+            argv`kv dump ${join(directory, 'snapshot.jsonl')}`,
+            argv`kv dump --scan ${join(directory, 'scan.jsonl')}`,
+          ])
+            await quorate.expect(line, 1, /needs cluster level 8, and this cluster has level 7/);
+          expect(readdirSync(location)).to.deep.equal([]);
 
-        await restartOn(cluster, 1, today);
-        await waitForServingLevel(cluster);
-        await expectRecordedWrites(opened, client);
-      }));
+          await restartOn(cluster, 1, today);
+          await waitForServingLevel(cluster);
+          await expectRecordedWrites(opened, client);
+        }),
+    );
   });
 }
 

@@ -10,6 +10,7 @@ import { servingClusterLevel } from '../../src/config/level.js';
 import { forwardedHeader } from '../../src/router/calls/unary.js';
 import { LocalCluster, type LocalClusterOptions } from '../../src/testing/local-cluster.js';
 import { rpc } from '../../src/wire/rpc.js';
+import { itAtFullSize } from '../support/cases.js';
 import { errorOf } from '../client/support/fake-cluster.js';
 import { text } from '../processes/support/fixture.js';
 import { warmHosts } from '../processes/support/node-hosts.js';
@@ -132,6 +133,8 @@ function describeSites(release: string): void {
   describe(`the sites that ${release} has written, opened by the current code`, function () {
     this.timeout(300_000);
     const recorded = readSitesRecord(release);
+    /** At the small size, the primary of an older release is only read. */
+    const itChangingPrimary = release === releaseCommits[previousVersion] ? it : itAtFullSize;
     let directory: string;
     let location: string;
     /** With these variables, the wall clock of every node and command continues from the end of the recording. */
@@ -217,18 +220,21 @@ function describeSites(release: string): void {
         await createCli().expect(argv`backup verify ${location}`, 0, /complete/);
       });
 
-      it('repairs the quarantined replica, and sends new writes to the read replica', async () => {
-        await cluster.admin.put({ key: bytesOf('overwritten'), value: bytesOf('today') });
-        await createCli(cluster).expect('shard repair 1', 0, /was repaired on node 3/);
-        await createCli(cluster).expect(
-          'cluster check --timeout 45s',
-          0,
-          /^ok: 2 shards, 8 replicas/,
-        );
-        expect(await readAt(cluster, readerNode, 'overwritten')).to.equal('today');
-      });
+      itChangingPrimary(
+        'repairs the quarantined replica, and sends new writes to the read replica',
+        async () => {
+          await cluster.admin.put({ key: bytesOf('overwritten'), value: bytesOf('today') });
+          await createCli(cluster).expect('shard repair 1', 0, /was repaired on node 3/);
+          await createCli(cluster).expect(
+            'cluster check --timeout 45s',
+            0,
+            /^ok: 2 shards, 8 replicas/,
+          );
+          expect(await readAt(cluster, readerNode, 'overwritten')).to.equal('today');
+        },
+      );
 
-      it('continues the restore points of the release', async () => {
+      itChangingPrimary('continues the restore points of the release', async () => {
         const log = new PointLog(new DirectoryStore(location));
         await withRedis(cluster, (redis) => redis.del('first-large-zset'));
         const point = newest.point + 2;
