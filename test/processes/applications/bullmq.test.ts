@@ -7,7 +7,6 @@ describeJobQueues([
     name: 'BullMQ',
     file: 'bullmq.cjs',
     key: 'bull:jobs:wait',
-    databases: [0, 1],
     hasUndeclaredKeys: true,
     onDisconnect: 'retries lost jobs',
   },

@@ -4,6 +4,7 @@
  */
 import { expect } from 'chai';
 import { getDatabaseSlot } from '../../../src/slots/databases.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { isInstalled as isRedisInstalled } from '../../resp/support/real-redis.js';
 import { leaderOf, shareCluster, type Fixture } from '../support/fixture.js';
 import { withLoadBalancer } from '../support/load-balancer.js';
@@ -22,6 +23,9 @@ import { RunningProgram } from './running-program.js';
 const database = 1;
 /** A program prints this line in `allowFailover()`, and then waits for a line of input. */
 const readyLine = 'ready for the failover';
+
+/** The classic adapter stands for Socket.IO at the small size. */
+const isOtherAdapter = (command: string): boolean => /socket-io\S* (sharded|streams)/.test(command);
 
 const usesPubSub = (command: string): boolean => /socket-io\S* (classic|sharded)/.test(command);
 
@@ -64,9 +68,12 @@ describe('Redis libraries behind a load balancer, when one of three nodes is kil
   });
 
   for (const [name, command] of Object.entries(failoverPrograms))
-    it(`${name} gives the same results as on Redis`, () =>
-      withSharedCluster(async (fixture) => {
-        const expected = await runOnRedis(command, database);
-        expect(await runWithFailover(fixture, command)).to.deep.equal(expected);
-      }));
+    (isOtherAdapter(command) ? itAtFullSize : it)(
+      `${name} gives the same results as on Redis`,
+      () =>
+        withSharedCluster(async (fixture) => {
+          const expected = await runOnRedis(command, database);
+          expect(await runWithFailover(fixture, command)).to.deep.equal(expected);
+        }),
+    );
 });

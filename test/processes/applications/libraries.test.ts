@@ -3,7 +3,7 @@
  * with that on Redis. Most of them fail when a connection breaks, so the node that is killed here dies
  * before they start. `failover.test.ts` kills one while a program runs.
  *
- * The full size runs every program in every situation. The small size runs each in database 0, which
+ * The full size runs every program in every situation. The small size runs them in database 0, which
  * is the hardest for Quorate, because a library's scripts and transactions span shards there.
  */
 import { expect } from 'chai';
@@ -19,7 +19,7 @@ import {
 import { killNode } from './node-kill.js';
 import { areProgramsInstalled } from './running-program.js';
 
-const programs: Readonly<Record<string, string>> = {
+const allPrograms: Readonly<Record<string, string>> = {
   BullMQ: 'bullmq.cjs',
   Bull: 'bull.cjs',
   'Bee-Queue': 'bee-queue.cjs',
@@ -37,9 +37,15 @@ const programs: Readonly<Record<string, string>> = {
   'valkey-glide': 'valkey-glide.cjs',
   phpredis: 'sessions.php',
   'redis-cli': 'redis-cli.sh',
-  // At the small size, these run only in `failover.test.ts`.
+  // At the small size, these are left to `failover.test.ts`.
   ...chooseSize({ small: {}, full: failoverPrograms }),
 };
+
+/** At the small size, Sidekiq and RQ are left to `job-queues.test.ts`. */
+const omittedNames: readonly string[] = chooseSize({ small: ['Sidekiq', 'RQ'], full: [] });
+const programs = Object.fromEntries(
+  Object.entries(allPrograms).filter(([name]) => !omittedNames.includes(name)),
+);
 
 /**
  * At the small size, only these programs also run in the other situations. Between them, they use

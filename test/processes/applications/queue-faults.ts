@@ -28,13 +28,11 @@ const allNodes = [1, 2, 3];
 const unconnectedNode = 3;
 const clusterTimeoutMs = 60_000;
 
-interface Queue {
+export interface Queue {
   readonly name: string;
   readonly file: string;
   /** The list of waiting jobs. The faults move its slot, and kill the leader of its shard. */
   readonly key: string;
-  /** The databases in which the queue is tested. Default: only 0. */
-  readonly databases?: readonly number[];
   /** True if the queue's scripts use undeclared keys, which rounds must then read locally in database 0. */
   readonly hasUndeclaredKeys?: boolean;
   /**
@@ -218,7 +216,7 @@ export function describeJobQueues(queues: readonly Queue[]): void {
         }));
 
     for (const queue of queues)
-      for (const database of isFullSize ? [0, 1] : (queue.databases ?? [0]))
+      for (const database of chooseSize({ small: [0], full: [0, 1] }))
         it(`${queue.name} runs each job once in database ${database}, while leaders are killed and slots migrate`, () =>
           withSharedCluster((fixture) =>
             expectEachJobOnce(fixture, queue, {

@@ -3,6 +3,7 @@ import { expect } from 'chai';
 import { join } from 'node:path';
 import { S3Store } from '../../../src/backup/stores/s3-store.js';
 import { KiB } from '../../../src/runtime/bytes.js';
+import { chooseSize } from '../../support/cases.js';
 import { BucketServer } from '../../backup/support/bucket-server.js';
 import { RoleServer } from '../../backup/support/role-server.js';
 import { resetAwsEnvironment } from '../../support/aws-environment.js';
@@ -44,7 +45,10 @@ describe('backups of a cluster in S3', function () {
 
   after(() => source.stop());
 
-  for (const program of ['weed', 'rclone'] as const)
+  for (const program of chooseSize<readonly ('weed' | 'rclone')[]>({
+    small: ['weed'],
+    full: ['weed', 'rclone'],
+  }))
     it(`D580: are taken, pruned, verified and restored with ${program}`, async function () {
       if (!isInstalled(program)) this.skip();
       await server.start(program, source);

@@ -2,6 +2,7 @@ import { rmSync } from 'node:fs';
 import { expect } from 'chai';
 import type { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../../src/client/index.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { bytes, text, withCluster } from '../support/fixture.js';
 
 const quickRepair = { suspectAfterMs: 500, downAfterMs: 1000, replaceAfterMs: 2000 };
@@ -68,27 +69,30 @@ describe('the metadata group (the Raft group that stores the topology) of a runn
       others.close();
     }));
 
-  it('replaces a voter that stays down, and that node drops its old replica when it returns', () =>
-    withCluster({ nodes: 3 }, async ({ cluster, client }) => {
-      await join(cluster, client, 1);
-      await repairQuickly(client);
-      await cluster.kill(2);
-      await waitForVoters(cluster, '1,3,4');
-      cluster.startNode(2);
-      await cluster.waitFor('node 2 has dropped its old replica', 60_000, async () => {
-        const reply = await cluster.status(2);
-        return reply?.groups.some(({ kind }) => kind === 'metadata') === false;
-      });
-      await client.changeCluster({ kind: 'setWeight', node: 3, weight: 50 });
-      const one = new QuorateClient({ endpoints: [cluster.node(2).clientAddress] });
-      await cluster.waitFor('node 2 hears of changes', 30_000, async () => {
-        const { nodes } = await one.topology();
-        return nodes.find(({ nodeId }) => nodeId === 3)?.weight === 50;
-      });
-      one.close();
-    }));
+  itAtFullSize(
+    'replaces a voter that stays down, and that node drops its old replica when it returns',
+    () =>
+      withCluster({ nodes: 3 }, async ({ cluster, client }) => {
+        await join(cluster, client, 1);
+        await repairQuickly(client);
+        await cluster.kill(2);
+        await waitForVoters(cluster, '1,3,4');
+        cluster.startNode(2);
+        await cluster.waitFor('node 2 has dropped its old replica', 60_000, async () => {
+          const reply = await cluster.status(2);
+          return reply?.groups.some(({ kind }) => kind === 'metadata') === false;
+        });
+        await client.changeCluster({ kind: 'setWeight', node: 3, weight: 50 });
+        const one = new QuorateClient({ endpoints: [cluster.node(2).clientAddress] });
+        await cluster.waitFor('node 2 hears of changes', 30_000, async () => {
+          const { nodes } = await one.topology();
+          return nodes.find(({ nodeId }) => nodeId === 3)?.weight === 50;
+        });
+        one.close();
+      }),
+  );
 
-  it('moves off a drained node, which can then be removed', () =>
+  itAtFullSize('moves off a drained node, which can then be removed', () =>
     withCluster({ nodes: 3 }, async ({ cluster, client }) => {
       await join(cluster, client, 1);
       await client.put({ key: bytes('k'), value: bytes('v') });
@@ -102,7 +106,8 @@ describe('the metadata group (the Raft group that stores the topology) of a runn
       });
       await cluster.kill(1);
       expect(text((await client.get({ key: bytes('k') })).kv?.value)).to.equal('v');
-    }));
+    }),
+  );
 
   it('sends the topology to a former member that has lost its cached copy', () =>
     withCluster({ nodes: 3 }, async ({ cluster, client }) => {

@@ -1,6 +1,7 @@
 import { expect } from 'chai';
 import { KvError, QuorateClient } from '../../../src/client/index.js';
 import type { LocalCluster } from '../../../src/testing/local-cluster.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { bytes, text, withCluster } from '../support/fixture.js';
 import { QuorateCommand } from '../support/quorate-command.js';
 
@@ -152,7 +153,7 @@ describe('the replicas of a running cluster', function () {
       }
     }));
 
-  it('move off a drained node automatically, so that the node can be removed', () =>
+  itAtFullSize('move off a drained node automatically, so that the node can be removed', () =>
     withCluster({ nodes: 3, shards: 3 }, async ({ cluster, client }) => {
       for (let n = 0; n < 100; n++) await client.put({ key: bytes(`k${n}`), value: bytes(`${n}`) });
       const added = await cluster.addNode();
@@ -170,7 +171,8 @@ describe('the replicas of a running cluster', function () {
       for (let n = 0; n < 100; n++) {
         expect(text((await client.get({ key: bytes(`k${n}`) })).kv?.value)).to.equal(`${n}`);
       }
-    }));
+    }),
+  );
 
   it('are rebuilt on another node if their node stays down for the configured time', () =>
     withCluster({ nodes: 3, shards: 3 }, async ({ cluster, client }) => {

@@ -5,6 +5,7 @@ import { join } from 'node:path';
 import { findAnsweringMembers } from '../../../src/cli/cluster/cluster-overview.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import type { LocalCluster } from '../../../src/testing/local-cluster.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { bytes, text, withCluster } from '../support/fixture.js';
 import { QuorateCommand } from '../support/quorate-command.js';
 import { RunningCommand } from '../support/running-command.js';
@@ -80,7 +81,7 @@ describe('the removal of a node', function () {
       await expectKeys(cluster.endpoints[target - 1] ?? '');
     }));
 
-  it('moves a cluster of one node to another machine', () =>
+  itAtFullSize('moves a cluster of one node to another machine', () =>
     withCluster({ nodes: 1, shards: 1 }, async ({ cluster, client }) => {
       await writeKeys(client);
       const address = await addNode(cluster, client);
@@ -88,7 +89,8 @@ describe('the removal of a node', function () {
       await cluster.kill(1);
       await expectKeys(address);
       await new QuorateCommand([address]).expect('shard create --replicas 1', 0, /ok, map version/);
-    }));
+    }),
+  );
 
   it('does not end the backups of a command that was given only its address', () =>
     withCluster({ nodes: 1, shards: 1 }, async ({ cluster, client }) => {

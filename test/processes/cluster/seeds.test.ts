@@ -7,6 +7,7 @@ import { makeDirectoryDurably } from '../../../src/config/durable-file.js';
 import { messageOf } from '../../../src/runtime/errors.js';
 import type { NodeDescription } from '../../../src/node/seeds/report.js';
 import { writeSeedRecord } from '../../../src/node/seeds/seed-file.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { Certificates } from '../../auth/certificates.js';
 import { bytes, text } from '../support/fixture.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
@@ -110,7 +111,7 @@ describe('servers with --seeds', function () {
     expect(groups.find(({ kind }) => kind === 'shard')?.voters).to.include(4);
   });
 
-  it('D850: warn once their only seed is decommissioned', async () => {
+  itAtFullSize('D850: warn once their only seed is decommissioned', async () => {
     const flags = argv`${nodes.seeds(1)} --bootstrap --bootstrap-shards 1`;
     for (const node of [0, 1, 2, 3]) nodes.start(node, flags);
     await nodes.ready(0, 1, 2, 3);
@@ -196,28 +197,33 @@ describe('servers with --seeds', function () {
     expect((await connect(0).topology()).shards).to.have.length(3);
   });
 
-  it('resume directories of --initial-cluster, whose init keeps labels and weights and can be repeated', async () => {
-    const members = [0, 1].map((n) => `${n + 5}=${nodes.address(n, 1)}/${nodes.address(n)}`).join();
-    for (const node of [0, 1]) {
-      const own = argv`--node-id ${node + 5} --labels zone=z${node} --weight ${node + 1}`;
-      nodes.start(node, argv`--initial-cluster ${members} ${own}`);
-    }
-    const client = connect(0);
-    const request = { shards: 1, replicas: 2 };
-    const created = await client.initCluster(request);
-    expect(created.nodes.map(({ labels, weight }) => [labels, weight])).to.deep.equal([
-      [['zone=z0'], 1],
-      [['zone=z1'], 2],
-    ]);
-    await client.put({ key, value: bytes('v') });
-    await client.changeCluster({ kind: 'setWeight', node: 6, weight: 50 });
-    expect((await client.initCluster(request)).identity).to.equal(created.identity);
+  itAtFullSize(
+    'resume directories of --initial-cluster, whose init keeps labels and weights and can be repeated',
+    async () => {
+      const members = [0, 1]
+        .map((n) => `${n + 5}=${nodes.address(n, 1)}/${nodes.address(n)}`)
+        .join();
+      for (const node of [0, 1]) {
+        const own = argv`--node-id ${node + 5} --labels zone=z${node} --weight ${node + 1}`;
+        nodes.start(node, argv`--initial-cluster ${members} ${own}`);
+      }
+      const client = connect(0);
+      const request = { shards: 1, replicas: 2 };
+      const created = await client.initCluster(request);
+      expect(created.nodes.map(({ labels, weight }) => [labels, weight])).to.deep.equal([
+        [['zone=z0'], 1],
+        [['zone=z1'], 2],
+      ]);
+      await client.put({ key, value: bytes('v') });
+      await client.changeCluster({ kind: 'setWeight', node: 6, weight: 50 });
+      expect((await client.initCluster(request)).identity).to.equal(created.identity);
 
-    await nodes.kill(0, 1);
-    for (const node of [0, 1]) nodes.start(node, argv`${nodes.seeds(2)} --bootstrap`);
-    expect(text((await client.get({ key })).kv?.value)).to.equal('v');
-    expect((await client.status(nodes.address(0))).nodeId).to.equal(5);
-  });
+      await nodes.kill(0, 1);
+      for (const node of [0, 1]) nodes.start(node, argv`${nodes.seeds(2)} --bootstrap`);
+      expect(text((await client.get({ key })).kv?.value)).to.equal('v');
+      expect((await client.status(nodes.address(0))).nodeId).to.equal(5);
+    },
+  );
 
   it('D94: refuse cluster init with --expect-cluster', async () => {
     const member = `1=${nodes.address(0, 1)}/${nodes.address(0)}`;

@@ -13,6 +13,7 @@ import { autopilotModes } from '../../../src/config/autopilot.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { KeyKind, replicaPrefix, RocksEngine, slotKey } from '../../../storage/index.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { withLoad, type StepPosition } from '../support/background-load.js';
 import { bytes, shareCluster, text, type Fixture } from '../support/fixture.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
@@ -212,48 +213,51 @@ describe('the scheduled verification of replicas', function () {
       await quorate.expect('cluster check', 0, /^ok: 3 shards, 9 replicas/);
     }));
 
-  it('D750 D752: loses no key of a slot that migrates away from a damaged leader or follower', () =>
-    withSharedCluster(async (fixture) => {
-      const { cluster, client } = fixture;
-      const quorate = new QuorateCommand(cluster.endpoints);
-      await configure(fixture, 'autopilot', autopilotModes.indexOf('off'));
-      await configure(fixture, 'checkEveryMs', 0);
-      for (const shard of [1, 2])
-        await client.changeCluster({ kind: 'setLeader', shard, node: shard });
-      const [onLeader, onFollower] = [
-        await writeVictims(fixture, 1, 'a'),
-        await writeVictims(fixture, 2, 'b'),
-      ];
-      await damage(fixture, 1, [onLeader, onFollower]);
-      await cluster.waitFor(
-        'node 1 leads only shard 1',
-        waitMsMax,
-        async () => (await cluster.leader(1)) === 1 && (await cluster.leader(2)) === 2,
-      );
-      // An overwrite leaves the right record on all replicas, and a wrong checksum on the damaged one.
-      const keys = [onLeader.keys[1], onFollower.keys[1]];
-      for (const key of keys) await client.put({ key: bytes(key), value: bytes('later') });
-      const [first, second] = keys.map(
-        (key) => `migration start --slots ${slotOf(bytes(key))} --to 3 --wait`,
-      );
-      await quorate.expect(
-        first ?? '',
-        3,
-        /differs from the original, so a replica of shard 1 or 3 may be damaged/,
-      );
-      await quorate.expect(second ?? '', 0, /./);
-      for (const victims of [onLeader, onFollower]) {
-        const finding = await waitForFinding(fixture, victims, /awaitsOperator|repeated/);
-        expect(finding.damagedNodes).to.deep.equal([1]);
-        await quorate.expect(`shard repair ${victims.shard}`, 0, /equal and intact/);
-      }
-      await quorate.expect(first ?? '', 0, /./);
-      for (const key of keys)
-        expect(text((await client.get({ key: bytes(key) })).kv?.value)).to.equal('later');
-      await quorate.expect('cluster check', 0, /^ok: 3 shards, 9 replicas/);
-    }));
+  itAtFullSize(
+    'D750 D752: loses no key of a slot that migrates away from a damaged leader or follower',
+    () =>
+      withSharedCluster(async (fixture) => {
+        const { cluster, client } = fixture;
+        const quorate = new QuorateCommand(cluster.endpoints);
+        await configure(fixture, 'autopilot', autopilotModes.indexOf('off'));
+        await configure(fixture, 'checkEveryMs', 0);
+        for (const shard of [1, 2])
+          await client.changeCluster({ kind: 'setLeader', shard, node: shard });
+        const [onLeader, onFollower] = [
+          await writeVictims(fixture, 1, 'a'),
+          await writeVictims(fixture, 2, 'b'),
+        ];
+        await damage(fixture, 1, [onLeader, onFollower]);
+        await cluster.waitFor(
+          'node 1 leads only shard 1',
+          waitMsMax,
+          async () => (await cluster.leader(1)) === 1 && (await cluster.leader(2)) === 2,
+        );
+        // An overwrite leaves the right record on all replicas, and a wrong checksum on the damaged one.
+        const keys = [onLeader.keys[1], onFollower.keys[1]];
+        for (const key of keys) await client.put({ key: bytes(key), value: bytes('later') });
+        const [first, second] = keys.map(
+          (key) => `migration start --slots ${slotOf(bytes(key))} --to 3 --wait`,
+        );
+        await quorate.expect(
+          first ?? '',
+          3,
+          /differs from the original, so a replica of shard 1 or 3 may be damaged/,
+        );
+        await quorate.expect(second ?? '', 0, /./);
+        for (const victims of [onLeader, onFollower]) {
+          const finding = await waitForFinding(fixture, victims, /awaitsOperator|repeated/);
+          expect(finding.damagedNodes).to.deep.equal([1]);
+          await quorate.expect(`shard repair ${victims.shard}`, 0, /equal and intact/);
+        }
+        await quorate.expect(first ?? '', 0, /./);
+        for (const key of keys)
+          expect(text((await client.get({ key: bytes(key) })).kv?.value)).to.equal('later');
+        await quorate.expect('cluster check', 0, /^ok: 3 shards, 9 replicas/);
+      }),
+  );
 
-  it('finds no difference while keys expire, slots migrate and a key is pinned', () =>
+  itAtFullSize('finds no difference while keys expire, slots migrate and a key is pinned', () =>
     withSharedCluster(async (fixture) => {
       await configure(fixture, 'checkEveryMs', 1);
       const before = await waitForStatus(fixture, 'a status', (status) => status);
@@ -268,7 +272,8 @@ describe('the scheduled verification of replicas', function () {
         (status) => status.checks >= before.checks + 10 && status.uncheckedGroups === 0 && status,
       );
       expect(after.differences).to.equal(before.differences);
-    }));
+    }),
+  );
 
   it('D744: rebuilds a node whose operator renames only `state`', () =>
     withSharedCluster(async (fixture) => {
@@ -301,37 +306,42 @@ describe('the scheduled verification of replicas', function () {
       expect(await listReplicas(), 'the node has kept its replicas').to.eql(replicas);
     }));
 
-  it('D759 D760: copies damage that every replica has with a warning, and accepts it for an operator', () =>
-    withSharedCluster(async (fixture) => {
-      const { cluster, client } = fixture;
-      const quorate = new QuorateCommand(cluster.endpoints);
-      await configure(fixture, 'checkEveryMs', 0);
-      const victims = await writeVictims(fixture, 2, 'all');
-      for (const node of cluster.ids) await damage(fixture, node, [victims]);
-      await quorate.expect(
-        'cluster check',
-        3,
-        /shard 2 on node 1 is DAMAGED[^]*\nDAMAGED: shard 2/,
-      );
-      const backups = join(fixture.directory, 'damaged-backups');
-      const { code, err } = await quorate.run(argv`backup create ${backups}`);
-      expect([code, /shard 2 has no intact replica/.test(err)], err).to.eql([3, true]);
-      expect((await quorate.run(argv`backup list ${backups}`)).err).to.contain(
-        'all backups are damaged',
-      );
-      expect((await quorate.run(argv`backup verify ${backups}`)).code).to.equal(3);
-      await quorate.expect(
-        'cluster status',
-        3,
-        /accept the data as it is with `quorate shard repair 2 --from NODE`/,
-      );
-      const accepted = await quorate.run(argv`shard repair 2 --from 3`);
-      expect(accepted.err).to.contain('accepting the records of node 3 as they are');
-      expect([accepted.code, /equal and intact/.test(accepted.out)]).to.eql([0, true]);
-      await quorate.expect('cluster check', 0, /^ok: /);
-      await quorate.expect('cluster status', 0, /./);
-      const moved = `migration start --slots ${slotOf(bytes(victims.keys[1]))} --to 3 --wait`;
-      await quorate.expect(moved, 0, /./);
-      expect(text((await client.get({ key: bytes(victims.keys[1]) })).kv?.value)).to.equal('wrong');
-    }));
+  itAtFullSize(
+    'D759 D760: copies damage that every replica has with a warning, and accepts it for an operator',
+    () =>
+      withSharedCluster(async (fixture) => {
+        const { cluster, client } = fixture;
+        const quorate = new QuorateCommand(cluster.endpoints);
+        await configure(fixture, 'checkEveryMs', 0);
+        const victims = await writeVictims(fixture, 2, 'all');
+        for (const node of cluster.ids) await damage(fixture, node, [victims]);
+        await quorate.expect(
+          'cluster check',
+          3,
+          /shard 2 on node 1 is DAMAGED[^]*\nDAMAGED: shard 2/,
+        );
+        const backups = join(fixture.directory, 'damaged-backups');
+        const { code, err } = await quorate.run(argv`backup create ${backups}`);
+        expect([code, /shard 2 has no intact replica/.test(err)], err).to.eql([3, true]);
+        expect((await quorate.run(argv`backup list ${backups}`)).err).to.contain(
+          'all backups are damaged',
+        );
+        expect((await quorate.run(argv`backup verify ${backups}`)).code).to.equal(3);
+        await quorate.expect(
+          'cluster status',
+          3,
+          /accept the data as it is with `quorate shard repair 2 --from NODE`/,
+        );
+        const accepted = await quorate.run(argv`shard repair 2 --from 3`);
+        expect(accepted.err).to.contain('accepting the records of node 3 as they are');
+        expect([accepted.code, /equal and intact/.test(accepted.out)]).to.eql([0, true]);
+        await quorate.expect('cluster check', 0, /^ok: /);
+        await quorate.expect('cluster status', 0, /./);
+        const moved = `migration start --slots ${slotOf(bytes(victims.keys[1]))} --to 3 --wait`;
+        await quorate.expect(moved, 0, /./);
+        expect(text((await client.get({ key: bytes(victims.keys[1]) })).kv?.value)).to.equal(
+          'wrong',
+        );
+      }),
+  );
 });

@@ -1,6 +1,6 @@
 /**
  * Damages every kind of file in every way, on real nodes under writes. The place follows from the two, so
- * that the cells cover every pair of values. CI runs five cells, and the release suite all of them.
+ * that the cells cover every pair of values. CI runs two cells, and the release suite all of them.
  */
 import { expect } from 'chai';
 import { cpSync, readdirSync, readFileSync, rmSync } from 'node:fs';
@@ -41,13 +41,10 @@ interface Cell {
   readonly place: (typeof places)[number];
 }
 
-/** These cells have each fault and each place once. */
+/** In the first of these cells the node must renew its state, and in the second it may stop. */
 const cellsOfCi: Partial<Record<FileKind, Fault>> = {
   "a table's data": 'EIO on reading',
-  "a table's index": 'removal',
-  MANIFEST: 'zeros',
   'the Raft log': 'truncation',
-  'every other file': 'a flipped bit',
 };
 
 /** RocksDB cannot tell the loss of its newest log entries from a power cut, so those are merely replayed. */

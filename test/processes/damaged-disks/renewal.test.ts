@@ -5,6 +5,7 @@ import { join } from 'node:path';
 import { QuorateClient } from '../../../src/client/index.js';
 import { DiskStateFiles } from '../../../src/node/renewal/state-files.js';
 import { parsePort } from '../../../src/testing/ports.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { errorOf } from '../../client/support/fake-cluster.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { bytes, text, withCluster, type Fixture } from '../support/fixture.js';
@@ -91,7 +92,7 @@ describe('a bad block', function () {
       await waitForRenewal(fixture, 2, /renewed within the last day/);
     }));
 
-  it('D763: fails /readyz only on the node whose rebuild is running', () =>
+  itAtFullSize('D763: fails /readyz only on the node whose rebuild is running', () =>
     withCluster({ flags: { 'log-kept-mib': '1' } }, async (fixture) => {
       const { cluster } = fixture;
       const values = await fillShard(fixture, 50);
@@ -112,7 +113,8 @@ describe('a bad block', function () {
       await waitForRenewal(fixture, 3, /done/);
       await cluster.waitFor('node 3 is ready', waitMsMax, () => isReady(fixture, 3));
       await expectValues(fixture, values);
-    }));
+    }),
+  );
 
   it('D757 D758: in the only replica costs its keys, and erases nothing', () =>
     withCluster({ nodes: 1, redis: true }, async (fixture) => {
@@ -183,24 +185,28 @@ describe('a bad block', function () {
       expect(cluster.unexpectedExits).to.eql([]);
     }));
 
-  it('D761: sets nothing aside before a check has tested the sources of all its groups', () =>
-    withCluster({ shards: 2 }, async (fixture) => {
-      const values = await fillShard(fixture, 10);
-      for (const [key, value] of await fillShard(fixture, 3, 'a')) values.set(key, value);
-      await settle(fixture);
-      // Nobody reads the bad blocks of shard 1, whose only intact replica is on node 1.
-      for (const node of [2, 3]) await flipBitInValue(fixture, node, values.get(`{b}${2 * node}`));
-      await flipBitInValue(fixture, 1, values.get('{a}1'));
-      const quorate = new QuorateCommand(fixture.cluster.endpoints);
-      await quorate.expect(
-        'node renew 1 --force',
-        1,
-        /intact replica of shard 1. This node has the only one/,
-      );
-      await setAutopilot(fixture, 'on');
-      for (const node of [2, 3, 1]) await waitForRenewal(fixture, node, /done/);
-      await expectValues(fixture, values);
-    }));
+  itAtFullSize(
+    'D761: sets nothing aside before a check has tested the sources of all its groups',
+    () =>
+      withCluster({ shards: 2 }, async (fixture) => {
+        const values = await fillShard(fixture, 10);
+        for (const [key, value] of await fillShard(fixture, 3, 'a')) values.set(key, value);
+        await settle(fixture);
+        // Nobody reads the bad blocks of shard 1, whose only intact replica is on node 1.
+        for (const node of [2, 3])
+          await flipBitInValue(fixture, node, values.get(`{b}${2 * node}`));
+        await flipBitInValue(fixture, 1, values.get('{a}1'));
+        const quorate = new QuorateCommand(fixture.cluster.endpoints);
+        await quorate.expect(
+          'node renew 1 --force',
+          1,
+          /intact replica of shard 1. This node has the only one/,
+        );
+        await setAutopilot(fixture, 'on');
+        for (const node of [2, 3, 1]) await waitForRenewal(fixture, node, /done/);
+        await expectValues(fixture, values);
+      }),
+  );
 
   it('D757: in the only replica neither keeps it from loading, nor other keys from expiring', () =>
     withCluster({ nodes: 1 }, async (fixture) => {
@@ -227,27 +233,34 @@ describe('a bad block', function () {
       );
     }));
 
-  it('D757: on every voter, at different keys, lets no write halt the last one that applies', () =>
-    withCluster({}, async (fixture) => {
-      const { cluster, client } = fixture;
-      const values = await fillShard(fixture, 10);
-      await settle(fixture);
-      for (const node of [1, 2, 3])
-        await flipBitInValue(fixture, node, values.get(`{b}${2 * node}`));
-      await client.changeCluster({ kind: 'setLeader', shard: 1, node: 1 });
-      await cluster.waitFor('node 1 leads', waitMsMax, async () => (await cluster.leader(1)) === 1);
-      for (const node of [2, 3]) {
-        await client.put({ key: bytes(`{b}${2 * node}`), value: bytes('x') });
-        await waitForRenewal(fixture, node, /waiting/);
-      }
-      // The followers have reported their state once they have acknowledged a later entry.
-      await client.put({ key: bytes('before'), value: bytes('x') });
-      const refusal = await errorOf(client.put({ key: bytes('{b}2'), value: bytes('x') }));
-      expect(refusal).to.include({ code: 'KV_DAMAGED' });
-      expect(text((await client.get({ key: bytes('{b}4') })).kv?.value)).to.equal('x');
-    }));
+  itAtFullSize(
+    'D757: on every voter, at different keys, lets no write halt the last one that applies',
+    () =>
+      withCluster({}, async (fixture) => {
+        const { cluster, client } = fixture;
+        const values = await fillShard(fixture, 10);
+        await settle(fixture);
+        for (const node of [1, 2, 3])
+          await flipBitInValue(fixture, node, values.get(`{b}${2 * node}`));
+        await client.changeCluster({ kind: 'setLeader', shard: 1, node: 1 });
+        await cluster.waitFor(
+          'node 1 leads',
+          waitMsMax,
+          async () => (await cluster.leader(1)) === 1,
+        );
+        for (const node of [2, 3]) {
+          await client.put({ key: bytes(`{b}${2 * node}`), value: bytes('x') });
+          await waitForRenewal(fixture, node, /waiting/);
+        }
+        // The followers have reported their state once they have acknowledged a later entry.
+        await client.put({ key: bytes('before'), value: bytes('x') });
+        const refusal = await errorOf(client.put({ key: bytes('{b}2'), value: bytes('x') }));
+        expect(refusal).to.include({ code: 'KV_DAMAGED' });
+        expect(text((await client.get({ key: bytes('{b}4') })).kv?.value)).to.equal('x');
+      }),
+  );
 
-  it('D757: on every voter leaves the readable keys in service, and erases nothing', () =>
+  itAtFullSize('D757: on every voter leaves the readable keys in service, and erases nothing', () =>
     withCluster({}, async (fixture) => {
       const { client } = fixture;
       const values = await fillShard(fixture, 10);
@@ -265,5 +278,6 @@ describe('a bad block', function () {
         await waitForRenewal(fixture, node, /an intact replica of shard 1/);
         expect(listReplaced(fixture, node)).to.eql([]);
       }
-    }));
+    }),
+  );
 });

@@ -140,7 +140,7 @@ describe('as processes', function () {
 
     it('is backed up by quorate-backup.service', () => expectBackup(readBackupUnitWorkload()));
 
-    it('takes a node back under a new host name', async () => {
+    itAtFullSize('takes a node back under a new host name', async () => {
       await platform.stop(q2);
       const renamed = readUnitWorkload('q2.example');
       platform.moveVolume(q2, renamed);
@@ -166,7 +166,7 @@ describe('as processes', function () {
   describe('the Helm chart with TLS, after the loss of its cluster', () => {
     usePlatform(['helm']);
 
-    it('restores a backup from the paused backup pod', async () => {
+    itAtFullSize('restores a backup from the paused backup pod', async () => {
       const values = 'tls.secretName=tls,replicaCount=1,bootstrap.replicas=1,bootstrap.shards=1';
       const [lost] = (await readChartWorkloads(values)) as [Workload];
       await platform.createCertificates();

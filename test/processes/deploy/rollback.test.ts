@@ -1,5 +1,6 @@
 /** Upgrades a node from the previous release and rolls it back, all with today's deployment files. */
 import { expect } from 'chai';
+import { itAtFullSize } from '../../support/cases.js';
 import { loadPreviousRelease, previousVersion } from '../../release/released-versions.js';
 import {
   isInstalled,
@@ -32,7 +33,7 @@ describe(`a rollback to ${previousVersion}`, function () {
   afterEach(() => platform.close());
 
   for (const [name, readWorkloads] of Object.entries(deployments))
-    it(`works with ${name}`, async () => {
+    (name === 'the Helm chart' ? it : itAtFullSize)(`works with ${name}`, async () => {
       const [first] = (await readWorkloads()) as [Workload];
       const current = { ...first, env: { ...first.env, QUORATE_SEEDS: first.host } };
       const previous = { ...current, program };

@@ -1,6 +1,6 @@
 /** Runs the standby of each platform in docs/deploy/ as processes, and promotes it. */
 import { expect } from 'chai';
-import { chooseSize } from '../../support/cases.js';
+import { chooseSize, itAtFullSize } from '../../support/cases.js';
 import {
   composeStandby,
   isInstalled,
@@ -124,7 +124,7 @@ describe('a standby from the files of docs/deploy, after the loss of its primary
     });
   });
 
-  it('runs from compose.standby.yaml', async function () {
+  itAtFullSize('runs from compose.standby.yaml', async function () {
     if (!isInstalled('docker-compose')) this.skip();
     const services = await readComposeWorkloads(composeStandby);
     expect(services.map(({ host }) => host)).to.eql(['q0', 'q1', 'q2', 'standby']);
@@ -132,7 +132,7 @@ describe('a standby from the files of docs/deploy, after the loss of its primary
     await followAndPromote({ nodes: services.slice(0, 3), agent });
   });
 
-  it('runs from quorate-standby.service', async () => {
+  itAtFullSize('runs from quorate-standby.service', async () => {
     const nodes = ['q0', 'q1', 'q2'].map(readUnitWorkload).map((node): Workload => {
       const { QUORATE_BOOTSTRAP: _, ...env } = node.env;
       return { ...node, env };

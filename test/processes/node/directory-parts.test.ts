@@ -5,6 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { Identity } from '../../../src/config/identity.js';
+import { chooseSize } from '../../support/cases.js';
 import { bytes, expectEqualReplicas, followerOf, text, withCluster } from '../support/fixture.js';
 
 /** Starts a node that is expected to exit by itself, and returns the end of its log. */
@@ -91,7 +92,7 @@ describe("a node's data directory", function () {
     }
   });
 
-  for (const engine of ['rocksdb', 'memory']) {
+  for (const engine of chooseSize({ small: ['rocksdb'], full: ['rocksdb', 'memory'] })) {
     it(`is locked against a second process, even through a different path, while a node with --engine ${engine} runs`, () =>
       withCluster({ nodes: 1, flags: { engine } }, async ({ cluster, client, directory }) => {
         const twins = await LocalCluster.prepare({

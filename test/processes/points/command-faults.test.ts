@@ -2,7 +2,7 @@
 import { expect } from 'chai';
 import { BucketServer } from '../../backup/support/bucket-server.js';
 import { resetAwsEnvironment } from '../../support/aws-environment.js';
-import { chooseSize } from '../../support/cases.js';
+import { chooseSize, itAtFullSize } from '../../support/cases.js';
 import { LedgerWorkload } from '../support/ledger-workload.js';
 import { dumpCluster, readAllPoints, readPoint } from '../support/point-contents.js';
 import { argv } from '../support/quorate-command.js';
@@ -68,7 +68,7 @@ describe('restore points of a disturbed command', function () {
       await sites.waitForFreshPoint(backupRun);
     }));
 
-  for (const suffix of ['.pack', '.point'])
+  for (const suffix of chooseSize({ small: ['.point'], full: ['.pack', '.point'] }))
     it(`continue after a kill, although its upload of a ${suffix} file arrives late`, () =>
       ledger.runDuring(async () => {
         await whileUploadsHang(suffix, 1, async () => {
@@ -105,32 +105,35 @@ describe('restore points of a disturbed command', function () {
     await primary.quorate.expect(argv`backup verify ${sites.location}`, 0, /points/);
   });
 
-  it('finish a killed restore with the point that it began with, although newer ones exist', async () => {
-    await backupRun.stop();
-    const begun = await sites.findNewestPoint();
-    const expected = await readPoint(sites.openStore(), begun);
-    const target = await sites.startEmptyNodes('new', { nodes: 1 });
-    const restore = argv`backup restore ${sites.location} --shards 2 --replicas 1 --timeout 45s`;
-    let hasStalled = false;
-    // The first read of records after the cluster has been created never gets a reply.
-    bucket.beforeRequest = async ({ url = '' }) => {
-      if (!url.includes('/data/') || (await target.client.topology()).version === 0) return;
-      hasStalled = true;
-      await new Promise(() => undefined);
-    };
-    const killed = sites.run(target, restore);
-    await killed.waitFor('the import has begun', () => hasStalled);
-    await killed.stop('SIGKILL');
-    bucket.beforeRequest = () => undefined;
-    backupRun = startCommand();
-    await ledger.runDuring(() => sites.waitForFreshPoint(backupRun));
-    await backupRun.stop();
-    await target.quorate.expect(
-      [...restore, '--at', new Date().toISOString()],
-      2,
-      new RegExp(`name --point ${begun} and the same --shards`),
-    );
-    await target.quorate.expect(restore, 0, new RegExp(`using point ${begun} `));
-    expect(await dumpCluster(target.quorate)).to.eql(expected);
-  });
+  itAtFullSize(
+    'finish a killed restore with the point that it began with, although newer ones exist',
+    async () => {
+      await backupRun.stop();
+      const begun = await sites.findNewestPoint();
+      const expected = await readPoint(sites.openStore(), begun);
+      const target = await sites.startEmptyNodes('new', { nodes: 1 });
+      const restore = argv`backup restore ${sites.location} --shards 2 --replicas 1 --timeout 45s`;
+      let hasStalled = false;
+      // The first read of records after the cluster has been created never gets a reply.
+      bucket.beforeRequest = async ({ url = '' }) => {
+        if (!url.includes('/data/') || (await target.client.topology()).version === 0) return;
+        hasStalled = true;
+        await new Promise(() => undefined);
+      };
+      const killed = sites.run(target, restore);
+      await killed.waitFor('the import has begun', () => hasStalled);
+      await killed.stop('SIGKILL');
+      bucket.beforeRequest = () => undefined;
+      backupRun = startCommand();
+      await ledger.runDuring(() => sites.waitForFreshPoint(backupRun));
+      await backupRun.stop();
+      await target.quorate.expect(
+        [...restore, '--at', new Date().toISOString()],
+        2,
+        new RegExp(`name --point ${begun} and the same --shards`),
+      );
+      await target.quorate.expect(restore, 0, new RegExp(`using point ${begun} `));
+      expect(await dumpCluster(target.quorate)).to.eql(expected);
+    },
+  );
 });

@@ -5,6 +5,7 @@ import { join } from 'node:path';
 import { pathToFileURL } from 'node:url';
 import { pointPackPath, pointPath } from '../../../src/backup/format/point-file.js';
 import { PointLog } from '../../../src/backup/points/point-log.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { LedgerWorkload } from '../support/ledger-workload.js';
 import { parseDump, readAllPoints, readPoint, type Contents } from '../support/point-contents.js';
 import { argv } from '../support/quorate-command.js';
@@ -57,39 +58,42 @@ describe('restore points with damaged files or wrong times', function () {
     'a missing point': (number: number) => rmSync(join(sites.location, pointPath(number))),
   };
   for (const [fault, inject] of Object.entries(faults))
-    it(`stop at ${fault}, name the last intact point, and resume with a new backup`, async () => {
-      const { quorate } = primary;
-      const { location } = sites;
-      const log = new PointLog(sites.openStore());
-      const points = await Promise.all((await log.list()).numbers.map((n) => log.read(n)));
-      const { number = 0, packs: [pack] = [] } =
-        points.slice(2, -1).find(({ packs }) => packs.length > 0) ?? {};
-      const intact = await readPoint(sites.openStore(), number - 1);
-      inject(number, pack?.sha256 ?? '');
+    (fault === 'a damaged pack' ? it : itAtFullSize)(
+      `stop at ${fault}, name the last intact point, and resume with a new backup`,
+      async () => {
+        const { quorate } = primary;
+        const { location } = sites;
+        const log = new PointLog(sites.openStore());
+        const points = await Promise.all((await log.list()).numbers.map((n) => log.read(n)));
+        const { number = 0, packs: [pack] = [] } =
+          points.slice(2, -1).find(({ packs }) => packs.length > 0) ?? {};
+        const intact = await readPoint(sites.openStore(), number - 1);
+        inject(number, pack?.sha256 ?? '');
 
-      const advice = new RegExp(`last intact point (before it )?is ${number - 1}\\b`);
-      const target = await sites.startEmptyNodes(fault.replaceAll(' ', '-'), { nodes: 1 });
-      for (const command of [
-        argv`backup cat ${location}`,
-        argv`backup cat ${location} --point ${number}`,
-        argv`backup cat ${location} --at ${new Date().toISOString()}`,
-        argv`redis export ${join(sites.directory, 'dump.rdb')} --from ${location}`,
-        argv`backup restore ${location} --replicas 1`,
-      ])
-        expect((await target.quorate.expect(command, 3, advice)).out).to.equal('');
-      expect((await target.client.topology()).version).to.equal(0);
-      await quorate.expect(argv`backup verify ${location}`, 3, advice);
-      await quorate.expect(argv`backup list ${location} --points`, 3, /damaged/);
-      expect(await cat(argv`--point ${number - 1}`, /using point/)).to.eql(intact);
+        const advice = new RegExp(`last intact point (before it )?is ${number - 1}\\b`);
+        const target = await sites.startEmptyNodes(fault.replaceAll(' ', '-'), { nodes: 1 });
+        for (const command of [
+          argv`backup cat ${location}`,
+          argv`backup cat ${location} --point ${number}`,
+          argv`backup cat ${location} --at ${new Date().toISOString()}`,
+          argv`redis export ${join(sites.directory, 'dump.rdb')} --from ${location}`,
+          argv`backup restore ${location} --replicas 1`,
+        ])
+          expect((await target.quorate.expect(command, 3, advice)).out).to.equal('');
+        expect((await target.client.topology()).version).to.equal(0);
+        await quorate.expect(argv`backup verify ${location}`, 3, advice);
+        await quorate.expect(argv`backup list ${location} --points`, 3, /damaged/);
+        expect(await cat(argv`--point ${number - 1}`, /using point/)).to.eql(intact);
 
-      const backupRun = await sites.takePoints(primary);
-      const newest = await sites.waitForFreshPoint(backupRun);
-      await backupRun.stop();
-      expect(ledger.expectConsistent(await readPoint(sites.openStore(), newest))).to.equal(
-        ledger.lastNumber,
-      );
-      await quorate.expect(argv`backup cat ${location} --point ${number + 1}`, 3, advice);
-    });
+        const backupRun = await sites.takePoints(primary);
+        const newest = await sites.waitForFreshPoint(backupRun);
+        await backupRun.stop();
+        expect(ledger.expectConsistent(await readPoint(sites.openStore(), newest))).to.equal(
+          ledger.lastNumber,
+        );
+        await quorate.expect(argv`backup cat ${location} --point ${number + 1}`, 3, advice);
+      },
+    );
 
   it('stay consistent and in order while the clock of the command steps both ways', async () => {
     const [offsetFile, clockFile] = [

@@ -10,11 +10,11 @@ import { RecoverySites } from '../support/recovery-sites.js';
 import { chooseSize } from '../../support/cases.js';
 
 const fullBytes = 1024 * MiB;
-const storedBytes = chooseSize({ small: 128 * MiB, full: fullBytes });
+const storedBytes = chooseSize({ small: 64 * MiB, full: fullBytes });
 const valueBytes = 2 * KiB;
 const keyCount = storedBytes / valueBytes;
 /** The share of changed keys is that of 1,000 keys in 1 GiB. */
-const changedCount = (1000 * storedBytes) / fullBytes;
+const changedCount = Math.floor((1000 * storedBytes) / fullBytes);
 const keysPerBatch = 512;
 
 /** Returns the bytes that a process has read from files and sockets, whether they were cached or not. */

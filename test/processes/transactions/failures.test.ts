@@ -18,7 +18,7 @@ import {
 import { ended, migrate, ownerOf, prefixOf } from '../support/migrating.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
 import { readRestored } from '../support/restored-cluster.js';
-import { chooseSize } from '../../support/cases.js';
+import { chooseSize, itAtFullSize } from '../../support/cases.js';
 
 /** The default size takes over 25 pieces, and stays far below the time limit of a job on busy cores. */
 const keyCount = chooseSize({ small: 1500, full: 50_000 });
@@ -133,55 +133,58 @@ describe('a large commit during a migration, a backup, a range and a watch', fun
     ['coordinator', 'the first lock', 'lockedSlots'],
     ['participant', 'the decision', 'decisions'],
   ] as const)
-    it(`is all or nothing if the leader of a ${role} is killed after ${moment}`, async () => {
-      const { cluster, client, directory } = running;
-      const source = await ownerOf(client, hashSlot);
-      const victim = await leaderOf(cluster, role === 'coordinator' ? 1 : source);
-      const watch = client.watch({ prefix: 'big:', strict: true });
-      await watch.ready;
-      version++;
-      let isAnswered = false;
-      const committing = commit((victim % 3) + 1).finally(() => (isAnswered = true));
-      const readRanges = async (): Promise<void> => {
-        do expectWholeShards(await readKeys(client));
-        while (!isAnswered);
-      };
-      // On a busy machine the poll can miss its moment, and the kill then follows the commit.
-      const reach = (field: typeof sign): Promise<void> =>
-        cluster.waitFor(
-          field,
-          60_000,
-          async () => isAnswered || (await listLocks(cluster)).some((each) => each[field] > 0),
+    (role === 'coordinator' ? it : itAtFullSize)(
+      `is all or nothing if the leader of a ${role} is killed after ${moment}`,
+      async () => {
+        const { cluster, client, directory } = running;
+        const source = await ownerOf(client, hashSlot);
+        const victim = await leaderOf(cluster, role === 'coordinator' ? 1 : source);
+        const watch = client.watch({ prefix: 'big:', strict: true });
+        await watch.ready;
+        version++;
+        let isAnswered = false;
+        const committing = commit((victim % 3) + 1).finally(() => (isAnswered = true));
+        const readRanges = async (): Promise<void> => {
+          do expectWholeShards(await readKeys(client));
+          while (!isAnswered);
+        };
+        // On a busy machine the poll can miss its moment, and the kill then follows the commit.
+        const reach = (field: typeof sign): Promise<void> =>
+          cluster.waitFor(
+            field,
+            60_000,
+            async () => isAnswered || (await listLocks(cluster)).some((each) => each[field] > 0),
+          );
+        await reach('lockedSlots');
+        const migration = await migrate(client, {
+          source,
+          target: source === 2 ? 3 : 2,
+          first: hashSlot,
+          last: hashSlot,
+        });
+        const killAndRestart = async (): Promise<void> => {
+          await reach(sign);
+          await cluster.kill(victim);
+          await quorate.expect(argv`backup create ${folder} --since latest`, 0, /is complete/);
+          expect(await committing).to.equal(version);
+          cluster.startNode(victim);
+        };
+        await Promise.all([killAndRestart(), readRanges(), watchCommit(watch)]);
+        expect((await ended(running, migration)).state).to.equal('done');
+        await cluster.waitUntilReady(60_000);
+        await cluster.waitFor(
+          'no lock is left',
+          30_000,
+          async () => (await listLocks(cluster)).length === 0,
         );
-      await reach('lockedSlots');
-      const migration = await migrate(client, {
-        source,
-        target: source === 2 ? 3 : 2,
-        first: hashSlot,
-        last: hashSlot,
-      });
-      const killAndRestart = async (): Promise<void> => {
-        await reach(sign);
-        await cluster.kill(victim);
-        await quorate.expect(argv`backup create ${folder} --since latest`, 0, /is complete/);
-        expect(await committing).to.equal(version);
-        cluster.startNode(victim);
-      };
-      await Promise.all([killAndRestart(), readRanges(), watchCommit(watch)]);
-      expect((await ended(running, migration)).state).to.equal('done');
-      await cluster.waitUntilReady(60_000);
-      await cluster.waitFor(
-        'no lock is left',
-        30_000,
-        async () => (await listLocks(cluster)).length === 0,
-      );
-      expect(await readVersion(client)).to.equal(version);
-      expect(await readRestored(folder, join(directory, role), readVersion)).to.be.within(
-        version - 1,
-        version,
-      );
-      await quorate.expect('cluster check', 0, /ok/);
-    });
+        expect(await readVersion(client)).to.equal(version);
+        expect(await readRestored(folder, join(directory, role), readVersion)).to.be.within(
+          version - 1,
+          version,
+        );
+        await quorate.expect('cluster check', 0, /ok/);
+      },
+    );
 
   it('D293: reaches subscribers and caches in full, and is awaited by DBSIZE and FLUSHALL', async () => {
     const { cluster } = running;

@@ -1,12 +1,12 @@
 import { expect } from 'chai';
-import { cases } from '../../support/cases.js';
+import { cases, chooseSize } from '../../support/cases.js';
 import { txnKind } from '../txn/txn-sim.js';
 import { watchKind } from '../watch/watch-sim.js';
 import { addBadBlocks } from './bad-blocks.js';
 import { planOfBackups } from './backups.js';
 import { runPlan, type NodeRunOptions } from './node-sim.js';
 
-const seeds = cases(2);
+const seeds = cases(chooseSize({ small: 1, full: 2 }));
 
 describe('bad blocks during faults and migrations', function () {
   this.timeout(600_000 * seeds);

@@ -6,7 +6,7 @@ import { planOfBackups } from './backups.js';
 import { runPlan, type NodeRunOptions } from './node-sim.js';
 import { Repairs } from './repairs.js';
 import { checkIntactReplicas, damageOneReplica } from './verification.js';
-import { cases, chooseSize } from '../../support/cases.js';
+import { cases, chooseSize, itAtFullSize } from '../../support/cases.js';
 
 const seeds = cases(chooseSize({ small: 1, full: 2 }));
 
@@ -33,20 +33,23 @@ describe('quarantines and rebuilds during faults and migrations', () => {
 
 describe('verification that runs all the time during faults and migrations', () => {
   for (const kind of [nodeKind, watchKind, txnKind])
-    it(`reports no difference in the ${kind.name} simulation`, async function () {
-      this.timeout(600_000);
-      const counts = { checks: 0 };
-      for (let n = 0; n < seeds * (kind === nodeKind ? 2 : 1); n++) {
-        const options: NodeRunOptions = {
-          seed: n + 1,
-          seconds: 6,
-          traceLines: 0,
-          newCompanion: (world, operator) => checkIntactReplicas(world, operator, counts),
-        };
-        expect((await kind.run(options)).failure, `seed ${options.seed}`).to.equal(undefined);
-      }
-      expect(counts.checks).to.be.above(0);
-    });
+    (kind === nodeKind ? it : itAtFullSize)(
+      `reports no difference in the ${kind.name} simulation`,
+      async function () {
+        this.timeout(600_000);
+        const counts = { checks: 0 };
+        for (let n = 0; n < seeds * (kind === nodeKind ? 2 : 1); n++) {
+          const options: NodeRunOptions = {
+            seed: n + 1,
+            seconds: 6,
+            traceLines: 0,
+            newCompanion: (world, operator) => checkIntactReplicas(world, operator, counts),
+          };
+          expect((await kind.run(options)).failure, `seed ${options.seed}`).to.equal(undefined);
+        }
+        expect(counts.checks).to.be.above(0);
+      },
+    );
 
   it('names a falsified key, and repairs its replica without an operator', async function () {
     this.timeout(600_000);

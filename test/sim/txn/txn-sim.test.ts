@@ -3,6 +3,7 @@ import {
   defaultRoundLimits,
   type RoundLimits,
 } from '../../../src/shard/transactions/round-limits.js';
+import { chooseSize } from '../../support/cases.js';
 import { Coverage } from '../coverage.js';
 import { failureReport } from '../failure-report.js';
 import { runNodeScript } from '../node/node-sim.js';
@@ -20,7 +21,7 @@ const fullDiskSeed = 20_270_122;
 /** With this seed, the cluster level rises among forwarded pipelines, migrations and pins. */
 const upgradeSeed = 21;
 /** The release suite runs more seeds. */
-const seeds = [1, 2, 3, upgradeSeed, fullDiskSeed];
+const seeds = [...chooseSize({ small: [1], full: [1, 2, 3] }), upgradeSeed, fullDiskSeed];
 
 describe('the simulation of transactions over any keys', function () {
   this.timeout(600_000);
