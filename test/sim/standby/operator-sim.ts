@@ -288,11 +288,15 @@ export class OperatorSimulation {
     let [command, outcome] = [first, refused];
     for (let followed = 0; outcome.error !== undefined; followed++) {
       const { message } = outcome.error;
-      const needsUpgrade = message.includes('run quorate cluster upgrade');
-      const remedy = needsUpgrade ? command : this.random.pick(listRemedies(command, message));
+      // The level is checked first, so the same command may then be refused for a reason of its own.
+      if (message.includes('run quorate cluster upgrade')) {
+        expect(this.cluster.topology.level, 'the level').to.be.below(supportedClusterLevel);
+        this.setLevel(supportedClusterLevel);
+        return this.followAdvice(command, await this.promote(command));
+      }
+      const remedy = this.random.pick(listRemedies(command, message));
       if (remedy === undefined && followed === 0) break;
       if (remedy === undefined || followed === remediesMax) expect.fail('the advice does not work');
-      if (needsUpgrade) this.setLevel(supportedClusterLevel);
       const { target, applied = target } = this.cluster.record;
       const own = remedy.point === applied?.point ? applied : target;
       if (own !== undefined) this.source.locations.advised = this.source.findState(own).location;
