@@ -96,6 +96,10 @@ export interface RestoredState {
 export interface MembershipChange {
   /** The index of the membership that this change is based on. The change is rejected if that is stale. */
   readonly basedOn: LogIndex;
+  /**
+   * Voters to add. A new replica should join as a learner, as all of Quorate's do. If a group's first change adds it
+   * here, it can be elected before it knows a committed membership, and cannot send snapshots without one.
+   */
   readonly addVoters: readonly Member[];
   /** Learners to add. The leader promotes all but readers once they have caught up (`promoteLagMax`). */
   readonly addLearners: readonly Member[];

@@ -2,12 +2,13 @@
  * Deterministic simulation of one Raft group. Each seed injects faults while clients run, then
  * heals them and requires the group to converge. The first failed check ends the run.
  */
-import { isMember, createMembership, nodeId, replicaId } from '../../../raft/index.js';
+import { isMember, createMembership } from '../../../raft/index.js';
 import type { Generation, Member, Membership, ReplicaId } from '../../../raft/index.js';
 import { holdsForQuorum } from '../../raft/support/invariants.js';
 import { Convergence } from './convergence.js';
 import { Coverage, covered } from '../coverage.js';
 import type { CoverageCounts } from '../coverage.js';
+import { createFirstMembership, memberOf } from './first-membership.js';
 import { GroupChecks } from './group-checks.js';
 import { History } from './history.js';
 import { Nemesis } from './nemesis.js';
@@ -110,12 +111,7 @@ export class CoreSim implements World {
   begin(): void {
     const { plan } = this;
     if (this.trace.isRead) this.trace.line(`plan ${describePlan(plan)}`);
-    const named = (count: number, from: number): Member[] =>
-      Array.from({ length: count }, (_, at) => memberOf(from + at));
-    const membership = createMembership(
-      named(plan.voters, 1),
-      named(plan.learners, 1 + plan.voters),
-    );
+    const membership = createFirstMembership(plan);
     for (const { id } of membership.members) this.addReplica(id, membership);
     if (plan.disk.slowest > 1) {
       const slow = this.random.pick([...this.members.values()]);
@@ -246,9 +242,6 @@ export class CoreSim implements World {
 }
 
 /** Creates a member whose node has the same id as its replica. */
-function memberOf(id: number): Member {
-  return { id: replicaId(id), node: nodeId(id) };
-}
 
 function describePlan(plan: SwarmPlan): string {
   const faults = Object.fromEntries(plan.faults);

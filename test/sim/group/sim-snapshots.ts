@@ -2,8 +2,16 @@
  * The snapshot handling of a simulated driver: sending, receiving and installing snapshots, and
  * compacting the log.
  */
-import type { LogIndex, RawNode, ReplicaId, SnapshotMeta } from '../../../raft/index.js';
+import { isVoter } from '../../../raft/index.js';
+import type {
+  LogIndex,
+  MembershipAt,
+  RawNode,
+  ReplicaId,
+  SnapshotMeta,
+} from '../../../raft/index.js';
 import type { Coverage } from '../coverage.js';
+import { createFirstMembership } from './first-membership.js';
 import type { CheckedMember, GroupChecks } from './group-checks.js';
 import type { SimRandom } from '../random.js';
 import type { Image } from './sim-engine.js';
@@ -132,7 +140,17 @@ export class SimSnapshots {
     if (engine.restoringMarker) return undefined;
     const { state } = engine;
     if (state.index < first - 1) return undefined;
-    return { state, membership: disk.membershipAt(state.index) };
+    return { state, membership: this.findMembership(state.index) };
+  }
+
+  /** A voter that the group's first change has added directly must be told the first membership (`addVoters`). */
+  private findMembership(index: LogIndex): MembershipAt {
+    const { disk, id } = this.member.checked;
+    const known = disk.membershipAt(index);
+    if (known.membership.members.length > 0) return known;
+    const [, firstChange] = disk.memberships();
+    const wasNeverLearner = firstChange !== undefined && isVoter(firstChange.membership, id);
+    return wasNeverLearner ? { index: 0, membership: createFirstMembership(this.plan) } : known;
   }
 
   /* ---- Installing ----------------------------------------------------------------------- */
@@ -202,7 +220,7 @@ export class SimSnapshots {
     if (this.random.chance(0.5)) {
       const { state } = engine;
       if (state.index >= disk.firstIndex - 1 && disk.termAt(state.index) === state.term) {
-        this.cachedImage = { state, membership: disk.membershipAt(state.index) };
+        this.cachedImage = { state, membership: this.findMembership(state.index) };
       }
     }
     this.compact(node, engine.durableIndex - this.plan.apply.keepEntries);
