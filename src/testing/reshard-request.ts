@@ -27,7 +27,7 @@ const lostLeaderCodes: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
 export class ReshardRequest {
   private readonly launcher: Pick<LocalCluster, 'changeClusterAt'>;
   private readonly command: ReshardCommand;
-  /** The topology from before the first attempt. */
+  /** The topology before the first attempt. A shard that it lacks shows that the split has already started. */
   private readonly before: TopologyReply;
 
   constructor(
@@ -40,7 +40,10 @@ export class ReshardRequest {
     this.before = before;
   }
 
-  /** Makes one attempt at `leader`, which has reported `topology`. Returns undefined if another is needed. */
+  /**
+   * Sends the command once to the metadata leader, whose current view is `topology`. Returns the ids of
+   * the started migrations, or undefined if the leader was lost and the caller must retry.
+   */
   async submit(
     leader: number,
     topology: TopologyReply,

@@ -40,15 +40,21 @@ export const idleAfterChecks = 10;
 /** A node's last message is this much older than the notice of its silence, with a wide margin. */
 const lossBeforeNoticeMs = (silentChecksMax * silenceCheckIntervalMs) / 2;
 
-/** A removed node gets this many checks, which outlast a batch that it sent while it was cut off. */
+/**
+ * A removed node is probed this many times, once a second. That is long enough for a relay RPC that it sent
+ * during a partition to time out, and for the node to report the lost messages.
+ */
 const checksAfterRemoval = relayTimeoutMs / checkIntervalMs + 2;
-/** A stopping node refuses checks while it drains its clients for up to 2 s, and announces its stop only then. */
+/**
+ * After a failed probe, a removed node has this long to announce a graceful shutdown. Such a node first
+ * closes its port and drains its clients for up to 2 s, so until then it looks as if it had crashed.
+ */
 const stopNoticeMsMax = 4000;
 
 interface Peer {
   readonly sender: SubscriptionSender;
   isChecking: boolean;
-  /** The node's latest address, which the topology forgets at its removal. */
+  /** Kept so that the node can still be probed after its removal, when the topology no longer lists it. */
   address?: string | undefined;
 }
 
