@@ -46,14 +46,16 @@ const lossBeforeNoticeMs = (silentChecksMax * silenceCheckIntervalMs) / 2;
  */
 const checksAfterRemoval = relayTimeoutMs / checkIntervalMs + 2;
 /**
- * After a failed probe, a removed node has this long to announce a graceful shutdown. Such a node first
- * closes its port and drains its clients for up to 2 s, so until then it looks as if it had crashed.
+ * After a failed probe, a removed node's loss is reported this late, so that its lease has ended and no
+ * message follows (relay-lease.ts). Meanwhile it can announce a graceful shutdown: such a node first closes
+ * its port and drains its clients for up to 2 s, so until then it looks as if it had crashed.
  */
-const stopNoticeMsMax = 4000;
+const removedSilenceMs = silentChecksMax * silenceCheckIntervalMs;
 
 interface Peer {
   readonly sender: SubscriptionSender;
   isChecking: boolean;
+  hasFailedCheck?: boolean;
   /** Kept so that the node can still be probed after its removal, when the topology no longer lists it. */
   address?: string | undefined;
 }
@@ -70,6 +72,8 @@ export class SubscriptionReplicator {
   /** This promise is defined while the other nodes are told that this one is no longer idle. */
   private announcement: Promise<unknown> | undefined;
   private wasMember = false;
+  /** This counts the seconds for which this node has had subscribers, and no sign that it is a member. */
+  private isolatedChecks = 0;
 
   constructor(calls: PeerCalls, broker: PubSubBroker) {
     this.calls = calls;
@@ -78,6 +82,7 @@ export class SubscriptionReplicator {
     this.checks = new PeriodicTask(calls.options.clock, checkIntervalMs, () => {
       this.updatePeers();
       this.countIdleCheck();
+      this.countIsolatedCheck();
       for (const [node, peer] of this.peers)
         if (this.needsCheck(node, peer)) void this.check(node, peer);
     });
@@ -184,6 +189,14 @@ export class SubscriptionReplicator {
       for (const { sender } of this.peers.values()) sender.sendIdleFlag();
   }
 
+  /** A node that is cut off may have been removed, and then no other node will ever tell it of its gaps. */
+  private countIsolatedCheck(): void {
+    const { broker, peers } = this;
+    const answers = (node: number): boolean => peers.get(node)?.hasFailedCheck === false;
+    if (!broker.hasSubscribers || broker.relay.isMembershipShown(answers)) this.isolatedChecks = 0;
+    else if (++this.isolatedChecks % silentChecksMax === 0) broker.reportLoss(0);
+  }
+
   private addPeer(node: number): void {
     const sender = new SubscriptionSender(node, this.calls, this.broker, () => this.isIdle);
     const peer = { sender, isChecking: false };
@@ -208,6 +221,7 @@ export class SubscriptionReplicator {
     const request = { nodeId: calls.options.node, heldStream };
     const reply = await calls.probe(node, rpc.checkSubscriberCounts, request);
     peer.isChecking = false;
+    peer.hasFailedCheck = reply === undefined;
     if (this.peers.get(node) !== peer) return;
     // A copy that has arrived meanwhile may be from a restarted node, which this failure does not concern.
     if (reply === undefined && broker.remote.findHeldStream(node) === heldStream)
@@ -235,19 +249,22 @@ export class SubscriptionReplicator {
       if (answers) await sleep(clock, checkIntervalMs);
     }
     if (!answers) {
-      const silentAtMs = clock.monotonicMs();
-      const wait = { intervalMs: checkIntervalMs, timeoutMs: stopNoticeMsMax };
+      const wait = { intervalMs: checkIntervalMs, timeoutMs: removedSilenceMs };
       await pollUntil(clock, wait, () => !isWatching());
-      if (isWatching()) broker.reportLoss(clock.monotonicMs() - silentAtMs);
     }
-    broker.senders.forget(node);
     calls.forget(node);
+    if (answers || !isWatching()) return;
+    broker.reportLoss(0);
+    // The nodes that have started since the removal learn of the silence through gossip.
+    broker.senders.markSilent(node, clock.monotonicMs());
   }
 
-  /** A node that still answers this one reports its gaps itself. */
+  /** A member that still answers this node reports its gaps itself. */
   private learnOfSilence({ nodeId, noticedAgoMs }: SilentSender): void {
     const { calls, broker } = this;
-    if (calls.isResponsive(nodeId) || broker.senders.hasStopped(nodeId)) return;
+    const answers =
+      nodeId === calls.options.node || (this.peers.has(nodeId) && calls.isResponsive(nodeId));
+    if (answers || broker.senders.hasStopped(nodeId)) return;
     if (broker.senders.markSilent(nodeId, calls.options.clock.monotonicMs() - noticedAgoMs))
       broker.reportLoss(noticedAgoMs + lossBeforeNoticeMs);
   }

@@ -54,13 +54,15 @@ export interface RelayWaits {
   /** Resolves when the subscribers on the other nodes have every message that was published here so far. */
   waitUntilDelivered(): Promise<void> | undefined;
   /**
-   * Resolves when a crash of this node would no longer lose a message without notice. For a job, that lasts
-   * until `endJob` or its deadline, and otherwise for a few seconds. Rejects with KvError.
+   * Resolves when neither a crash nor the removal of this node would lose a message without notice. For a job,
+   * that lasts until `endJob` or its deadline, and otherwise for a few seconds. Rejects with KvError.
    */
   prepare(job?: symbol): Promise<void> | undefined;
   endJob(job: symbol): void;
   /** Returns true if the cluster level lets nodes announce an orderly stop, and report a crash. */
   reportsCrashes(): boolean;
+  /** Returns true if the answers of these other nodes show that this one is still a member. */
+  isMembershipShown(hasAnswered: (node: number) => boolean): boolean;
   /** Resolves when the node has been told of the messages that were skipped or dropped, or cannot be reached. */
   reportGap(node: number): Promise<void> | undefined;
   /** Opens the streams that are needed without a message. Called every second, and after a topology change. */
@@ -74,6 +76,7 @@ export const noRelay: RelayWaits = {
   prepare: () => undefined,
   endJob: () => undefined,
   reportsCrashes: () => false,
+  isMembershipShown: () => true,
   reportGap: () => undefined,
   updateStreams: () => undefined,
 };

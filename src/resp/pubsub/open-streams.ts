@@ -75,6 +75,10 @@ export class OpenStreams {
     return this.savedVersion >= this.neededVersion;
   }
 
+  get isEmpty(): boolean {
+    return this.streamsByNode.size === 0;
+  }
+
   find(node: number): OpenStream | undefined {
     return this.streamsByNode.get(node);
   }

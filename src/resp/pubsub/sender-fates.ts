@@ -13,7 +13,7 @@ type Fate =
 export class SenderFates {
   private readonly fatesByNode = new Map<number, Fate>();
 
-  /** Called when a node shows that it runs, or has left the cluster. */
+  /** Called when a node shows that it runs, or when its removal outdates what is known of it. */
   forget(node: number): void {
     this.fatesByNode.delete(node);
   }

@@ -72,9 +72,9 @@ describe('pub/sub among three voters and a read replica', () => {
     expect(listConnected(...listeners)).to.deep.equal([true, true]);
   });
 
-  it('D1011: reports once what a node has published while it was cut off, when it has restarted', async () => {
+  it('D1011: reports once what a node has published during a partition, when it has restarted', async () => {
     const listeners = [await subscribe(2), await subscribe(cluster.reader)];
-    cluster.isolate(1);
+    for (const node of [2, cluster.reader]) cluster.cut(1, node);
     await publish(1, 'a');
     await cluster.advance(settleMs);
     cluster.crash(1);
@@ -89,7 +89,7 @@ describe('pub/sub among three voters and a read replica', () => {
   });
 
   it('D1011: reports a skipped message even if its node crashes right after the reply', async () => {
-    cluster.isolate(1);
+    cluster.cut(1, 2);
     const listener = await subscribe(2);
     await publish(1, 'a');
     cluster.crash(1);
@@ -132,6 +132,8 @@ describe('pub/sub among three voters and a read replica', () => {
       await cluster.stop(3);
       await cluster.advance(settleMs);
       expect(listConnected(...affected), 'after an orderly stop').not.to.include(false);
+      cluster.start(3);
+      await cluster.advance(2000);
       cluster.crash(1);
       if (restarts) cluster.start(1);
       await cluster.advance(restarts ? 1000 : settleMs);
@@ -160,8 +162,8 @@ describe('pub/sub among three voters and a read replica', () => {
   for (const cutOffMs of [0, 1000, 4000])
     it(`D1110: disconnects when a node is removed ${cutOffMs} ms after it was cut off`, async () => {
       const listener = await subscribe(2);
-      cluster.isolate(1);
-      void cluster.publish(1, 'a');
+      cluster.cut(1, 2);
+      cluster.publish(1, 'a').catch(String);
       await cluster.advance(cutOffMs);
       cluster.members.delete(1);
       await cluster.advance(settleMs);
@@ -171,7 +173,7 @@ describe('pub/sub among three voters and a read replica', () => {
   it('D1110: disconnects at the removal of a node that stopped in order, and restarted while it was cut off', async () => {
     const listener = await subscribe(2);
     await cluster.stop(1);
-    cluster.isolate(1);
+    cluster.cut(1, 2);
     cluster.start(1);
     await publish(1, 'a');
     cluster.members.delete(1);
@@ -181,7 +183,7 @@ describe('pub/sub among three voters and a read replica', () => {
 
   it('D1110: disconnects if a removed node answers once, and crashes before it can report its gap', async () => {
     const listener = await subscribe(2);
-    cluster.isolate(1);
+    cluster.cut(1, 2);
     void cluster.publish(1, 'a');
     await cluster.advance(300);
     cluster.cuts.clear();
@@ -210,16 +212,6 @@ describe('pub/sub among three voters and a read replica', () => {
     await cluster.stop(1, 2000);
     await cluster.advance(settleMs);
     expect(listener.isConnected).to.equal(true);
-  });
-
-  it('D1120: spares a client that connects while the stop of a removed node is awaited in vain', async () => {
-    const early = await subscribe(2);
-    cluster.crash(1);
-    cluster.members.delete(1);
-    await cluster.advance(2000);
-    const late = await subscribe(2);
-    await cluster.advance(settleMs);
-    expect(listConnected(early, late)).to.deep.equal([false, true]);
   });
 
   it('D1110: disconnects nobody at a removal below level 9, where an orderly stop is not announced', async () => {
@@ -327,7 +319,7 @@ async function runRandomHistory(pick: (count: number) => number, label: string):
     const owe = (): void => void owed.push(...present.map((each) => [each, text] as const));
     if (!cluster.isRunning(node)) cluster.start(node);
     else if (action < 3) listeners.push(cluster.subscribe(node));
-    else if (action < 7) void cluster.publish(node, text).then(owe);
+    else if (action < 7) void cluster.publish(node, text).then(owe, String);
     else if (action < 8) listeners.splice(pick(listeners.length), 1)[0]?.leave();
     else if (action < 10) cluster.levels.set(node, 9);
     else if (action < 14) await cluster.advance(pick(2) === 0 ? pick(500) : pick(13_000), 250);

@@ -39,7 +39,7 @@ const queuedBytesMax = 128 * KiB;
 /** These options leave out what level 9 adds, which relay-faults.test.ts covers. */
 const createLevel8Options = (): Pick<
   PubSubRelayOptions,
-  'node' | 'features' | 'openStreams' | 'mayNotify'
+  'node' | 'features' | 'openStreams' | 'mayNotify' | 'listGroups' | 'isRemoved' | 'onMapVersion'
 > => ({
   node: 1,
   features: ClusterFeatures.at(8),
@@ -49,6 +49,9 @@ const createLevel8Options = (): Pick<
     [],
   ),
   mayNotify: () => false,
+  listGroups: () => [],
+  isRemoved: () => false,
+  onMapVersion: () => undefined,
 });
 
 describe('pub/sub messages to another node', () => {

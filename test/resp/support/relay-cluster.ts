@@ -39,6 +39,10 @@ interface Process {
 export class RelayCluster {
   readonly clock = new ManualClock();
   readonly members = new Set([1, 2, 3, 4]);
+  /** The members according to the nodes that have missed a change. An answer from another node updates them. */
+  readonly staleViews = new Map<number, readonly number[]>();
+  /** The voters of the Raft groups. */
+  groups = [[1, 2, 3]];
   readonly reader = 4;
   readonly levels = new Map<number, number>();
   hasNotifications = false;
@@ -67,7 +71,9 @@ export class RelayCluster {
     const life = { isOver: false };
     const clock = this.createClock(life);
     const calls = this.createForwarder(id, life);
-    const listPeers = (): number[] => [...this.members].filter((other) => other !== id);
+    const listNodes = (): readonly number[] => this.staleViews.get(id) ?? [...this.members];
+    const listPeers = (): number[] => listNodes().filter((other) => other !== id);
+    const isRemoved = (): boolean => !listNodes().includes(id);
     const isReader = (node: number): boolean => node === this.reader;
     const remote = new RemoteSubscriptions({ bytesMax: MiB, onFull: () => undefined });
     const file = {
@@ -87,8 +93,11 @@ export class RelayCluster {
       openStreams: new OpenStreams(file, silentLog, listPeers()),
       mayNotify: () => this.hasNotifications && !isReader(id),
       listPeers,
+      listGroups: () => this.groups.map((nodes) => nodes.map((node) => ({ node }))),
+      isRemoved,
+      onMapVersion: (version) => void (version > 0 && this.staleViews.delete(id)),
       locateNode: (node) => ({ node, address: String(node) }),
-      isIdle: (node) => remote.isIdle(node) && !isReader(id),
+      isIdle: (node) => remote.isIdle(node) && !isReader(id) && !isRemoved(),
       queuedBytesMax: MiB,
     });
     const broker = new PubSubBroker((message) => relay.send(message), relay, remote);
@@ -98,7 +107,7 @@ export class RelayCluster {
       limits: { valueBytesMax: MiB },
       link: new NodeLink(calls, clock),
       log: silentLog,
-      listNodes: () => [...this.members],
+      listNodes,
       findAddress: String,
       broker,
       clients: new ClientRegistry(() => 1),
@@ -130,8 +139,17 @@ export class RelayCluster {
     this.crash(id);
   }
 
+  cut(a: number, b: number): void {
+    this.cuts.add(`${a}>${b}`).add(`${b}>${a}`);
+  }
+
   isolate(id: number): void {
-    for (const other of this.members) this.cuts.add(`${id}>${other}`).add(`${other}>${id}`);
+    for (const other of this.members) this.cut(id, other);
+  }
+
+  /** Keeps a node from learning of later changes of the membership. */
+  freezeView(id: number): void {
+    if (!this.staleViews.has(id)) this.staleViews.set(id, [...this.members]);
   }
 
   /** Subscribes as a connection of the cluster port does, which waits for less than one of the plain port. */
@@ -225,7 +243,8 @@ export class RelayCluster {
             };
           });
           target.receiver.receive(relay ?? {}, messages);
-          answer(undefined, Buffer.of());
+          const header = { mapVersion: this.staleViews.has(to) ? 0 : 1 };
+          answer(undefined, rpc.command.reply.encode({ header }));
         }
       });
     };
