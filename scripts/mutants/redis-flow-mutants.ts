@@ -126,8 +126,8 @@ export const redisFlowMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'new-node-ignores-a-removed-one',
     breaks: 'A node that joins after a removal misses the last messages without notice (D1131)',
     file: 'src/resp/peers/subscription-replicator.ts',
-    find: 'this.peers.has(nodeId) && calls.isResponsive(nodeId)',
-    replace: 'calls.isResponsive(nodeId)',
+    find: 'noticedAtMs < this.startedAtMs + removalGossipMs',
+    replace: 'noticedAtMs < this.startedAtMs',
     checks: [tests('resp/pubsub/relay-membership', 'D1131')],
   },
   {

@@ -52,6 +52,12 @@ const checksAfterRemoval = relayTimeoutMs / checkIntervalMs + 2;
  */
 const removedSilenceMs = silentChecksMax * silenceCheckIntervalMs;
 
+/**
+ * Gossip about a removed node is passed on for this long, and counts only on a node that started at most this long
+ * before the notice. An older node has watched the removal itself, and must ignore one that returns and sees it late.
+ */
+const removalGossipMs = 30_000;
+
 interface Peer {
   readonly sender: SubscriptionSender;
   isChecking: boolean;
@@ -72,6 +78,7 @@ export class SubscriptionReplicator {
   /** This promise is defined while the other nodes are told that this one is no longer idle. */
   private announcement: Promise<unknown> | undefined;
   private wasMember = false;
+  private startedAtMs = 0;
   /** This counts the seconds for which this node has had subscribers, and no sign that it is a member. */
   private isolatedChecks = 0;
 
@@ -89,6 +96,7 @@ export class SubscriptionReplicator {
   }
 
   start(): void {
+    this.startedAtMs = this.calls.options.clock.monotonicMs();
     this.broker.onCountChanged = (kind, name) => {
       for (const { sender } of this.peers.values()) sender.sendChange(kind, name);
     };
@@ -165,7 +173,10 @@ export class SubscriptionReplicator {
     // The second wait covers the subscriptions that were confirmed while the node was still unresponsive.
     const sent = sender?.waitUntilSent()?.then(() => sender.waitUntilSent());
     if (sent !== undefined) await withTimeout(clock, answerWaitMsMax, sent, () => undefined);
-    return { silentSenders: this.broker.senders.listSilent(clock.monotonicMs()) };
+    const silentSenders = this.broker.senders
+      .listSilent(clock.monotonicMs())
+      .filter((each) => this.peers.has(each.nodeId) || each.noticedAgoMs < removalGossipMs);
+    return { silentSenders };
   }
 
   private get isIdle(): boolean {
@@ -262,10 +273,12 @@ export class SubscriptionReplicator {
   /** A member that still answers this node reports its gaps itself. */
   private learnOfSilence({ nodeId, noticedAgoMs }: SilentSender): void {
     const { calls, broker } = this;
-    const answers =
-      nodeId === calls.options.node || (this.peers.has(nodeId) && calls.isResponsive(nodeId));
-    if (answers || broker.senders.hasStopped(nodeId)) return;
-    if (broker.senders.markSilent(nodeId, calls.options.clock.monotonicMs() - noticedAgoMs))
+    const noticedAtMs = calls.options.clock.monotonicMs() - noticedAgoMs;
+    const isRelevant = calls.options.listNodes().includes(nodeId)
+      ? !calls.isResponsive(nodeId)
+      : noticedAtMs < this.startedAtMs + removalGossipMs;
+    if (!isRelevant || broker.senders.hasStopped(nodeId)) return;
+    if (broker.senders.markSilent(nodeId, noticedAtMs))
       broker.reportLoss(noticedAgoMs + lossBeforeNoticeMs);
   }
 }

@@ -64,7 +64,7 @@ describe('pub/sub on nodes that are removed', function () {
       publisher.publish('news', 'lost').catch(String),
       publisher.multi().publish('news', 'lost').exec().catch(String),
     ]);
-    expect(outcomes[0]).to.match(/CLUSTERDOWN.*reaches no majority/);
+    expect(outcomes[0]).to.match(/CLUSTERDOWN.*a majority of neither/);
     expect(String(outcomes[1])).to.contain('CLUSTERDOWN');
     expect(await (await connect(1)).publish('news', 'kept')).to.equal(0);
   });

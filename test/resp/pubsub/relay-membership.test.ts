@@ -89,7 +89,7 @@ describe('pub/sub while nodes join and leave', () => {
     cluster.members.delete(1);
     await history.run(40_000, 1, 2);
     await history.expectNoSilentLoss();
-    expect(history.errors[0]).to.contain('reaches no majority');
+    expect(history.errors[0]).to.contain('a majority of neither');
   });
 
   it('D1130: refuses the first message of a quiet node that was cut off and removed long ago', async () => {
@@ -189,6 +189,58 @@ describe('pub/sub while nodes join and leave', () => {
     await cluster.advance(7000);
     cluster.cuts.clear();
     cluster.cut(2, 3);
+    await cluster.advance(settleMs);
+    expect(listener.isConnected).to.equal(true);
+  });
+
+  function startWithoutTopology(node: number): void {
+    cluster.staleViews.set(node, []);
+    cluster.levels.set(node, 8);
+    cluster.start(node);
+  }
+
+  it('D1130, D1133: a node without a topology refuses messages, and disconnects its subscribers', async () => {
+    startWithoutTopology(5);
+    const listener = await history.subscribe(5);
+    history.publish(5);
+    await cluster.advance(12_000);
+    expect(history.errors.join()).to.contain('has not joined a cluster');
+    expect(listener).to.deep.include({ heard: [], isConnected: false });
+  });
+
+  it('D1130: a node that joins holds a message back until it knows the members', async () => {
+    const listener = await history.subscribe(2);
+    startWithoutTopology(5);
+    history.publish(5);
+    await cluster.advance(3000);
+    cluster.members.add(5);
+    cluster.staleViews.clear();
+    cluster.levels.clear();
+    await cluster.advance(settleMs);
+    expect(listener).to.deep.include({ heard: ['m0'], isConnected: true });
+  });
+
+  it('D1130: refuses at once when it has begun to stop', async () => {
+    cluster.isolate(1);
+    history.publish(1);
+    void cluster.get(1).relay.close();
+    await cluster.advance(2000);
+    history.publish(1);
+    await cluster.advance(200);
+    expect(history.errors.filter((each) => each.includes('shutting down'))).to.have.length(2);
+  });
+
+  it('D1131: ignores a node that returns, and finds a node gone that was removed long ago', async () => {
+    join(5);
+    cluster.freezeView(cluster.reader);
+    cluster.crash(cluster.reader);
+    cluster.members.delete(5);
+    await cluster.advance(settleMs);
+    cluster.crash(5);
+    const listener = await history.subscribe(1);
+    cluster.start(cluster.reader);
+    await cluster.advance(500);
+    cluster.staleViews.clear();
     await cluster.advance(settleMs);
     expect(listener.isConnected).to.equal(true);
   });

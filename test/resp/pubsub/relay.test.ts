@@ -39,7 +39,13 @@ const queuedBytesMax = 128 * KiB;
 /** These options leave out what level 9 adds, which relay-faults.test.ts covers. */
 const createLevel8Options = (): Pick<
   PubSubRelayOptions,
-  'node' | 'features' | 'openStreams' | 'mayNotify' | 'listGroups' | 'isRemoved' | 'onMapVersion'
+  | 'node'
+  | 'features'
+  | 'openStreams'
+  | 'mayNotify'
+  | 'listGroups'
+  | 'getMembership'
+  | 'onMapVersion'
 > => ({
   node: 1,
   features: ClusterFeatures.at(8),
@@ -50,7 +56,7 @@ const createLevel8Options = (): Pick<
   ),
   mayNotify: () => false,
   listGroups: () => [],
-  isRemoved: () => false,
+  getMembership: () => 'member',
   onMapVersion: () => undefined,
 });
 

@@ -5,6 +5,7 @@ import { ClientRegistry } from '../../../src/resp/clients/client-registry.js';
 import { RedisPeers } from '../../../src/resp/peers/redis-peers.js';
 import { PubSubBroker, type Subscriber } from '../../../src/resp/pubsub/broker.js';
 import { OpenStreams, type OpenStream } from '../../../src/resp/pubsub/open-streams.js';
+import type { Membership } from '../../../src/resp/pubsub/relay-lease.js';
 import { RelayReceiver } from '../../../src/resp/pubsub/relay-receiver.js';
 import { RelayWatchdog } from '../../../src/resp/pubsub/relay-watchdog.js';
 import { PubSubRelay } from '../../../src/resp/pubsub/relay.js';
@@ -73,7 +74,10 @@ export class RelayCluster {
     const calls = this.createForwarder(id, life);
     const listNodes = (): readonly number[] => this.staleViews.get(id) ?? [...this.members];
     const listPeers = (): number[] => listNodes().filter((other) => other !== id);
-    const isRemoved = (): boolean => !listNodes().includes(id);
+    const getMembership = (): Membership => {
+      if (listNodes().length === 0) return 'unknown';
+      return listNodes().includes(id) ? 'member' : 'removed';
+    };
     const isReader = (node: number): boolean => node === this.reader;
     const remote = new RemoteSubscriptions({ bytesMax: MiB, onFull: () => undefined });
     const file = {
@@ -94,10 +98,10 @@ export class RelayCluster {
       mayNotify: () => this.hasNotifications && !isReader(id),
       listPeers,
       listGroups: () => this.groups.map((nodes) => nodes.map((node) => ({ node }))),
-      isRemoved,
+      getMembership,
       onMapVersion: (version) => void (version > 0 && this.staleViews.delete(id)),
       locateNode: (node) => ({ node, address: String(node) }),
-      isIdle: (node) => remote.isIdle(node) && !isReader(id) && !isRemoved(),
+      isIdle: (node) => remote.isIdle(node) && !isReader(id) && getMembership() === 'member',
       queuedBytesMax: MiB,
     });
     const broker = new PubSubBroker((message) => relay.send(message), relay, remote);
