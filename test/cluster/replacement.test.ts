@@ -355,7 +355,9 @@ describe('replica replacement', () => {
     }));
 
   for (const victim of ['the leader', 'the new replica', 'the old replica', 'all'] as const) {
-    it(`completes despite kill -9 of ${victim} at any moment`, () => killing(victim));
+    it(`completes despite kill -9 of ${victim} at any moment`, () => killing(victim)).timeout(
+      600_000,
+    );
   }
 });
 

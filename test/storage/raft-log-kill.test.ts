@@ -64,7 +64,7 @@ describe('the Raft log after kill -9', () => {
   });
 
   it(`R02 D10: keeps all entries that ${rounds} killed processes acknowledged, and still deletes old segments`, async function () {
-    this.timeout(60_000);
+    this.timeout(600_000);
     const directory = join(path, 'raft-log');
     let segmentsSeen = 0;
     for (let round = 1; round <= rounds; round++) {

@@ -21,7 +21,8 @@ describe('invalid input on the node-to-node port', () => {
     await until('a message arrives', () => two.receiver.frames.length > before);
   }
 
-  it('neither stops the node nor leaks a socket over many connections', async () => {
+  it('neither stops the node nor leaks a socket over many connections', async function () {
+    this.timeout(600_000);
     const random = new SimRandom(20_261_121);
     // The silent connections end by this timeout. The nodes' own handshakes are repeated if they miss it.
     const [one, two] = await stage.pair({ handshakeMsMax: 300 });

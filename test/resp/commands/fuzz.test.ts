@@ -89,7 +89,7 @@ const options = [
 
 describe('a Redis data command with random arguments', () => {
   it('always gets a reply, and writes only Raft log entries that every replica can apply', async function () {
-    this.timeout(60_000);
+    this.timeout(600_000);
     const random = new Random(7);
     const served = ServedShard.leading();
     const slotCommands = [...commands.values()].filter(

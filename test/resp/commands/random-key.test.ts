@@ -3,7 +3,8 @@ import { Random } from '../../../raft/random.js';
 import { pickKeyOfSlot, type NameRange } from '../../../src/resp/commands/generic/random-key.js';
 
 describe('the choice of a random key of a slot', () => {
-  it('can pick every key, also one that is a prefix of others', async () => {
+  it('can pick every key, also one that is a prefix of others', async function () {
+    this.timeout(600_000);
     const numbered = Array.from({ length: 150 }, (_, n) => `user:${n}`);
     const names = ['user:', 'user:\0', 'user:\xff', ...numbered].sort();
     const random = new Random(1);

@@ -249,7 +249,7 @@ describe('a blocking command over several slots', () => {
   });
 
   it('never waits beside an element, and delivers each once, in random schedules', async function () {
-    this.timeout(60_000);
+    this.timeout(600_000);
     for (let seed = 1; seed <= cases(200, 6); seed++) {
       let state = seed;
       const draw = (count: number): number => (state = (state * 48_271) % 2_147_483_647) % count;

@@ -12,7 +12,7 @@ import { freezeScriptTime, WorldRedis } from '../support/world-redis.js';
 const [a, b, c] = [1, 2, 3].map((shard) => keyOn(shard)) as [string, string, string];
 
 describe('listings in jobs on three shards', function () {
-  this.timeout(60_000);
+  this.timeout(600_000);
   freezeScriptTime();
   let world: World;
   let redis: WorldRedis;

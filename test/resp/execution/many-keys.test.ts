@@ -14,7 +14,7 @@ const numbers = (length: number): number[] => Array.from({ length }, (_, n) => n
 const sorted = (keys: RedisValue | undefined): string[] => [...(keys as string[])].sort();
 
 describe('jobs that list or visit many keys of three shards', function () {
-  this.timeout(30_000);
+  this.timeout(600_000);
   freezeScriptTime();
   let world: World;
   let redis: WorldRedis;

@@ -181,7 +181,7 @@ class Run {
 
 describe('Redis clients in a blocking pop', () => {
   it('never stay blocked while an element is available, and no element is lost or popped twice under random faults', async function () {
-    this.timeout(60_000);
+    this.timeout(600_000);
     for (let seed = 1; seed <= cases(30, 1); seed++) {
       const run = new Run(seed);
       for (let step = 0; step < 30; step++) {

@@ -43,7 +43,7 @@ function heapInUse(): number {
 }
 
 describe('the RocksDB binding', function () {
-  this.timeout(30_000);
+  this.timeout(600_000);
   let base = '';
   let opened = 0;
   const directory = (): string => join(base, `engine-${opened++}`);

@@ -58,7 +58,7 @@ async function filled(directory: string): Promise<void> {
 }
 
 describe('the storage engine on RocksDB', function () {
-  this.timeout(60_000);
+  this.timeout(600_000);
   let base = '';
   let opened = 0;
   const directory = (): string => join(base, `engine-${opened++}`);

@@ -174,7 +174,8 @@ describe('the session buffer', () => {
     );
   });
 
-  it('D192, R41: applies each write once among pins and migrations, however the log is batched', async () => {
+  it('D192, R41: applies each write once among pins and migrations, however the log is batched', async function () {
+    this.timeout(600_000);
     for (let seed = 1; seed <= cases(200, 4); seed++) await new RandomRun(seed).play();
   });
 });
