@@ -10,6 +10,7 @@ import {
   prefixOf,
   Writing,
 } from '../processes/support/migrating.js';
+import { chooseSize, itAtFullSize } from '../support/cases.js';
 import { useBrowser, type Tab } from './tab.js';
 
 describe("the dashboard's actions", function () {
@@ -175,7 +176,7 @@ describe("the dashboard's actions", function () {
       await tab.row('Replicas', `Node ${old}`).waitFor({ state: 'detached' });
     }));
 
-  it('splits a shard, and merges the new one back', () =>
+  itAtFullSize('splits a shard, and merges the new one back', () =>
     withTab(`${url}#/shards/3`, async (tab) => {
       await migrate(running.client, { source: 2, target: 3, first: 9000, last: 9063 });
       await waitUntilIdle();
@@ -189,11 +190,14 @@ describe("the dashboard's actions", function () {
       await typeId(tab, 5);
       await tab.confirm('Merge shard', /quorate shard merge 5 --into 3/);
       await waitForTopology('shard 5 is gone', ({ shards }) => shards.length === 3);
-    }));
+    }),
+  );
 
   it('never sends an action again after its reply was lost', () =>
     withTab(url, async (tab) => {
       tab.allow(/ERR_CONNECTION_RESET/);
+      // The split above uses up an id.
+      const id = chooseSize({ small: 5, full: 6 });
       let confirmations = 0;
       await tab.page.route('**/api/confirm', async (route) => {
         confirmations++;
@@ -207,8 +211,8 @@ describe("the dashboard's actions", function () {
       await tab.see('The outcome is unknown', tab.dialog);
       expect(await tab.dialog.getByRole('button').allInnerTexts()).to.deep.equal(['Close']);
       await tab.click('Close');
-      await tab.row('Shards', 'Shard 6').waitFor();
-      expect([confirmations, await listShardIds()]).to.deep.equal([1, [1, 2, 3, 6]]);
+      await tab.row('Shards', `Shard ${id}`).waitFor();
+      expect([confirmations, await listShardIds()]).to.deep.equal([1, [1, 2, 3, id]]);
     }));
 
   it('offers to repeat a preview that got no reply', () =>
@@ -229,7 +233,7 @@ describe("the dashboard's actions", function () {
       await tab.see(/quorate server[^]*--cluster-id local[^]*127\.0\.0\.9/, tab.dialog);
     }));
 
-  it('drains, undrains and removes a node', () =>
+  itAtFullSize('drains, undrains and removes a node', () =>
     withTab(`${url}#/nodes/4`, async (tab) => {
       const drain = async (): Promise<void> => {
         await tab.click('Drain');
@@ -251,5 +255,6 @@ describe("the dashboard's actions", function () {
       await withTab(`http://${running.cluster.node(4).httpAddress}/ui/`, (removed) =>
         removed.see('This node was removed'),
       );
-    }));
+    }),
+  );
 });

@@ -6,7 +6,7 @@ import { servingClusterLevel } from '../../src/config/level.js';
 import { LocalCluster } from '../../src/testing/local-cluster.js';
 import { warmHosts } from '../processes/support/node-hosts.js';
 import { argv, QuorateCommand } from '../processes/support/quorate-command.js';
-import { chooseSize } from '../support/cases.js';
+import { chooseSize, isFullSize } from '../support/cases.js';
 import {
   clockFrom,
   openRecordedDirectory,
@@ -41,18 +41,15 @@ import {
 import { previousVersion, releaseCommits } from './released-versions.js';
 import { describeRecordedSites } from './sites-suite.js';
 
-/**
- * These releases are also opened with a clock that is a month ahead. Only the previous release has
- * every kind of data that expires.
- */
+/** These releases are also opened with a clock that is a month ahead, and then migrate slots. */
 const releasesOpenedLater: readonly string[] = chooseSize({
-  small: [releaseCommits[previousVersion]],
+  small: [releaseCommits['0.1.0']],
   full: releases,
 });
 
-/** These releases finish their paused migration in the shared node. The previous one also does a month later. */
-const releasesThatMigrate: readonly string[] = chooseSize({
-  small: [releaseCommits['0.1.0']],
+/** These releases are also dumped, and their whole log is replayed. downtime-upgrade.test.ts recovers a log of each. */
+const releasesReadAgain: readonly string[] = chooseSize({
+  small: [releaseCommits['0.1.0'], releaseCommits[previousVersion]],
   full: releases,
 });
 
@@ -221,7 +218,8 @@ describe('a data directory written by a release and opened by the current code',
         ).to.include.members(fieldsOf(recordedTopology(release)));
       });
 
-      it('is exported completely by `kv dump`, except for leased keys', () => expectDump(opened));
+      if (releasesReadAgain.includes(release))
+        it('is exported completely by `kv dump`, except for leased keys', () => expectDump(opened));
 
       if (redisEntries !== undefined) {
         it('keeps its Redis values', async () => {
@@ -255,7 +253,7 @@ describe('a data directory written by a release and opened by the current code',
           expect(await readBackupSchedule(opened.cluster)).to.deep.equal(level6.schedule);
         });
 
-      if (!releasesThatMigrate.includes(release))
+      if (!isFullSize)
         it('passes a deep check', async () => {
           await opened.quorate.expect('cluster check --deep', 0, /ok: .* 0 damaged/);
         });
@@ -291,18 +289,19 @@ describe('a data directory written by a release and opened by the current code',
         }
       });
 
-    it(`R41 D16: reaches the same state hash when its whole log is replayed: ${release}`, () =>
-      withRecordedDirectory(
-        release,
-        { wallMs: ({ recordedMs }) => recordedMs, flags: { engine: 'memory' } },
-        async ({ recorded, cluster, client, endpoint }) => {
-          for (const { hash, ...where } of recorded.hashes)
-            expect(await hashAt(client, endpoint, where), JSON.stringify(where)).to.equal(hash);
-          expectState(await stateOf(client), recorded.state);
-          if (recorded.coordination !== undefined)
-            await expectResumedWatch(cluster, recorded.coordination);
-        },
-      ));
+    if (releasesReadAgain.includes(release))
+      it(`R41 D16: reaches the same state hash when its whole log is replayed: ${release}`, () =>
+        withRecordedDirectory(
+          release,
+          { wallMs: ({ recordedMs }) => recordedMs, flags: { engine: 'memory' } },
+          async ({ recorded, cluster, client, endpoint }) => {
+            for (const { hash, ...where } of recorded.hashes)
+              expect(await hashAt(client, endpoint, where), JSON.stringify(where)).to.equal(hash);
+            expectState(await stateOf(client), recorded.state);
+            if (recorded.coordination !== undefined)
+              await expectResumedWatch(cluster, recorded.coordination);
+          },
+        ));
 
     if (!releasesOpenedLater.includes(release)) continue;
     it(`expires keys, finishes its unfinished slot migration and removes pins (keys with their own slot) when opened a month later: ${release}`, () =>

@@ -121,32 +121,35 @@ function describeRolledCluster(): void {
       released = (await loadPreviousRelease(this)).server;
     });
 
-    it(`raises the level with its first node, fails no request, and can go back to ${previousVersion} but not to 0.5.0`, () =>
-      withKilledCluster('0.5.0', async (opened) => {
-        const { cluster, client } = opened;
-        cluster.program = released;
-        await startNodes(cluster);
-        expect((await client.topology()).level).to.equal(oldLevel);
-        const values = await expectRecordedWrites(opened, client);
-        await startCounting({ today: client }).stopAfter(async (load) => {
-          await load.waitForSteps(1, startMsMax);
-          await restartOn(cluster, 1, today);
-          await waitForServingLevel(cluster);
-          await load.waitForSteps(3, startMsMax);
-          await cluster.terminate(1);
-          const reply = await new OldPeer(cluster, 1, oldLevel).greet(cluster.node(2));
-          expect(reply).to.include({ accepted: false, code: 'TOO_OLD' });
+    itAtFullSize(
+      `raises the level with its first node, fails no request, and can go back to ${previousVersion} but not to 0.5.0`,
+      () =>
+        withKilledCluster('0.5.0', async (opened) => {
+          const { cluster, client } = opened;
           cluster.program = released;
-          await startNodes(cluster, [1]);
-          await load.waitForSteps(3, startMsMax);
-        });
-        // The load has added four counters.
-        await new QuorateCommand(cluster.endpoints).expect(
-          'cluster check --timeout 45s',
-          0,
-          new RegExp(`^ok: 2 shards, 6 replicas, ${values.size + 4} keys`),
-        );
-      }));
+          await startNodes(cluster);
+          expect((await client.topology()).level).to.equal(oldLevel);
+          const values = await expectRecordedWrites(opened, client);
+          await startCounting({ today: client }).stopAfter(async (load) => {
+            await load.waitForSteps(1, startMsMax);
+            await restartOn(cluster, 1, today);
+            await waitForServingLevel(cluster);
+            await load.waitForSteps(3, startMsMax);
+            await cluster.terminate(1);
+            const reply = await new OldPeer(cluster, 1, oldLevel).greet(cluster.node(2));
+            expect(reply).to.include({ accepted: false, code: 'TOO_OLD' });
+            cluster.program = released;
+            await startNodes(cluster, [1]);
+            await load.waitForSteps(3, startMsMax);
+          });
+          // The load has added four counters.
+          await new QuorateCommand(cluster.endpoints).expect(
+            'cluster check --timeout 45s',
+            0,
+            new RegExp(`^ok: 2 shards, 6 replicas, ${values.size + 4} keys`),
+          );
+        }),
+    );
 
     itAtFullSize(
       'D925, D927: leaves the service to the old node while another is dead, and raises the level with the next node',

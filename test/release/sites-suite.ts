@@ -103,29 +103,34 @@ function describeInterruptedPromotion(): void {
       rmSync(directory, { recursive: true });
     });
 
-    it(`D927: is left alone by today's CLI while it runs ${previousVersion}, and is promoted after the upgrade`, async function () {
-      const { server } = await loadPreviousRelease(this);
-      const environment = shareClock(recorded.recordedMs);
-      const options = { ...buildSiteOptions(directory, 'standby'), environment };
-      const promote = argv`standby promote ${join(directory, 'location')} --force`;
-      await withNodes({ ...options, program: server }, async (cluster) => {
-        await cluster.waitFor('every group has a leader', waitMsMax, () => cluster.isAvailable());
-        const quorate = new QuorateCommand(cluster.endpoints, environment);
-        await quorate.expect(promote, 1, /needs cluster level 8, and this cluster has level 7/);
-        const { standby } = await cluster.admin.topology();
-        expect(standby?.state).to.equal('following');
-        // This is the request with which 0.5.0 fixes the state.
-        const request = { targetId: standby?.applied?.id ?? 0, finished: false };
-        expect((await cluster.admin.promoteStandby(request)).standby?.state).to.equal('promoting');
-        await cluster.kill(1);
-      });
-      await withNodes(options, async (cluster) => {
-        await cluster.waitFor('every group has a leader', waitMsMax, () => cluster.isAvailable());
-        const quorate = new QuorateCommand(cluster.endpoints, environment);
-        await quorate.expect(promote, 0, /promotion has already begun/);
-        expect(await readEntries(cluster)).to.deep.equal(recorded.points.first.entries);
-      });
-    });
+    itAtFullSize(
+      `D927: is left alone by today's CLI while it runs ${previousVersion}, and is promoted after the upgrade`,
+      async function () {
+        const { server } = await loadPreviousRelease(this);
+        const environment = shareClock(recorded.recordedMs);
+        const options = { ...buildSiteOptions(directory, 'standby'), environment };
+        const promote = argv`standby promote ${join(directory, 'location')} --force`;
+        await withNodes({ ...options, program: server }, async (cluster) => {
+          await cluster.waitFor('every group has a leader', waitMsMax, () => cluster.isAvailable());
+          const quorate = new QuorateCommand(cluster.endpoints, environment);
+          await quorate.expect(promote, 1, /needs cluster level 8, and this cluster has level 7/);
+          const { standby } = await cluster.admin.topology();
+          expect(standby?.state).to.equal('following');
+          // This is the request with which 0.5.0 fixes the state.
+          const request = { targetId: standby?.applied?.id ?? 0, finished: false };
+          expect((await cluster.admin.promoteStandby(request)).standby?.state).to.equal(
+            'promoting',
+          );
+          await cluster.kill(1);
+        });
+        await withNodes(options, async (cluster) => {
+          await cluster.waitFor('every group has a leader', waitMsMax, () => cluster.isAvailable());
+          const quorate = new QuorateCommand(cluster.endpoints, environment);
+          await quorate.expect(promote, 0, /promotion has already begun/);
+          expect(await readEntries(cluster)).to.deep.equal(recorded.points.first.entries);
+        });
+      },
+    );
   });
 }
 
@@ -133,8 +138,8 @@ function describeSites(release: string): void {
   describe(`the sites that ${release} has written, opened by the current code`, function () {
     this.timeout(300_000);
     const recorded = readSitesRecord(release);
-    /** At the small size, the primary of an older release is only read. */
-    const itChangingPrimary = release === releaseCommits[previousVersion] ? it : itAtFullSize;
+    /** At the small size, the primary of an older release is only read, and its promoted standby is left out. */
+    const itAsFurtherStep = release === releaseCommits[previousVersion] ? it : itAtFullSize;
     let directory: string;
     let location: string;
     /** With these variables, the wall clock of every node and command continues from the end of the recording. */
@@ -220,7 +225,7 @@ function describeSites(release: string): void {
         await createCli().expect(argv`backup verify ${location}`, 0, /complete/);
       });
 
-      itChangingPrimary(
+      itAsFurtherStep(
         'repairs the quarantined replica, and sends new writes to the read replica',
         async () => {
           await cluster.admin.put({ key: bytesOf('overwritten'), value: bytesOf('today') });
@@ -234,7 +239,7 @@ function describeSites(release: string): void {
         },
       );
 
-      itChangingPrimary('continues the restore points of the release', async () => {
+      itAsFurtherStep('continues the restore points of the release', async () => {
         const log = new PointLog(new DirectoryStore(location));
         await withRedis(cluster, (redis) => redis.del('first-large-zset'));
         const point = newest.point + 2;
@@ -304,20 +309,27 @@ function describeSites(release: string): void {
           expect(await readEntries(cluster)).to.deep.equal(newest.entries);
         }));
 
-      it('serves its keys and takes writes after the release has promoted it, and follows no more', () =>
-        withNodes(buildOptions('promoted'), async (cluster) => {
-          await cluster.waitUntilReady(waitMsMax);
-          const { entries, revision } = recorded.promoted;
-          await createCli(cluster).expect(argv`standby follow ${location}`, 0, /promoted/);
-          expect(await readEntries(cluster)).to.deep.equal(entries);
-          expect(entries.filter(({ key }) => key !== 'after-promotion')).to.deep.equal(
-            recorded.points.second.entries,
-          );
-          const written = { key: bytesOf('after-promotion'), value: bytesOf('today') };
-          expect((await cluster.admin.put(written)).revision).to.be.above(revision);
-          await createCli(cluster).expect('migration start --slots 0-99 --to 2 --wait', 0, /done/);
-          await createCli(cluster).expect('cluster check --deep', 0, /ok: .* 0 damaged/);
-        }));
+      itAsFurtherStep(
+        'serves its keys and takes writes after the release has promoted it, and follows no more',
+        () =>
+          withNodes(buildOptions('promoted'), async (cluster) => {
+            await cluster.waitUntilReady(waitMsMax);
+            const { entries, revision } = recorded.promoted;
+            await createCli(cluster).expect(argv`standby follow ${location}`, 0, /promoted/);
+            expect(await readEntries(cluster)).to.deep.equal(entries);
+            expect(entries.filter(({ key }) => key !== 'after-promotion')).to.deep.equal(
+              recorded.points.second.entries,
+            );
+            const written = { key: bytesOf('after-promotion'), value: bytesOf('today') };
+            expect((await cluster.admin.put(written)).revision).to.be.above(revision);
+            await createCli(cluster).expect(
+              'migration start --slots 0-99 --to 2 --wait',
+              0,
+              /done/,
+            );
+            await createCli(cluster).expect('cluster check --deep', 0, /ok: .* 0 damaged/);
+          }),
+      );
     });
   });
 }

@@ -13,6 +13,7 @@ import {
   type RunningCluster,
 } from '../processes/support/fixture.js';
 import { SeedNodes } from '../processes/support/seed-nodes.js';
+import { isFullSize, itAtFullSize } from '../support/cases.js';
 import { DashboardClient } from '../support/dashboard-client.js';
 import { startCounting } from './counting.js';
 import { MixedFeatures } from './mixed-features.js';
@@ -139,6 +140,10 @@ describe(`a rolling upgrade from ${previousVersion}`, function () {
 
     it('can be rolled back node by node, also after kill -9, which leaves zero padding at the end of the Raft log', () =>
       runStep(async () => {
+        if (!isFullSize) {
+          await switchNode(3, today);
+          return switchNode(3, released.server, 'kill');
+        }
         await switchAll(today);
         await switchNode(1, released.server);
         await switchNode(2, released.server, 'kill');
@@ -152,7 +157,8 @@ describe(`a rolling upgrade from ${previousVersion}`, function () {
         await switchAll(today);
         await quorate.expect('cluster upgrade', 0, /ok/);
         expect((await cluster.admin.topology()).level).to.equal(supportedClusterLevel);
-        await migrateBothWays(cluster, [1, 3], expectService);
+        if (isFullSize) await migrateBothWays(cluster, [1, 3], expectService);
+        else await expectService();
         await expectLockClientsExcludeEachOther(released.library, cluster);
       }));
 
@@ -168,7 +174,7 @@ describe(`a rolling upgrade from ${previousVersion}`, function () {
     });
   });
 
-  it('admits a node with --seeds, which the release can then run', () =>
+  itAtFullSize('admits a node with --seeds, which the release can then run', () =>
     withCluster({ nodes: 1, program: released.server }, async ({ cluster, client: admin }) => {
       const nodes = new SeedNodes('local');
       try {
@@ -182,5 +188,6 @@ describe(`a rolling upgrade from ${previousVersion}`, function () {
       } finally {
         await nodes.close();
       }
-    }));
+    }),
+  );
 });

@@ -27,7 +27,7 @@ import {
 } from './grpc-guide/build.js';
 import { NamedNetwork } from './grpc-guide/named-network.js';
 import { Counters, Election, Watchers, type Stage } from './grpc-guide/workload.js';
-import { chooseSize, isFullSize } from '../../support/cases.js';
+import { chooseSize, isFullSize, itAtFullSize } from '../../support/cases.js';
 import { warmHosts } from '../support/node-hosts.js';
 
 const [faultMs, increments] = isFullSize ? [90_000, 10_000] : [0, 200];
@@ -134,29 +134,32 @@ describe('the programs for generated gRPC stubs', function () {
       },
     };
     // Consecutive faults hit different nodes, because clients may not have returned to a healed one yet.
-    // At the small size, each kind of fault hits one node, and so each node suffers one fault.
+    // At the small size, one node is killed, and another is partitioned.
     const turns = chooseSize({ small: [0], full: [0, 1, 2] });
     for (const [shift, [state, { inject, heal }]] of Object.entries(faults).entries())
       for (const node of turns.map((n) => ((n + shift) % 3) + 1))
-        it(`keep working while node ${node} is ${state}`, async () => {
-          counters.request(burstLength);
-          await counters.expectProgress();
-          await inject(node);
-          try {
-            const endMs = performance.now() + faultMs;
-            await expectProgress();
-            while (performance.now() < endMs)
-              await Promise.all([expectProgress(), sleep(roundMsMin)]);
-            election.startCandidate(await election.stopLeader());
-            await election.expectProgress();
-          } finally {
-            await heal(node);
-          }
-          await waitForReadiness(node);
-          await counters.expectExact();
-        });
+        (state === 'paused' ? itAtFullSize : it)(
+          `keep working while node ${node} is ${state}`,
+          async () => {
+            counters.request(burstLength);
+            await counters.expectProgress();
+            await inject(node);
+            try {
+              const endMs = performance.now() + faultMs;
+              await expectProgress();
+              while (performance.now() < endMs)
+                await Promise.all([expectProgress(), sleep(roundMsMin)]);
+              election.startCandidate(await election.stopLeader());
+              await election.expectProgress();
+            } finally {
+              await heal(node);
+            }
+            await waitForReadiness(node);
+            await counters.expectExact();
+          },
+        );
 
-    it('keep working while their slots migrate', async () => {
+    itAtFullSize('keep working while their slots migrate', async () => {
       const { client } = stage;
       for (const tag of ['{counter}', '{config}', '{services}', '{scheduler}']) {
         const slot = slotOf(bytes(tag));
@@ -218,16 +221,19 @@ describe('the programs for generated gRPC stubs', function () {
       }
     });
 
-    it('D404: count exactly through 1,500 channels, each of which watches the health of the nodes', async () => {
-      const [python] = commands.python('counter');
-      const script = join(projectRoot, 'test/processes/compat/grpc-guide/many-channels.py');
-      const program = stage.programs.start(network.wrapClient([python, script, prefix, '1500']));
-      await stage.programs.waitForLastLine('1500', [program]);
-      expect(new Set(program.lines).size).to.equal(1500);
-      await stage.programs.waitFor('connection per channel', async () => {
-        const metrics = await (await fetchFrom(1, '/metrics')).text();
-        return Number(/^quorate_client_connections (\d+)$/m.exec(metrics)?.[1]) >= 1500;
-      });
-    });
+    itAtFullSize(
+      'D404: count exactly through 1,500 channels, each of which watches the health of the nodes',
+      async () => {
+        const [python] = commands.python('counter');
+        const script = join(projectRoot, 'test/processes/compat/grpc-guide/many-channels.py');
+        const program = stage.programs.start(network.wrapClient([python, script, prefix, '1500']));
+        await stage.programs.waitForLastLine('1500', [program]);
+        expect(new Set(program.lines).size).to.equal(1500);
+        await stage.programs.waitFor('connection per channel', async () => {
+          const metrics = await (await fetchFrom(1, '/metrics')).text();
+          return Number(/^quorate_client_connections (\d+)$/m.exec(metrics)?.[1]) >= 1500;
+        });
+      },
+    );
   });
 });

@@ -118,13 +118,14 @@ describe('an installed package', function () {
     rmSync(directory, { recursive: true, force: true });
   });
 
-  it('passes publint and arethetypeswrong', async () => {
+  itAtFullSize('passes publint and arethetypeswrong', async () => {
     const tools = join(projectRoot, 'node_modules/.bin');
     await run(directory, join(tools, 'publint'), '--strict', packed);
     await run(directory, join(tools, 'attw'), packed);
   });
 
-  it('runs its demo and loads the sample records', async () => {
+  // CI runs the demo of the checkout as a unit of its own.
+  itAtFullSize('runs its demo and loads the sample records', async () => {
     expect(await run(app, 'npx', 'quorate', 'demo')).to.match(/nothing lost.*: 1001 records/);
   });
 
@@ -170,28 +171,31 @@ describe('an installed package', function () {
     expect(await run(app, 'node', 'faults.mjs')).to.equal('300 operations are linearizable\n');
   });
 
-  it('answers the requests of docs/develop/testing.md in quorate dev --faults', async () => {
-    const port = await findDevPort();
-    const args = ['quorate', 'dev', '--faults', '--data', 'faults', '--port', String(port)];
-    const dev = execute('npx', args, { cwd: app });
-    const requests = readTestingExample('jsonl');
-    dev.child.stdin?.end(`${requests}{"id":"last","verb":"kill","node":9}\n`);
-    const lines = (await dev).stdout.trimEnd().split('\n');
-    const [ready, ...replies] = lines.map((line) => JSON.parse(line) as Record<string, unknown>);
-    expect(ready).to.deep.include({
-      event: 'ready',
-      endpoints: [0, 10, 20].map((offset) => `127.0.0.1:${port + offset}`),
-    });
-    expect(replies.pop()).to.deep.equal({
-      id: 'last',
-      ok: false,
-      error: 'kill: no node 9; the ids are 1 to 3',
-    });
-    expect(replies).to.have.length(requests.trimEnd().split('\n').length);
-    expect(replies.filter(({ ok }) => ok !== true)).to.deep.equal([]);
-    // The example asks for a leader while node 1 is isolated.
-    expect(replies.find(({ id }) => id === 7)?.['node']).to.be.oneOf([2, 3]);
-  });
+  itAtFullSize(
+    'answers the requests of docs/develop/testing.md in quorate dev --faults',
+    async () => {
+      const port = await findDevPort();
+      const args = ['quorate', 'dev', '--faults', '--data', 'faults', '--port', String(port)];
+      const dev = execute('npx', args, { cwd: app });
+      const requests = readTestingExample('jsonl');
+      dev.child.stdin?.end(`${requests}{"id":"last","verb":"kill","node":9}\n`);
+      const lines = (await dev).stdout.trimEnd().split('\n');
+      const [ready, ...replies] = lines.map((line) => JSON.parse(line) as Record<string, unknown>);
+      expect(ready).to.deep.include({
+        event: 'ready',
+        endpoints: [0, 10, 20].map((offset) => `127.0.0.1:${port + offset}`),
+      });
+      expect(replies.pop()).to.deep.equal({
+        id: 'last',
+        ok: false,
+        error: 'kill: no node 9; the ids are 1 to 3',
+      });
+      expect(replies).to.have.length(requests.trimEnd().split('\n').length);
+      expect(replies.filter(({ ok }) => ok !== true)).to.deep.equal([]);
+      // The example asks for a leader while node 1 is isolated.
+      expect(replies.find(({ id }) => id === 7)?.['node']).to.be.oneOf([2, 3]);
+    },
+  );
 
   describe('with the examples of coordination', () => {
     testCoordinationExamples(app, compile);
