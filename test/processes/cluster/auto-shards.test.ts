@@ -7,7 +7,7 @@ import { isUnfinished } from '../../../src/overview/slot-moves.js';
 import { processClock } from '../../../src/runtime/clock.js';
 import { pollUntil } from '../../../src/runtime/retry.js';
 import { slotCount } from '../../../src/slots/slot.js';
-import { chooseSize, isFullSize } from '../../support/cases.js';
+import { chooseSize, isFullSize, itAtFullSize } from '../../support/cases.js';
 import { startLoadForEach, type BackgroundLoad } from '../support/background-load.js';
 import { bytes, text } from '../support/fixture.js';
 import { prefixOf } from '../support/migrating.js';
@@ -132,47 +132,50 @@ describe('a cluster whose number of shards is auto', function () {
     await new QuorateCommand(endpoints).expect('cluster check', 0, /^ok: 3 shards, 9 replicas/m);
   });
 
-  it('counts the instances in cluster init, and can repeat an init or a restore', async () => {
-    const [source, target] = [await createNodes('source', 1), await createNodes('target', 1)];
-    const members = `1=${source.address(0, 1)}/${source.address(0)}`;
-    const sourceFlags = argv`--node-id 1 --initial-cluster ${members} ${commonFlags}`;
-    source.start(0, argv`${sourceFlags} --instances 2`);
-    target.start(0, argv`${target.seeds(1)} ${commonFlags}`);
-    for (const nodes of [source, target]) await nodes.logs(0, /"serving"/);
-    const [atSource, atTarget] = [
-      new QuorateCommand([source.address(0)]),
-      new QuorateCommand([target.address(0)]),
-    ];
-    const init = 'cluster init --shards auto --replicas 1';
-    expect(await atSource.json(init))
-      .to.have.property('shards')
-      .with.length(2);
-    expect(await atSource.json(init))
-      .to.have.property('shards')
-      .with.length(2);
-    await atSource.expect('cluster init --shards auto --replicas 2', 1, /exists already/);
+  itAtFullSize(
+    'counts the instances in cluster init, and can repeat an init or a restore',
+    async () => {
+      const [source, target] = [await createNodes('source', 1), await createNodes('target', 1)];
+      const members = `1=${source.address(0, 1)}/${source.address(0)}`;
+      const sourceFlags = argv`--node-id 1 --initial-cluster ${members} ${commonFlags}`;
+      source.start(0, argv`${sourceFlags} --instances 2`);
+      target.start(0, argv`${target.seeds(1)} ${commonFlags}`);
+      for (const nodes of [source, target]) await nodes.logs(0, /"serving"/);
+      const [atSource, atTarget] = [
+        new QuorateCommand([source.address(0)]),
+        new QuorateCommand([target.address(0)]),
+      ];
+      const init = 'cluster init --shards auto --replicas 1';
+      expect(await atSource.json(init))
+        .to.have.property('shards')
+        .with.length(2);
+      expect(await atSource.json(init))
+        .to.have.property('shards')
+        .with.length(2);
+      await atSource.expect('cluster init --shards auto --replicas 2', 1, /exists already/);
 
-    // The backup starts after the second instance has received its shard.
-    await source.until(0, /^1,2$/, async () => {
-      const { groups, operations } = (await atSource.json('cluster status')) as {
-        groups: { nodes: number[] }[];
-        operations: unknown[];
-      };
-      return operations.length > 0
-        ? 'moving'
-        : groups
-            .slice(1)
-            .flatMap(({ nodes }) => nodes)
-            .sort((a, b) => a - b)
-            .join();
-    });
-    const backups = join(source.directory, 'backups');
-    await atSource.json('put greeting hello');
-    await atSource.json(argv`backup create ${backups}`);
-    await source.processes.stop(0, 'SIGTERM');
-    const restore = argv`backup restore ${backups} --shards auto --replicas 1`;
-    await atTarget.json(restore);
-    await atTarget.json(restore);
-    await atTarget.expect('cluster check', 0, /^ok: 1 shard, 1 replica, 1 key/m);
-  });
+      // The backup starts after the second instance has received its shard.
+      await source.until(0, /^1,2$/, async () => {
+        const { groups, operations } = (await atSource.json('cluster status')) as {
+          groups: { nodes: number[] }[];
+          operations: unknown[];
+        };
+        return operations.length > 0
+          ? 'moving'
+          : groups
+              .slice(1)
+              .flatMap(({ nodes }) => nodes)
+              .sort((a, b) => a - b)
+              .join();
+      });
+      const backups = join(source.directory, 'backups');
+      await atSource.json('put greeting hello');
+      await atSource.json(argv`backup create ${backups}`);
+      await source.processes.stop(0, 'SIGTERM');
+      const restore = argv`backup restore ${backups} --shards auto --replicas 1`;
+      await atTarget.json(restore);
+      await atTarget.json(restore);
+      await atTarget.expect('cluster check', 0, /^ok: 1 shard, 1 replica, 1 key/m);
+    },
+  );
 });

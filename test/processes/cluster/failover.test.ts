@@ -5,6 +5,7 @@ import { expect } from 'chai';
 import { findUp } from '../../../src/config/find-up.js';
 import { writeDump, loadDump } from '../../../src/cli/kv/load-dump.js';
 import { KvError, QuorateClient } from '../../../src/client/index.js';
+import { chooseSize, itAtFullSize } from '../../support/cases.js';
 import { noProgress, startLoadForEach, withLoad } from '../support/background-load.js';
 import {
   bytes,
@@ -72,7 +73,7 @@ describe('a cluster of real processes', function () {
       });
       const load = startLoadForEach(counters, 50, ({ counter }) => counter.increment());
       await load.stopAfter(async () => {
-        for (let round = 0; round < 3; round++) {
+        for (let round = 0; round < chooseSize({ small: 2, full: 3 }); round++) {
           const leader = await leaderOf(cluster);
           // Increments must be in flight at the kill, so that clients retry them.
           await load.withoutPauses(() => cluster.kill(leader));
@@ -157,7 +158,7 @@ describe('a cluster of real processes', function () {
     });
   });
 
-  it('loads the sample records and dumps them unchanged', async () => {
+  itAtFullSize('loads the sample records and dumps them unchanged', async () => {
     await withCluster({ nodes: 1 }, async ({ client, directory }) => {
       const sample = findUp('test/data/packages-1000.jsonl');
       const { records } = await loadDump(client, createReadStream(sample));
@@ -181,21 +182,24 @@ describe('a cluster of real processes', function () {
     });
   });
 
-  it('sends a snapshot to a follower that was down for longer than the log is retained', async () => {
-    await withSharedCluster(async (fixture) => {
-      const { cluster, client } = fixture;
-      const away = await followerOf(cluster);
-      const findGroup = async (node: number) =>
-        (await cluster.status(node))?.groups.find((each) => each.groupId === shard);
-      const lastIndex = (await findGroup(await leaderOf(cluster)))?.lastIndex ?? Infinity;
-      await cluster.kill(away);
-      const value = Buffer.alloc(64 * 1024, 'v');
-      for (let n = 0; n < 160; n++) await client.put({ key: bytes(`big-${n % 20}`), value });
-      const group = await findGroup(await leaderOf(cluster));
-      expect(group?.firstIndex, 'the log was compacted').to.be.above(lastIndex + 50);
-      cluster.startNode(away);
-      await cluster.waitUntilReady(30_000);
-      await expectEqualReplicas(fixture);
-    });
-  });
+  itAtFullSize(
+    'sends a snapshot to a follower that was down for longer than the log is retained',
+    async () => {
+      await withSharedCluster(async (fixture) => {
+        const { cluster, client } = fixture;
+        const away = await followerOf(cluster);
+        const findGroup = async (node: number) =>
+          (await cluster.status(node))?.groups.find((each) => each.groupId === shard);
+        const lastIndex = (await findGroup(await leaderOf(cluster)))?.lastIndex ?? Infinity;
+        await cluster.kill(away);
+        const value = Buffer.alloc(64 * 1024, 'v');
+        for (let n = 0; n < 160; n++) await client.put({ key: bytes(`big-${n % 20}`), value });
+        const group = await findGroup(await leaderOf(cluster));
+        expect(group?.firstIndex, 'the log was compacted').to.be.above(lastIndex + 50);
+        cluster.startNode(away);
+        await cluster.waitUntilReady(30_000);
+        await expectEqualReplicas(fixture);
+      });
+    },
+  );
 });

@@ -6,6 +6,7 @@ import { join } from 'node:path';
 import type { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import type { ReplicaListing } from '../../../src/group/recovery-plan.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { bytes, text, withCluster } from '../support/fixture.js';
 
 const extension = import.meta.filename.endsWith('.ts') ? 'ts' : 'js';
@@ -139,66 +140,71 @@ describe('a cluster that lost its majority', function () {
 describe('a cluster in which an older disk has decided an election', function () {
   this.timeout(180_000);
 
-  it('D840, D843: keeps the node with the lost writes stopped, until a recovery continues from it', () =>
-    withCluster({ nodes: 3, shards: 2 }, async ({ cluster, client, directory }) => {
-      const keys = Array.from({ length: 20 }, (_, n) => bytes(`k${n}`));
-      const [current, older] = [cluster.node(2).directory, join(directory, 'older')];
-      for (const id of [3, 2]) await cluster.kill(id);
-      cpSync(current, older, { recursive: true });
-      cluster.startNode(2);
-      const patient = { timeoutMs: 60_000 };
-      for (const key of keys) await client.put({ key, value: bytes('kept') }, patient);
-      for (const id of [1, 2]) await cluster.kill(id);
-      rmSync(current, { recursive: true });
-      renameSync(older, current);
-      for (const id of [2, 3]) cluster.startNode(id);
-      const at = (id: number): string[] => ['--data-directory', cluster.node(id).directory];
-      const list = (id: number): Promise<string> =>
-        expectRecover(['list', ...at(id), '-o', 'json'], 0, /"replicas"/);
-      // With a higher term, node 1 could depose the leaders, and then the other nodes would stop.
-      const { replicas } = JSON.parse(await list(1)) as { replicas: ReplicaListing[] };
-      for (const { group: groupId, term } of replicas)
-        await cluster.waitFor(`group ${groupId} has passed term ${term}`, 60_000, async () => {
-          const groups = (await cluster.statuses()).flatMap((status) => status.groups);
-          const leader = groups.find((each) => each.groupId === groupId && each.role === 'leader');
-          if (leader === undefined) return false;
-          if (leader.term > term) return true;
-          // A transfer fails if it meets an election, which raises the term too.
-          await client.transferLeader({ groupId, toReplica: 0 }).catch(String);
-          return false;
+  itAtFullSize(
+    'D840, D843: keeps the node with the lost writes stopped, until a recovery continues from it',
+    () =>
+      withCluster({ nodes: 3, shards: 2 }, async ({ cluster, client, directory }) => {
+        const keys = Array.from({ length: 20 }, (_, n) => bytes(`k${n}`));
+        const [current, older] = [cluster.node(2).directory, join(directory, 'older')];
+        for (const id of [3, 2]) await cluster.kill(id);
+        cpSync(current, older, { recursive: true });
+        cluster.startNode(2);
+        const patient = { timeoutMs: 60_000 };
+        for (const key of keys) await client.put({ key, value: bytes('kept') }, patient);
+        for (const id of [1, 2]) await cluster.kill(id);
+        rmSync(current, { recursive: true });
+        renameSync(older, current);
+        for (const id of [2, 3]) cluster.startNode(id);
+        const at = (id: number): string[] => ['--data-directory', cluster.node(id).directory];
+        const list = (id: number): Promise<string> =>
+          expectRecover(['list', ...at(id), '-o', 'json'], 0, /"replicas"/);
+        // With a higher term, node 1 could depose the leaders, and then the other nodes would stop.
+        const { replicas } = JSON.parse(await list(1)) as { replicas: ReplicaListing[] };
+        for (const { group: groupId, term } of replicas)
+          await cluster.waitFor(`group ${groupId} has passed term ${term}`, 60_000, async () => {
+            const groups = (await cluster.statuses()).flatMap((status) => status.groups);
+            const leader = groups.find(
+              (each) => each.groupId === groupId && each.role === 'leader',
+            );
+            if (leader === undefined) return false;
+            if (leader.term > term) return true;
+            // A transfer fails if it meets an election, which raises the term too.
+            await client.transferLeader({ groupId, toReplica: 0 }).catch(String);
+            return false;
+          });
+        for (const key of keys) await client.put({ key, value: bytes('other') }, patient);
+
+        cluster.allowExit(1, true);
+        const expectStop = async (): Promise<void> => {
+          await once(cluster.startNode(1), 'exit');
+          expect(cluster.logTail(1, 1)).to.match(/has two histories.*KEEP THIS DATA DIRECTORY/);
+        };
+        await expectStop();
+        for (const id of [2, 3]) await cluster.kill(id);
+        await expectStop();
+
+        const listings = cluster.ids.map((id) => join(directory, `node-${id}.json`));
+        for (const [n, file] of listings.entries()) writeFileSync(file, await list(n + 1));
+        const plan = join(directory, 'plan.json');
+        const apply = ['apply', ...at(1), '--plan', plan, '--yes'];
+        writeFileSync(
+          plan,
+          await expectRecover(['plan', ...listings], 0, /only --keep-contradicted/),
+        );
+        await expectRecover(apply, 3, /stays stopped/);
+        const keep = ['plan', '--keep-contradicted', ...listings];
+        writeFileSync(plan, await expectRecover(keep, 0, /shard 2 continues from .* of node 1/));
+        await expectRecover(apply, 0, /released: node 1/);
+
+        cluster.allowExit(1, false);
+        cluster.startNode(1);
+        const survivor = new QuorateClient({
+          endpoints: [cluster.node(1).clientAddress],
+          ...patient,
         });
-      for (const key of keys) await client.put({ key, value: bytes('other') }, patient);
-
-      cluster.allowExit(1, true);
-      const expectStop = async (): Promise<void> => {
-        await once(cluster.startNode(1), 'exit');
-        expect(cluster.logTail(1, 1)).to.match(/has two histories.*KEEP THIS DATA DIRECTORY/);
-      };
-      await expectStop();
-      for (const id of [2, 3]) await cluster.kill(id);
-      await expectStop();
-
-      const listings = cluster.ids.map((id) => join(directory, `node-${id}.json`));
-      for (const [n, file] of listings.entries()) writeFileSync(file, await list(n + 1));
-      const plan = join(directory, 'plan.json');
-      const apply = ['apply', ...at(1), '--plan', plan, '--yes'];
-      writeFileSync(
-        plan,
-        await expectRecover(['plan', ...listings], 0, /only --keep-contradicted/),
-      );
-      await expectRecover(apply, 3, /stays stopped/);
-      const keep = ['plan', '--keep-contradicted', ...listings];
-      writeFileSync(plan, await expectRecover(keep, 0, /shard 2 continues from .* of node 1/));
-      await expectRecover(apply, 0, /released: node 1/);
-
-      cluster.allowExit(1, false);
-      cluster.startNode(1);
-      const survivor = new QuorateClient({
-        endpoints: [cluster.node(1).clientAddress],
-        ...patient,
-      });
-      for (const key of keys)
-        expect(text((await survivor.get({ key })).kv?.value)).to.equal('kept');
-      survivor.close();
-    }));
+        for (const key of keys)
+          expect(text((await survivor.get({ key })).kv?.value)).to.equal('kept');
+        survivor.close();
+      }),
+  );
 });

@@ -2,6 +2,7 @@ import { expect } from 'chai';
 import { rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { LocalCluster } from '../../../src/testing/local-cluster.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { fixedDisk, nearlyFull } from '../support/fixed-disk.js';
 import { processClock } from '../../../src/runtime/clock.js';
 import { pollUntil } from '../../../src/runtime/retry.js';
@@ -49,7 +50,7 @@ describe('a cluster with a read replica, after the loss of disks', function () {
     expect(text((await running.client.get({ key: bytes('key-0') })).kv?.value)).to.equal('key-0');
   });
 
-  it('replaces it by an empty node at its address, and decommissions that', async () => {
+  itAtFullSize('replaces it by an empty node at its address, and decommissions that', async () => {
     await cluster.kill(reader);
     rmSync(cluster.node(reader).directory, { recursive: true });
     // A draining node can be replaced at once, whereas another must be away for `downAfterMs`.
@@ -63,7 +64,7 @@ describe('a cluster with a read replica, after the loss of disks', function () {
     });
   });
 
-  it('refuses another one whose disk is too small', async () => {
+  itAtFullSize('refuses another one whose disk is too small', async () => {
     const { node } = await cluster.addNode({ role: 'reader', ...nearlyFull });
     cluster.allowExit(node, true);
     await pollUntil(

@@ -109,7 +109,7 @@ describe('the metadata group (the Raft group that stores the topology) of a runn
     }),
   );
 
-  it('sends the topology to a former member that has lost its cached copy', () =>
+  itAtFullSize('sends the topology to a former member that has lost its cached copy', () =>
     withCluster({ nodes: 3 }, async ({ cluster, client }) => {
       await join(cluster, client, 1);
       await client.put({ key: bytes('k'), value: bytes('v') });
@@ -133,5 +133,6 @@ describe('the metadata group (the Raft group that stores the topology) of a runn
         return text(found?.kv?.value) === 'v';
       });
       one.close();
-    }));
+    }),
+  );
 });

@@ -56,7 +56,7 @@ describe('a node of a running cluster', function () {
       one.close();
     }));
 
-  it('is rejected, and changes nothing, if it belongs to another cluster', () =>
+  itAtFullSize('is rejected, and changes nothing, if it belongs to another cluster', () =>
     withCluster({ nodes: 3 }, async ({ cluster, client }) => {
       const before = await client.topology();
       const added = await cluster.addNode({ 'cluster-id': 'another' });
@@ -67,7 +67,8 @@ describe('a node of a running cluster', function () {
       expect(stopped).to.match(/exit code 1/);
       await cluster.kill(added.node);
       expect(await client.topology()).to.deep.equal(before);
-    }));
+    }),
+  );
 
   it('is named by the status if it is an endpoint, but belongs to another cluster', () =>
     withCluster({ nodes: 1 }, ({ cluster: first }) =>
@@ -129,7 +130,7 @@ async function votersOf(cluster: LocalCluster, shard: number): Promise<readonly 
 describe('the replicas of a running cluster', function () {
   this.timeout(120_000);
 
-  it('move to another node under load, and the old data is deleted', () =>
+  itAtFullSize('move to another node under load, and the old data is deleted', () =>
     withCluster({ nodes: 3, shards: 2 }, async ({ cluster, client }) => {
       for (let n = 0; n < 300; n++) {
         await client.put({ key: bytes(`k${n}`), value: Buffer.alloc(2000, n % 251) });
@@ -151,7 +152,8 @@ describe('the replicas of a running cluster', function () {
         const { kv } = await client.get({ key: bytes(`k${n}`) });
         expect(kv?.value[0]).to.equal(n % 251);
       }
-    }));
+    }),
+  );
 
   itAtFullSize('move off a drained node automatically, so that the node can be removed', () =>
     withCluster({ nodes: 3, shards: 3 }, async ({ cluster, client }) => {

@@ -123,35 +123,38 @@ describe('servers with --seeds', function () {
     await nodes.until(1, new RegExp(`its --seeds list ${nodes.address(0)}, where`), readWarnings);
   });
 
-  it('D94, D95: create no second cluster with --expect-cluster, and report one without it', async () => {
-    const flags = argv`${nodes.seeds(1)} --bootstrap`;
-    for (const node of [0, 1]) nodes.start(node, flags);
-    await nodes.ready(0, 1);
-    const { identity = '' } = await connect(1).topology();
-    await cli(1).expect('cluster status', 0, new RegExp(`--expect-cluster ${identity}`));
-    const metrics = await nodes.get(1, '/metrics');
-    expect(metrics).to.include(`quorate_cluster_info{identity="${identity}"} 1`);
-    expect(metrics).to.include('\nquorate_cluster_identity_conflict 0');
+  itAtFullSize(
+    'D94, D95: create no second cluster with --expect-cluster, and report one without it',
+    async () => {
+      const flags = argv`${nodes.seeds(1)} --bootstrap`;
+      for (const node of [0, 1]) nodes.start(node, flags);
+      await nodes.ready(0, 1);
+      const { identity = '' } = await connect(1).topology();
+      await cli(1).expect('cluster status', 0, new RegExp(`--expect-cluster ${identity}`));
+      const metrics = await nodes.get(1, '/metrics');
+      expect(metrics).to.include(`quorate_cluster_info{identity="${identity}"} 1`);
+      expect(metrics).to.include('\nquorate_cluster_identity_conflict 0');
 
-    await nodes.wipe(0);
-    const expecting = argv`${flags} --expect-cluster ${identity}`;
-    nodes.start(0, expecting);
-    await nodes.shows(0, '/readyz', /^503.*no seed belongs to cluster prod/);
-    await nodes.kill(0);
-    nodes.start(0, flags);
-    for (const node of [0, 1]) {
-      await nodes.shows(node, '/metrics', /^quorate_cluster_identity_conflict 1/m);
-      await nodes.logs(node, /"level":50.*has met a node of cluster prod/);
-    }
-    await cli(0).expect('cluster status', 3, new RegExp(`has met a node of cluster ${identity}`));
+      await nodes.wipe(0);
+      const expecting = argv`${flags} --expect-cluster ${identity}`;
+      nodes.start(0, expecting);
+      await nodes.shows(0, '/readyz', /^503.*no seed belongs to cluster prod/);
+      await nodes.kill(0);
+      nodes.start(0, flags);
+      for (const node of [0, 1]) {
+        await nodes.shows(node, '/metrics', /^quorate_cluster_identity_conflict 1/m);
+        await nodes.logs(node, /"level":50.*has met a node of cluster prod/);
+      }
+      await cli(0).expect('cluster status', 3, new RegExp(`has met a node of cluster ${identity}`));
 
-    await nodes.kill(0);
-    nodes.start(0, expecting);
-    await nodes.logs(0, new RegExp(`not ${identity}: correct --expect-cluster`));
-    await nodes.until(0, /"exitCode":1/, () =>
-      Promise.resolve(JSON.stringify(nodes.processes.crashed)),
-    );
-  });
+      await nodes.kill(0);
+      nodes.start(0, expecting);
+      await nodes.logs(0, new RegExp(`not ${identity}: correct --expect-cluster`));
+      await nodes.until(0, /"exitCode":1/, () =>
+        Promise.resolve(JSON.stringify(nodes.processes.crashed)),
+      );
+    },
+  );
 
   it('D96: enable permissions with the cluster under TLS, and admit nodes and instances afterwards', async () => {
     const certificates = await Certificates.make();
@@ -190,7 +193,7 @@ describe('servers with --seeds', function () {
     }
   });
 
-  it('wait for cluster init without --bootstrap', async () => {
+  itAtFullSize('wait for cluster init without --bootstrap', async () => {
     for (const node of [0, 1]) nodes.start(node, nodes.seeds(2));
     await nodes.shows(1, '/readyz', /^503.*quorate cluster init.*quorate backup restore/);
     await cli(1).expect('cluster init --shards 3 --replicas 2', 0, /prod/);

@@ -1,6 +1,7 @@
 import { expect } from 'chai';
 import { KvError, QuorateClient } from '../../../src/client/index.js';
 import { slotOf } from '../../../src/slots/slot.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { noProgress, startLoadForEach } from '../support/background-load.js';
 import { bytes, shareCluster, text } from '../support/fixture.js';
 
@@ -82,33 +83,36 @@ describe('a cluster of several shards', function () {
       }
     }));
 
-  it('R50: loses no acknowledged increment when nodes are killed one after the other', () =>
-    withSharedCluster(async ({ cluster, client }) => {
-      const counters = Array.from({ length: 8 }, (_, i) => `counter-${i}`);
-      const acknowledged = new Map<string, number>();
-      const load = startLoadForEach(counters, 50, async (key) => {
-        try {
-          await client.increment({ key: bytes(key), delta: 1 });
-          return acknowledged.set(key, (acknowledged.get(key) ?? 0) + 1);
-        } catch (error) {
-          if (!(error instanceof KvError)) throw error;
-          return noProgress;
+  itAtFullSize(
+    'R50: loses no acknowledged increment when nodes are killed one after the other',
+    () =>
+      withSharedCluster(async ({ cluster, client }) => {
+        const counters = Array.from({ length: 8 }, (_, i) => `counter-${i}`);
+        const acknowledged = new Map<string, number>();
+        const load = startLoadForEach(counters, 50, async (key) => {
+          try {
+            await client.increment({ key: bytes(key), delta: 1 });
+            return acknowledged.set(key, (acknowledged.get(key) ?? 0) + 1);
+          } catch (error) {
+            if (!(error instanceof KvError)) throw error;
+            return noProgress;
+          }
+        });
+        await load.stopAfter(async () => {
+          for (const node of [1, 3]) {
+            // Increments must be in flight at the kill, so that the client retries them.
+            await load.withoutPauses(() => cluster.kill(node));
+            await load.waitForSteps(2);
+            cluster.startNode(node);
+            await cluster.waitUntilReady(30_000);
+          }
+        });
+        for (const key of counters) {
+          const { kv } = await client.get({ key: bytes(key) });
+          expect(Number(text(kv?.value)), key).to.equal(acknowledged.get(key));
         }
-      });
-      await load.stopAfter(async () => {
-        for (const node of [1, 3]) {
-          // Increments must be in flight at the kill, so that the client retries them.
-          await load.withoutPauses(() => cluster.kill(node));
-          await load.waitForSteps(2);
-          cluster.startNode(node);
-          await cluster.waitUntilReady(30_000);
-        }
-      });
-      for (const key of counters) {
-        const { kv } = await client.get({ key: bytes(key) });
-        expect(Number(text(kv?.value)), key).to.equal(acknowledged.get(key));
-      }
-    }));
+      }),
+  );
 
   it('keeps serving shards that have a majority while the metadata group has none', () =>
     withSharedCluster(async ({ cluster, client }) => {

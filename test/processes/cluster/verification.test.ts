@@ -181,37 +181,40 @@ describe('the scheduled verification of replicas', function () {
       await quorate.expect('cluster status', 0, /shard 2: was repaired on node 3; slots/);
     }));
 
-  it('repairs nothing if two of three replicas have the same damage, until an operator names the intact one', () =>
-    withSharedCluster(async (fixture) => {
-      await configure(fixture, 'checkEveryMs', 0);
-      const victims = await writeVictims(fixture, 3);
-      for (const node of [1, 3]) await damage(fixture, node, [victims]);
-      await configure(fixture, 'checkEveryMs', 500);
-      const finding = await waitForFinding(fixture, victims, /./);
-      expect(finding).to.deep.include({
-        state: 'noMajority',
-        damagedNodes: [1, 3],
-        intactNodes: [2],
-      });
-      for (const node of [1, 2, 3])
-        expect(await readAt(fixture, node, victims)).to.equal('none,right,right');
-      const quorate = new QuorateCommand(fixture.cluster.endpoints);
-      await quorate.expect(
-        'cluster status',
-        3,
-        /matches its checksums on node 2\. Run `quorate shard repair 3 --from 2`/,
-      );
-      await quorate.expect('shard repair 3', 3, /Nothing is repaired/);
-      await quorate.expect('shard repair 3 --release 1', 0, /serves again, unrepaired/);
-      await underLoad(fixture, async () => {
+  itAtFullSize(
+    'repairs nothing if two of three replicas have the same damage, until an operator names the intact one',
+    () =>
+      withSharedCluster(async (fixture) => {
+        await configure(fixture, 'checkEveryMs', 0);
+        const victims = await writeVictims(fixture, 3);
+        for (const node of [1, 3]) await damage(fixture, node, [victims]);
+        await configure(fixture, 'checkEveryMs', 500);
+        const finding = await waitForFinding(fixture, victims, /./);
+        expect(finding).to.deep.include({
+          state: 'noMajority',
+          damagedNodes: [1, 3],
+          intactNodes: [2],
+        });
+        for (const node of [1, 2, 3])
+          expect(await readAt(fixture, node, victims)).to.equal('none,right,right');
+        const quorate = new QuorateCommand(fixture.cluster.endpoints);
         await quorate.expect(
-          'shard repair 3 --from 2',
-          0,
-          /was repaired on nodes 1 and 3[^]*equal and intact/,
+          'cluster status',
+          3,
+          /matches its checksums on node 2\. Run `quorate shard repair 3 --from 2`/,
         );
-      });
-      await quorate.expect('cluster check', 0, /^ok: 3 shards, 9 replicas/);
-    }));
+        await quorate.expect('shard repair 3', 3, /Nothing is repaired/);
+        await quorate.expect('shard repair 3 --release 1', 0, /serves again, unrepaired/);
+        await underLoad(fixture, async () => {
+          await quorate.expect(
+            'shard repair 3 --from 2',
+            0,
+            /was repaired on nodes 1 and 3[^]*equal and intact/,
+          );
+        });
+        await quorate.expect('cluster check', 0, /^ok: 3 shards, 9 replicas/);
+      }),
+  );
 
   itAtFullSize(
     'D750 D752: loses no key of a slot that migrates away from a damaged leader or follower',

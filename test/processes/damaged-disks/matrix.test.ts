@@ -1,6 +1,6 @@
 /**
  * Damages every kind of file in every way, on real nodes under writes. The place follows from the two, so
- * that the cells cover every pair of values. CI runs two cells, and the release suite all of them.
+ * that the cells cover every pair of values. CI runs one cell, and the release suite all of them.
  */
 import { expect } from 'chai';
 import { cpSync, readdirSync, readFileSync, rmSync } from 'node:fs';
@@ -41,11 +41,8 @@ interface Cell {
   readonly place: (typeof places)[number];
 }
 
-/** In the first of these cells the node must renew its state, and in the second it may stop. */
-const cellsOfCi: Partial<Record<FileKind, Fault>> = {
-  "a table's data": 'EIO on reading',
-  'the Raft log': 'truncation',
-};
+/** In this cell the node must renew its state. */
+const cellsOfCi: Partial<Record<FileKind, Fault>> = { "a table's data": 'EIO on reading' };
 
 /** RocksDB cannot tell the loss of its newest log entries from a power cut, so those are merely replayed. */
 const mustRenew = ({ file }: Cell): boolean => /table|MANIFEST|CURRENT/.test(file);

@@ -157,33 +157,36 @@ describe('a bad block', function () {
       expect(listReplaced(fixture, 1)).to.eql([]);
     }));
 
-  it('D764: that a compaction meets leaves every acknowledged write of the only replicas readable', () =>
-    withCluster({ nodes: 1, shards: 2, flags: smallFileFlags }, async (fixture) => {
-      const { cluster, client } = fixture;
-      const values = await fillShard(fixture, 10);
-      await flipBitInValue(fixture, 1, values.get('{b}4'));
-      values.delete('{b}4');
-      const writeUntilRefused = async (round: number): Promise<void> => {
-        for (let n = 0; n < 5000; n++) {
-          const [key, value] = [`{${'ab'[n % 2]}}x${round}.${n}`, randomBytes(40_000)];
-          const put = client.put({ key: bytes(key), value });
-          const [outcome] = await Promise.allSettled([put]);
-          if (outcome.status === 'fulfilled') values.set(key, value);
-          else return void expect(outcome.reason).to.include({ code: 'KV_DAMAGED' });
-        }
-        expect.fail('no compaction has met the bad block');
-      };
-      await writeUntilRefused(1);
-      expect(await errorOf(setAutopilot(fixture, 'on'))).to.include({ code: 'KV_DAMAGED' });
-      await expectValues(fixture, values);
-      // The last writes are only in the Raft log, and the compaction fails again after the start.
-      await cluster.kill(1);
-      cluster.startNode(1);
-      await cluster.waitUntilReady(waitMsMax);
-      await writeUntilRefused(2);
-      await expectValues(fixture, values);
-      expect(cluster.unexpectedExits).to.eql([]);
-    }));
+  itAtFullSize(
+    'D764: that a compaction meets leaves every acknowledged write of the only replicas readable',
+    () =>
+      withCluster({ nodes: 1, shards: 2, flags: smallFileFlags }, async (fixture) => {
+        const { cluster, client } = fixture;
+        const values = await fillShard(fixture, 10);
+        await flipBitInValue(fixture, 1, values.get('{b}4'));
+        values.delete('{b}4');
+        const writeUntilRefused = async (round: number): Promise<void> => {
+          for (let n = 0; n < 5000; n++) {
+            const [key, value] = [`{${'ab'[n % 2]}}x${round}.${n}`, randomBytes(40_000)];
+            const put = client.put({ key: bytes(key), value });
+            const [outcome] = await Promise.allSettled([put]);
+            if (outcome.status === 'fulfilled') values.set(key, value);
+            else return void expect(outcome.reason).to.include({ code: 'KV_DAMAGED' });
+          }
+          expect.fail('no compaction has met the bad block');
+        };
+        await writeUntilRefused(1);
+        expect(await errorOf(setAutopilot(fixture, 'on'))).to.include({ code: 'KV_DAMAGED' });
+        await expectValues(fixture, values);
+        // The last writes are only in the Raft log, and the compaction fails again after the start.
+        await cluster.kill(1);
+        cluster.startNode(1);
+        await cluster.waitUntilReady(waitMsMax);
+        await writeUntilRefused(2);
+        await expectValues(fixture, values);
+        expect(cluster.unexpectedExits).to.eql([]);
+      }),
+  );
 
   itAtFullSize(
     'D761: sets nothing aside before a check has tested the sources of all its groups',
@@ -208,30 +211,33 @@ describe('a bad block', function () {
       }),
   );
 
-  it('D757: in the only replica neither keeps it from loading, nor other keys from expiring', () =>
-    withCluster({ nodes: 1 }, async (fixture) => {
-      const { cluster, client } = fixture;
-      // Small records share their blocks with the expiry index, which a replica reads at its start.
-      const values = Array.from({ length: 300 }, () => randomBytes(200));
-      await Promise.all(
-        values.map((value, n) => client.put({ key: bytes(`k${n}`), value, ttlMs: 3_600_000 })),
-      );
-      await flipBitInValue(fixture, 1, values[77]);
-      const reads = await Promise.allSettled(
-        values.map((_, n) => client.get({ key: bytes(`k${n}`) })),
-      );
-      expect(reads[77]).to.have.nested.property('reason.code', 'KV_DAMAGED');
-      const readable = reads.findIndex(({ status }) => status === 'fulfilled');
-      expect(reads.filter(({ status }) => status === 'fulfilled')).to.have.length.above(150);
-      const countKeys = async (): Promise<number | undefined> =>
-        (await cluster.status(1))?.groups.find(({ groupId }) => groupId === 1)?.keys;
-      await client.put({ key: bytes(`k${readable}`), value: bytes('x'), ttlMs: 1 });
-      await cluster.waitFor(
-        'the key is removed',
-        waitMsMax,
-        async () => (await countKeys()) === 299,
-      );
-    }));
+  itAtFullSize(
+    'D757: in the only replica neither keeps it from loading, nor other keys from expiring',
+    () =>
+      withCluster({ nodes: 1 }, async (fixture) => {
+        const { cluster, client } = fixture;
+        // Small records share their blocks with the expiry index, which a replica reads at its start.
+        const values = Array.from({ length: 300 }, () => randomBytes(200));
+        await Promise.all(
+          values.map((value, n) => client.put({ key: bytes(`k${n}`), value, ttlMs: 3_600_000 })),
+        );
+        await flipBitInValue(fixture, 1, values[77]);
+        const reads = await Promise.allSettled(
+          values.map((_, n) => client.get({ key: bytes(`k${n}`) })),
+        );
+        expect(reads[77]).to.have.nested.property('reason.code', 'KV_DAMAGED');
+        const readable = reads.findIndex(({ status }) => status === 'fulfilled');
+        expect(reads.filter(({ status }) => status === 'fulfilled')).to.have.length.above(150);
+        const countKeys = async (): Promise<number | undefined> =>
+          (await cluster.status(1))?.groups.find(({ groupId }) => groupId === 1)?.keys;
+        await client.put({ key: bytes(`k${readable}`), value: bytes('x'), ttlMs: 1 });
+        await cluster.waitFor(
+          'the key is removed',
+          waitMsMax,
+          async () => (await countKeys()) === 299,
+        );
+      }),
+  );
 
   itAtFullSize(
     'D757: on every voter, at different keys, lets no write halt the last one that applies',

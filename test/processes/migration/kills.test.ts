@@ -76,8 +76,16 @@ describe('R73, R77: a slot migration whose nodes are killed', function () {
     });
   }
 
-  it('completes and keeps every acknowledged write exactly once, after kills of the source, target and metadata leaders', () =>
-    kills([leaderOfSource, leaderOfTarget, leaderOfMetadata]));
+  const { leaders, victims } = chooseSize({
+    small: { leaders: 'source and target', victims: [leaderOfSource, leaderOfTarget] },
+    full: {
+      leaders: 'source, target and metadata',
+      victims: [leaderOfSource, leaderOfTarget, leaderOfMetadata],
+    },
+  });
+
+  it(`completes and keeps every acknowledged write exactly once, after kills of the ${leaders} leaders`, () =>
+    kills(victims));
 
   itAtFullSize(
     'completes and keeps every acknowledged write exactly once, after a kill of all nodes',

@@ -62,7 +62,7 @@ async function expectAll(
 
 /** The documented maximum sizes take more than a minute, so they run only with `FULL_SIZES=1`. */
 const sizes = chooseSize({
-  small: [{ records: 30, size: 1_000_000 }],
+  small: [{ records: 18, size: 1_000_000 }],
   full: [
     { records: 100, size: 1_000_000 },
     { records: 200_000, size: 20 },

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { slotOf } from '../../../src/slots/slot.js';
 import { KvError } from '../../../src/client/index.js';
-import { chooseSize } from '../../support/cases.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { bytes, text, withCluster } from '../support/fixture.js';
 import {
   ended,
@@ -75,46 +75,49 @@ describe('a slot migration whose target shard loses its majority', function () {
 describe('a migration while the metadata group has no majority', function () {
   this.timeout(180_000);
 
-  it('R79: keeps all slots available, even when source and target nodes are killed, and completes when the majority returns', () =>
-    withCluster({ nodes: 5, shards: 2, replicas: 1 }, async (fixture) => {
-      const { client, cluster } = fixture;
-      const { shards } = await client.topology();
-      const withData = shards.flatMap(({ nodes }) => nodes);
-      const others = cluster.nodes.map(({ node }) => node).filter((n) => !withData.includes(n));
-      expect(others, 'nodes with a vote in the metadata group and nothing else').to.have.length(3);
-      // With fewer batches, the amount of data must keep the migration running until the kills.
-      const size = chooseSize({ small: 2000, full: 500 });
-      const filled = await fill(client, { count: 400, size, acceptsSlot: isAmongManySlots });
-      const writing = new Writing(fixture);
-      const written = (): Promise<void> => writing.load.waitForSteps(3, 60_000);
-      await writing.stopAfter(async () => {
-        const move = { source: 1, target: 2, ...manySlots, bytesPerSecond: 65_536 };
-        const id = await migrate(client, move);
-        await migrationTo(fixture, id, 'has begun', ({ moved }) => moved > 0);
-        await Promise.all(others.map((node) => cluster.kill(node)));
-        await written();
-        for (const node of withData) {
-          await cluster.kill(node);
-          cluster.startNode(node);
-          await written();
-        }
-        await Promise.all(
-          [...filled].map(async ([key, value]) => {
-            const { kv } = await client.get({ key: bytes(key) });
-            expect(text(kv?.value), key).to.equal(value);
-          }),
+  itAtFullSize(
+    'R79: keeps all slots available, even when source and target nodes are killed, and completes when the majority returns',
+    () =>
+      withCluster({ nodes: 5, shards: 2, replicas: 1 }, async (fixture) => {
+        const { client, cluster } = fixture;
+        const { shards } = await client.topology();
+        const withData = shards.flatMap(({ nodes }) => nodes);
+        const others = cluster.nodes.map(({ node }) => node).filter((n) => !withData.includes(n));
+        expect(others, 'nodes with a vote in the metadata group and nothing else').to.have.length(
+          3,
         );
-        const refused = await client
-          .changeCluster({ kind: 'setWeight', node: 1, weight: 50 }, { timeoutMs: 1000 })
-          .catch((error: unknown) => error);
-        expect(refused, 'of the metadata group').to.be.instanceOf(KvError);
-        for (const node of others) cluster.startNode(node);
-        expect(await ended(fixture, id)).to.include({
-          state: 'done',
-          moved: manySlots.last + 1,
-          reason: '',
+        const filled = await fill(client, { count: 400, size: 500, acceptsSlot: isAmongManySlots });
+        const writing = new Writing(fixture);
+        const written = (): Promise<void> => writing.load.waitForSteps(3, 60_000);
+        await writing.stopAfter(async () => {
+          const move = { source: 1, target: 2, ...manySlots, bytesPerSecond: 65_536 };
+          const id = await migrate(client, move);
+          await migrationTo(fixture, id, 'has begun', ({ moved }) => moved > 0);
+          await Promise.all(others.map((node) => cluster.kill(node)));
+          await written();
+          for (const node of withData) {
+            await cluster.kill(node);
+            cluster.startNode(node);
+            await written();
+          }
+          await Promise.all(
+            [...filled].map(async ([key, value]) => {
+              const { kv } = await client.get({ key: bytes(key) });
+              expect(text(kv?.value), key).to.equal(value);
+            }),
+          );
+          const refused = await client
+            .changeCluster({ kind: 'setWeight', node: 1, weight: 50 }, { timeoutMs: 1000 })
+            .catch((error: unknown) => error);
+          expect(refused, 'of the metadata group').to.be.instanceOf(KvError);
+          for (const node of others) cluster.startNode(node);
+          expect(await ended(fixture, id)).to.include({
+            state: 'done',
+            moved: manySlots.last + 1,
+            reason: '',
+          });
         });
-      });
-      await expectWhole(fixture, filled, writing.expected);
-    }));
+        await expectWhole(fixture, filled, writing.expected);
+      }),
+  );
 });

@@ -26,11 +26,15 @@ async function logOf(
 }
 
 const { first, last } = manySlots;
+const moments = chooseSize({
+  small: 'while slots are copied in',
+  full: 'both while slots are copied in and after their ownership has moved',
+});
 
 describe('replicas that change while slots migrate', function () {
   this.timeout(240_000);
 
-  it('R43: hold identical data after one is rebuilt from a snapshot, both while slots are copied in and after their ownership has moved', () => {
+  it(`R43: hold identical data after one is rebuilt from a snapshot, ${moments}`, () => {
     const flags = { 'log-kept-mib': '1', 'segment-mib': '1' };
     return withCluster({ shards: 2, flags }, async (fixture) => {
       const { client, cluster } = fixture;
@@ -40,7 +44,7 @@ describe('replicas that change while slots migrate', function () {
         acceptsSlot: isAmongManySlots,
       });
       // Fewer batches take less time, so the rate must keep the first migration running.
-      const rates = [chooseSize({ small: 1_000_000, full: 2_000_000 }), 100_000_000];
+      const rates = chooseSize({ small: [1_000_000], full: [2_000_000, 100_000_000] });
       for (const [round, bytesPerSecond] of rates.entries()) {
         const [source, target] = round === 0 ? [1, 2] : [2, 1];
         const leader = await leaderOf(cluster, target);

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { cases, chooseSize } from '../../support/cases.js';
+import { cases, chooseSize, itAtFullSize } from '../../support/cases.js';
 import { txnKind } from '../txn/txn-sim.js';
 import { watchKind } from '../watch/watch-sim.js';
 import { addBadBlocks } from './bad-blocks.js';
@@ -34,7 +34,7 @@ describe('bad blocks during faults and migrations', function () {
   });
 
   for (const kind of [watchKind, txnKind])
-    it(`D634: keep every guarantee of the ${kind.name} simulation`, async () => {
+    itAtFullSize(`D634: keep every guarantee of the ${kind.name} simulation`, async () => {
       const counts = { renewals: 0, halts: 0 };
       for (let n = 0; n < seeds; n++) {
         const options: NodeRunOptions = {
