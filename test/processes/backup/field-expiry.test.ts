@@ -5,6 +5,7 @@ import { Redis } from 'ioredis';
 import { slotOf } from '../../../src/slots/slot.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { parsePort } from '../../../src/testing/ports.js';
+import { chooseSize, itAtFullSize } from '../../support/cases.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { bytes, followerOf, startCluster, type RunningCluster } from '../support/fixture.js';
 import { ended, migrate } from '../support/migrating.js';
@@ -97,7 +98,7 @@ describe('hashes with expiring fields on three nodes', function () {
     expect([await redis.dbsize(), await redis.keys('*')]).to.deep.equal([0, []]);
   });
 
-  it('stay usable while many fields expire at once, and are then purged', async () => {
+  itAtFullSize('stay usable while many fields expire at once, and are then purged', async () => {
     await redis.hset('mass', 'count', 0);
     const dueMs = Date.now() + 1000 + massCount / 4;
     for (let at = 0; at < massCount; at += names.length)
@@ -166,7 +167,8 @@ describe('hashes with expiring fields on three nodes', function () {
     await expectSamples(restored);
     // Changing the earliest expiry needs the score index, which the restore must have rebuilt.
     expect(await restored.hdel('large', 'field1')).to.equal(1);
-    for (const dump of [argv`backup cat ${backups}`, 'kv dump -', 'kv dump - --scan']) {
+    const scans = chooseSize({ small: [], full: ['kv dump - --scan'] });
+    for (const dump of [argv`backup cat ${backups}`, 'kv dump -', ...scans]) {
       const file = join(source.directory, 'dump.jsonl');
       writeFileSync(file, (await quorate.expect(dump, 0, /field_expiries_ms/)).out);
       await restored.del('small', 'large');

@@ -3,7 +3,7 @@ import { expect } from 'chai';
 import { join } from 'node:path';
 import { S3Store } from '../../../src/backup/stores/s3-store.js';
 import { KiB } from '../../../src/runtime/bytes.js';
-import { chooseSize } from '../../support/cases.js';
+import { chooseSize, itAtFullSize } from '../../support/cases.js';
 import { BucketServer } from '../../backup/support/bucket-server.js';
 import { RoleServer } from '../../backup/support/role-server.js';
 import { resetAwsEnvironment } from '../../support/aws-environment.js';
@@ -35,7 +35,11 @@ describe('backups of a cluster in S3', function () {
   }
 
   before(async () => {
-    source = await startCluster({ shards: 2, startMsMax: 120_000 });
+    source = await startCluster({
+      nodes: chooseSize({ small: 1, full: 3 }),
+      shards: 2,
+      startMsMax: 120_000,
+    });
   });
 
   afterEach(async () => {
@@ -78,28 +82,31 @@ describe('backups of a cluster in S3', function () {
       expect(await store.read('missing')).to.equal(undefined);
     });
 
-  it('D583: go on under backup run after an outage of the instance metadata', async () => {
-    const [bucket, roles] = [new BucketServer(), new RoleServer()];
-    bucket.brokenReplyShare = 0;
-    bucket.fault = (request) => roles.checkCredentials(request);
-    await roles.start();
-    resetAwsEnvironment({
-      ...roles.getVariables('instance'),
-      AWS_ENDPOINT_URL_S3: await bucket.start(),
-    });
-    const args = argv`backup run ${location} --every 1s`;
-    backupRun = new RunningCommand(args, source.cluster.endpoints);
-    try {
-      await backupRun.waitForOutput(/is complete/);
-      roles.isRefusing = true;
-      roles.expiries.clear();
-      await backupRun.waitForOutput(/cannot get AWS credentials/);
-      roles.isRefusing = false;
-      await backupRun.waitForOutput(/cannot get AWS credentials[^]*is complete/);
-      expect(await backupRun.stop(), backupRun.output).to.equal(0);
-    } finally {
-      bucket.close();
-      roles.close();
-    }
-  });
+  itAtFullSize(
+    'D583: go on under backup run after an outage of the instance metadata',
+    async () => {
+      const [bucket, roles] = [new BucketServer(), new RoleServer()];
+      bucket.brokenReplyShare = 0;
+      bucket.fault = (request) => roles.checkCredentials(request);
+      await roles.start();
+      resetAwsEnvironment({
+        ...roles.getVariables('instance'),
+        AWS_ENDPOINT_URL_S3: await bucket.start(),
+      });
+      const args = argv`backup run ${location} --every 1s`;
+      backupRun = new RunningCommand(args, source.cluster.endpoints);
+      try {
+        await backupRun.waitForOutput(/is complete/);
+        roles.isRefusing = true;
+        roles.expiries.clear();
+        await backupRun.waitForOutput(/cannot get AWS credentials/);
+        roles.isRefusing = false;
+        await backupRun.waitForOutput(/cannot get AWS credentials[^]*is complete/);
+        expect(await backupRun.stop(), backupRun.output).to.equal(0);
+      } finally {
+        bucket.close();
+        roles.close();
+      }
+    },
+  );
 });

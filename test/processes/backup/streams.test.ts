@@ -4,6 +4,7 @@ import { expect } from 'chai';
 import { slotOf } from '../../../src/slots/slot.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { parsePort } from '../../../src/testing/ports.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { RedisClient, type RedisValue } from '../../support/redis-client.js';
 import { bytes, followerOf, startCluster, type RunningCluster } from '../support/fixture.js';
 import { ended, migrate } from '../support/migrating.js';
@@ -132,7 +133,7 @@ describe('streams and numbered databases', function () {
     expectSame(await load(file), expected);
   });
 
-  it('are loaded from kv dump --scan, with about the same delivery times', async () => {
+  itAtFullSize('are loaded from kv dump --scan, with about the same delivery times', async () => {
     const file = join(source.directory, 'dump.jsonl');
     await quorate.expect(argv`kv dump ${file} --scan`, 0, /6 records dumped/);
     expectSame(blurReply(await load(file)), blurReply(expected));

@@ -8,6 +8,7 @@ import { promisify, stripVTControlCharacters } from 'node:util';
 import { findFreeBasePort } from '../../../src/cli/local/demo-steps.js';
 import { freePorts } from '../../../src/testing/ports.js';
 import { wasCreatedSecure } from '../../../src/cli/local/secure.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { DashboardClient } from '../../support/dashboard-client.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { argv, quorate, QuorateCommand } from '../support/quorate-command.js';
@@ -59,52 +60,68 @@ describe('quorate dev (runs a local development cluster)', function () {
     rmSync(directory, { recursive: true, force: true });
   });
 
-  it('reports a data directory or port that is in use, and a node that has died', async () => {
-    const port = await findFreeBasePort(2);
-    const dev = (data: string, at: number): readonly string[] =>
-      argv`dev --nodes 1 --shards 1 --data ${join(directory, data)} --port ${at}`;
-    let isServing = false;
-    const whileServing = async (child: ChildProcess): Promise<void> => {
-      try {
-        const inUse = /data directory: .+ is in use by another process[^]*already runs here/;
-        await command.expect(dev('a', port), 1, /HTTP address \S+ is in use[^]*already runs here/);
-        await command.expect(dev('a', port + 10), 1, inUse);
-        await command.expect(dev('b', port), 1, /address \S+ is in use by another process/);
-      } finally {
-        // The other child of `quorate dev` is its watchdog.
-        const children = execFileSync('ps', ['-ww', '-o', 'pid=,args=', '--ppid', `${child.pid}`]);
-        const [, node] = /^\s*(\d+) .*--node-id/m.exec(children.toString()) ?? [];
-        process.kill(Number(node), 'SIGKILL');
-      }
-    };
-    let tried: Promise<void> | undefined;
-    const { code, err } = await command.run(dev('a', port), '', (out, child) => {
-      if (isServing || !out.includes('serving until Ctrl-C')) return;
-      isServing = true;
-      tried = whileServing(child);
-    });
-    await tried;
-    expect(err).to.match(/^node 1 has stopped, SIGKILL\n.*\nerror: all nodes have stopped/);
-    expect(code).to.equal(1);
-  });
-
-  it('keeps its data when restarted on other ports, even if a node gets a port that another node used before', async () => {
-    const port = await findFreeBasePort(3);
-    const serve = async (at: number, kv: string, shown: RegExp): Promise<void> => {
-      let tried: Promise<unknown> | undefined;
-      const dev = argv`dev --nodes 2 --shards 1 --data ${directory} --port ${at}`;
-      const { code, err } = await command.run(dev, '', (out, child) => {
-        if (tried !== undefined || !out.includes('serving until Ctrl-C')) return;
-        tried = command
-          .expect(['kv', ...kv.split(' '), '-e', `127.0.0.1:${at}`], 0, shown)
-          .finally(() => child.kill('SIGINT'));
+  itAtFullSize(
+    'reports a data directory or port that is in use, and a node that has died',
+    async () => {
+      const port = await findFreeBasePort(2);
+      const dev = (data: string, at: number): readonly string[] =>
+        argv`dev --nodes 1 --shards 1 --data ${join(directory, data)} --port ${at}`;
+      let isServing = false;
+      const whileServing = async (child: ChildProcess): Promise<void> => {
+        try {
+          const inUse = /data directory: .+ is in use by another process[^]*already runs here/;
+          await command.expect(
+            dev('a', port),
+            1,
+            /HTTP address \S+ is in use[^]*already runs here/,
+          );
+          await command.expect(dev('a', port + 10), 1, inUse);
+          await command.expect(dev('b', port), 1, /address \S+ is in use by another process/);
+        } finally {
+          // The other child of `quorate dev` is its watchdog.
+          const children = execFileSync('ps', [
+            '-ww',
+            '-o',
+            'pid=,args=',
+            '--ppid',
+            `${child.pid}`,
+          ]);
+          const [, node] = /^\s*(\d+) .*--node-id/m.exec(children.toString()) ?? [];
+          process.kill(Number(node), 'SIGKILL');
+        }
+      };
+      let tried: Promise<void> | undefined;
+      const { code, err } = await command.run(dev('a', port), '', (out, child) => {
+        if (isServing || !out.includes('serving until Ctrl-C')) return;
+        isServing = true;
+        tried = whileServing(child);
       });
       await tried;
-      expect(code, err).to.equal(0);
-    };
-    await serve(port, 'put a 1', /^ok/);
-    await serve(port + 10, 'get a', /^1\n$/);
-  });
+      expect(err).to.match(/^node 1 has stopped, SIGKILL\n.*\nerror: all nodes have stopped/);
+      expect(code).to.equal(1);
+    },
+  );
+
+  itAtFullSize(
+    'keeps its data when restarted on other ports, even if a node gets a port that another node used before',
+    async () => {
+      const port = await findFreeBasePort(3);
+      const serve = async (at: number, kv: string, shown: RegExp): Promise<void> => {
+        let tried: Promise<unknown> | undefined;
+        const dev = argv`dev --nodes 2 --shards 1 --data ${directory} --port ${at}`;
+        const { code, err } = await command.run(dev, '', (out, child) => {
+          if (tried !== undefined || !out.includes('serving until Ctrl-C')) return;
+          tried = command
+            .expect(['kv', ...kv.split(' '), '-e', `127.0.0.1:${at}`], 0, shown)
+            .finally(() => child.kill('SIGINT'));
+        });
+        await tried;
+        expect(code, err).to.equal(0);
+      };
+      await serve(port, 'put a 1', /^ok/);
+      await serve(port + 10, 'get a', /^1\n$/);
+    },
+  );
 
   it('starts a cluster with TLS and permissions, and prints example commands that work', async () => {
     const port = await findFreeBasePort(1);

@@ -1,6 +1,6 @@
 /** Checks every restore point of a cluster that loses leaders and changes its layout under load. */
 import { expect } from 'chai';
-import { chooseSize } from '../../support/cases.js';
+import { chooseSize, isFullSize } from '../../support/cases.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { isInstalled } from '../deploy/deploy-files.js';
 import { leaderOf } from '../support/fixture.js';
@@ -72,19 +72,19 @@ describe('restore points of a changing cluster', function () {
         );
         // Shard 3 gets only busy slots, so that its split and the merge move no thousands of empty ones.
         await quorate.expect('shard create --replicas 3 --timeout 45s', 0, /shard 3/);
-        await killLeader(primary, 1);
+        if (isFullSize) await killLeader(primary, 1);
         await change(
           `migration start --slots ${ledgerSlots.filter((_, n) => n % 2 === 0).join()} --to 3`,
         );
         await change('shard split 3');
-        await change('slot pin account:3 --shard 4');
-        filled = await change('slot pin --prefix number:{0} --shard 1');
+        filled = await change('slot pin account:3 --shard 4');
+        if (isFullSize) filled = await change('slot pin --prefix number:{0} --shard 1');
         await askDatabase3(primary, ['FLUSHDB']);
         flushed = await sites.waitForFreshPoint(backupRun);
         await killLeader(primary, 0);
         await change('slot unpin account:3');
         await Promise.all([change('shard merge 4 --into 1,2'), killLeader(primary, 2)]);
-        await change('slot unpin --prefix number:{0}');
+        if (isFullSize) await change('slot unpin --prefix number:{0}');
       });
       await sites.waitForFreshPoint(backupRun);
       expect(await backupRun.stop(), backupRun.output).to.equal(0);

@@ -6,7 +6,7 @@ import { takeClusterSnapshot } from '../../../src/backup/cut/cut.js';
 import { PointLog } from '../../../src/backup/points/point-log.js';
 import { findJournalStarts } from '../../../src/backup/recording/point-plan.js';
 import { createClusterAccess } from '../../../src/cli/backup/cluster-calls.js';
-import { chooseSize } from '../../support/cases.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { seededBytes } from '../../support/seeded-random.js';
 import { bytes } from '../support/fixture.js';
 import { LedgerWorkload } from '../support/ledger-workload.js';
@@ -128,13 +128,9 @@ describe('restore points after an outage', function () {
     await expectResumed(since);
   }
 
-  const outages = [
-    ['copy whole slots after the key journals have overflowed', overflowJournals],
-    ['follow a forced recovery that has lost writes which earlier points hold', forceRecovery],
-  ] as const;
-  // The overflow adds megabytes to every later point that the last test reads, so it comes last in CI.
-  for (const [title, test] of chooseSize({ small: outages.toReversed(), full: [...outages] }))
-    it(title, test);
+  itAtFullSize('copy whole slots after the key journals have overflowed', overflowJournals);
+
+  it('follow a forced recovery that has lost writes which earlier points hold', forceRecovery);
 
   it('are all consistent cuts', async () => {
     expect(await backupRun.stop(), backupRun.output).to.equal(0);

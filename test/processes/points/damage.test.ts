@@ -95,55 +95,58 @@ describe('restore points with damaged files or wrong times', function () {
       },
     );
 
-  it('stay consistent and in order while the clock of the command steps both ways', async () => {
-    const [offsetFile, clockFile] = [
-      join(sites.directory, 'offset'),
-      join(sites.directory, 'clock.mjs'),
-    ];
-    const setOffset = (offsetMs: number): void => {
-      writeFileSync(`${offsetFile}.new`, String(offsetMs));
-      renameSync(`${offsetFile}.new`, offsetFile);
-    };
-    setOffset(0);
-    writeFileSync(
-      clockFile,
-      `import { readFileSync } from 'node:fs';
+  itAtFullSize(
+    'stay consistent and in order while the clock of the command steps both ways',
+    async () => {
+      const [offsetFile, clockFile] = [
+        join(sites.directory, 'offset'),
+        join(sites.directory, 'clock.mjs'),
+      ];
+      const setOffset = (offsetMs: number): void => {
+        writeFileSync(`${offsetFile}.new`, String(offsetMs));
+        renameSync(`${offsetFile}.new`, offsetFile);
+      };
+      setOffset(0);
+      writeFileSync(
+        clockFile,
+        `import { readFileSync } from 'node:fs';
       const now = Date.now;
       Date.now = () => now() + Number(readFileSync(${JSON.stringify(offsetFile)}, 'utf8'));`,
-    );
-    const backupRun = sites.run(
-      primary,
-      argv`backup run ${sites.location} --point-every 1s --every 3s --keep 1000`,
-      {
-        NODE_OPTIONS: `--import=${pathToFileURL(clockFile).href}`,
-      },
-    );
-    const countBackups = (): number => backupRun.output.split('is complete').length;
-    await ledger.runDuring(async () => {
-      for (const hours of [0, 5, -5, 0]) {
-        setOffset(hours * hourMs);
-        const goal = countBackups() + 2;
-        await backupRun.waitFor('two more backups are complete', () => countBackups() >= goal);
-        await sites.waitForFreshPoint(backupRun);
-      }
-    });
-    await sites.waitForFreshPoint(backupRun);
-    await backupRun.stop();
+      );
+      const backupRun = sites.run(
+        primary,
+        argv`backup run ${sites.location} --point-every 1s --every 3s --keep 1000`,
+        {
+          NODE_OPTIONS: `--import=${pathToFileURL(clockFile).href}`,
+        },
+      );
+      const countBackups = (): number => backupRun.output.split('is complete').length;
+      await ledger.runDuring(async () => {
+        for (const hours of [0, 5, -5, 0]) {
+          setOffset(hours * hourMs);
+          const goal = countBackups() + 2;
+          await backupRun.waitFor('two more backups are complete', () => countBackups() >= goal);
+          await sites.waitForFreshPoint(backupRun);
+        }
+      });
+      await sites.waitForFreshPoint(backupRun);
+      await backupRun.stop();
 
-    const states = [];
-    for await (const state of readAllPoints(sites.openStore())) states.push(state);
-    const highest = states.map(({ contents }) => ledger.expectConsistent(contents));
-    expect(highest).to.eql(highest.toSorted((a, b) => a - b));
-    expect(ledger.expectConsistent(await cat([], /using point/))).to.equal(ledger.lastNumber);
-    for (const hours of [-4, 0, 4, 6]) {
-      const atMs = Date.now() + hours * hourMs;
-      const chosen = await cat(argv`--at ${new Date(atMs).toISOString()}`, /using/);
-      const earlier = states.filter(({ header }) => header.cutEndMs <= atMs);
-      expect(
-        earlier.map(({ contents }) => contents),
-        `${hours} h`,
-      ).to.deep.include(chosen);
-    }
-    await primary.quorate.expect(argv`backup verify ${sites.location}`, 0, /points/);
-  });
+      const states = [];
+      for await (const state of readAllPoints(sites.openStore())) states.push(state);
+      const highest = states.map(({ contents }) => ledger.expectConsistent(contents));
+      expect(highest).to.eql(highest.toSorted((a, b) => a - b));
+      expect(ledger.expectConsistent(await cat([], /using point/))).to.equal(ledger.lastNumber);
+      for (const hours of [-4, 0, 4, 6]) {
+        const atMs = Date.now() + hours * hourMs;
+        const chosen = await cat(argv`--at ${new Date(atMs).toISOString()}`, /using/);
+        const earlier = states.filter(({ header }) => header.cutEndMs <= atMs);
+        expect(
+          earlier.map(({ contents }) => contents),
+          `${hours} h`,
+        ).to.deep.include(chosen);
+      }
+      await primary.quorate.expect(argv`backup verify ${sites.location}`, 0, /points/);
+    },
+  );
 });

@@ -3,6 +3,7 @@ import { expect } from 'chai';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { sumBy } from '../../../src/runtime/collections.js';
+import { chooseSize } from '../../support/cases.js';
 import { bytes } from '../support/fixture.js';
 import { LedgerWorkload } from '../support/ledger-workload.js';
 import { dumpCluster, parseDump, readAllPoints, readPoint } from '../support/point-contents.js';
@@ -30,7 +31,7 @@ describe('restore points of a running cluster', function () {
 
   before(async () => {
     sites = new RecoverySites();
-    primary = await sites.startPrimary({ shards: 2 });
+    primary = await sites.startPrimary({ nodes: chooseSize({ small: 1, full: 3 }), shards: 2 });
     ledger = new LedgerWorkload(primary.client);
     backupRun = await sites.takePoints(primary);
   });

@@ -4,7 +4,7 @@ import { RecoverySites, type Site } from '../support/recovery-sites.js';
 import { follow, put, waitMs, waitUntilApplied } from './standby-sites.js';
 import { chooseSize } from '../../support/cases.js';
 
-const keyCount = chooseSize({ small: 20_000, full: 1_000_000 });
+const keyCount = chooseSize({ small: 4000, full: 1_000_000 });
 const batchLength = 2000;
 
 /** Counts the engine records of the only shard, which would include any tombstones of an import. */

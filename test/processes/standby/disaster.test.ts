@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { join } from 'node:path';
 import { prepareProgram } from '../../../scripts/application-programs.js';
 import { sumBy } from '../../../src/runtime/collections.js';
-import { itAtFullSize } from '../../support/cases.js';
+import { chooseSize, itAtFullSize } from '../../support/cases.js';
 import { RunningProgram } from '../applications/running-program.js';
 import { isInstalled } from '../deploy/deploy-files.js';
 import { withLoad } from '../support/background-load.js';
@@ -58,7 +58,7 @@ describe('a standby whose primary is lost under load', function () {
       'bull:jobs:wait',
       'bull:jobs:completed',
     ]);
-    for (const node of [2, 3]) {
+    for (const node of chooseSize({ small: [2], full: [2, 3] })) {
       await moveLeader(primary, node - 1, node);
       await cluster.kill(node);
       await leaderOf(cluster, node - 1);

@@ -4,6 +4,7 @@ import { join } from 'node:path';
 import { logDirectory, pointPath } from '../../../src/backup/format/point-file.js';
 import { PointLog } from '../../../src/backup/points/point-log.js';
 import { supportedClusterLevel } from '../../../src/config/level.js';
+import { isFullSize, itAtFullSize } from '../../support/cases.js';
 import { argv } from '../support/quorate-command.js';
 import { RecoverySites, type Site } from '../support/recovery-sites.js';
 import type { RunningCommand } from '../support/running-command.js';
@@ -22,6 +23,8 @@ describe('a standby whose commands and files fail', function () {
     argv`standby promote ${sites.location} --timeout 45s ${flags}`;
   const listPacks = (): readonly string[] =>
     readdirSync(join(sites.location, logDirectory)).filter((name) => name.endsWith('.pack'));
+  const changeThreeKeys = (): Promise<unknown> =>
+    askRedis(primary, ['SET key:1 changed', 'DEL key:2', 'SET added 1']);
 
   /** Lets the standby catch up, stops its agent, and returns the applied point. */
   async function catchUpAndStop(): Promise<number> {
@@ -85,7 +88,7 @@ describe('a standby whose commands and files fail', function () {
     expect((await standby.client.topology()).standby).to.eql(before);
   });
 
-  it('exits with code 2 while new points arrive', async () => {
+  itAtFullSize('exits with code 2 while new points arrive', async () => {
     // The command watches for two of the intervals that the newest point names. So the test stores a
     // point with a long interval, and then lets further points arrive quickly.
     await points.stop();
@@ -101,10 +104,10 @@ describe('a standby whose commands and files fail', function () {
     expect((await standby.client.topology()).standby?.state).to.equal('following');
   });
 
-  it('copies only the slots that differ after its next point was pruned', async () => {
+  itAtFullSize('copies only the slots that differ after its next point was pruned', async () => {
     agent = follow(sites, standby, 1);
     const applied = await catchUpAndStop();
-    await askRedis(primary, ['SET key:1 changed', 'DEL key:2', 'SET added 1']);
+    await changeThreeKeys();
     await restartPoints(argv`--every 2s --keep 1 --keep-daily 0`);
     const next = join(sites.location, pointPath(applied + 1));
     await points.waitFor(
@@ -156,6 +159,8 @@ describe('a standby whose commands and files fail', function () {
   });
 
   it('names the last intact point with exit code 3, and is promoted there on request, even after failures', async () => {
+    // At full size, the test of the pruned point has made these changes.
+    if (!isFullSize) await changeThreeKeys();
     await put(primary, 'kept', '1');
     const intact = await sites.waitForFreshPoint(points);
     await sites.waitForFreshPoint(points);

@@ -1,6 +1,7 @@
 import { expect } from 'chai';
 import { mkdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
+import { itAtFullSize } from '../../support/cases.js';
 import { withLoad } from '../support/background-load.js';
 import { bytes } from '../support/fixture.js';
 import { argv } from '../support/quorate-command.js';
@@ -78,7 +79,7 @@ describe('the operation of a standby of three nodes', function () {
     await quorate.expect(restore, 2, /was not created by this restore/);
   });
 
-  it('survives a rolling restart that waits for /readyz', () =>
+  itAtFullSize('survives a rolling restart that waits for /readyz', () =>
     withLoad({ perSecond: 5 }, write, async () => {
       const { cluster } = standby;
       for (const node of cluster.ids) {
@@ -87,7 +88,8 @@ describe('the operation of a standby of three nodes', function () {
         await waitUntilReady(standby, node);
       }
       await catchUp();
-    }));
+    }),
+  );
 
   it('replaces a node that has lost its disk, and its replicas are equal afterwards', () =>
     withLoad({ perSecond: 5 }, write, async () => {
@@ -125,24 +127,27 @@ describe('the operation of a standby of three nodes', function () {
     });
   });
 
-  it('splits once it is promoted, and fails back through restore points of its own', async () => {
-    sites.location = join(sites.directory, 'second-backups');
-    mkdirSync(sites.location);
-    points = await sites.takePoints(standby);
-    const home = await sites.startEmptyNodes('home', { nodes: 1 });
-    agent = follow(sites, home, 1);
-    await splitShard(
-      standby,
-      Array.from({ length: 8 }, (_, n) => `key:${n}`),
-    );
-    await put(standby, 'abroad', '1');
-    await waitUntilApplied(home, agent, 1);
-    await home.quorate.expect(
-      argv`standby promote ${sites.location} --planned --primary ${standby.cluster.endpoints.join()} --timeout 45s`,
-      0,
-      /^promoted/,
-    );
-    await expectAllKeys(home);
-    expect(await get(home, 'abroad')).to.equal('1');
-  });
+  itAtFullSize(
+    'splits once it is promoted, and fails back through restore points of its own',
+    async () => {
+      sites.location = join(sites.directory, 'second-backups');
+      mkdirSync(sites.location);
+      points = await sites.takePoints(standby);
+      const home = await sites.startEmptyNodes('home', { nodes: 1 });
+      agent = follow(sites, home, 1);
+      await splitShard(
+        standby,
+        Array.from({ length: 8 }, (_, n) => `key:${n}`),
+      );
+      await put(standby, 'abroad', '1');
+      await waitUntilApplied(home, agent, 1);
+      await home.quorate.expect(
+        argv`standby promote ${sites.location} --planned --primary ${standby.cluster.endpoints.join()} --timeout 45s`,
+        0,
+        /^promoted/,
+      );
+      await expectAllKeys(home);
+      expect(await get(home, 'abroad')).to.equal('1');
+    },
+  );
 });
