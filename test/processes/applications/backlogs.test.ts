@@ -18,8 +18,8 @@ const programTimeoutMs = chooseSize({ small: 210_000, full: 1_000_000 });
 interface Backlog {
   readonly name: string;
   readonly command: string;
-  /** At the small size, the program runs only in this database. */
-  readonly smallDatabase: number;
+  /** At the small size, the program runs only in this database, or not at all. */
+  readonly smallDatabase?: number;
 }
 
 /**
@@ -28,9 +28,9 @@ interface Backlog {
  */
 const backlogs: readonly Backlog[] = [
   { name: 'BullMQ with drain', command: 'bullmq.cjs drain', smallDatabase: 0 },
-  { name: 'BullMQ with clean', command: 'bullmq.cjs clean', smallDatabase: 1 },
+  { name: 'BullMQ with clean', command: 'bullmq.cjs clean' },
   { name: 'Sidekiq', command: 'sidekiq.rb', smallDatabase: 2 },
-  { name: 'Celery', command: 'celery_backlog.py', smallDatabase: 0 },
+  { name: 'Celery', command: 'celery_backlog.py' },
   { name: 'RQ', command: 'rq_backlog.py', smallDatabase: 2 },
 ];
 

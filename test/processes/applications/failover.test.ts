@@ -24,8 +24,9 @@ const database = 1;
 /** A program prints this line in `allowFailover()`, and then waits for a line of input. */
 const readyLine = 'ready for the failover';
 
-/** The classic adapter stands for Socket.IO at the small size. */
-const isOtherAdapter = (command: string): boolean => /socket-io\S* (sharded|streams)/.test(command);
+/** At the small size, the classic adapter stands for Socket.IO, and GroupMQ for the job queues. */
+const isVariant = (command: string): boolean =>
+  /socket-io\S* (sharded|streams)|redis-smq|bullmq-workers/.test(command);
 
 const usesPubSub = (command: string): boolean => /socket-io\S* (classic|sharded)/.test(command);
 
@@ -68,12 +69,10 @@ describe('Redis libraries behind a load balancer, when one of three nodes is kil
   });
 
   for (const [name, command] of Object.entries(failoverPrograms))
-    (isOtherAdapter(command) ? itAtFullSize : it)(
-      `${name} gives the same results as on Redis`,
-      () =>
-        withSharedCluster(async (fixture) => {
-          const expected = await runOnRedis(command, database);
-          expect(await runWithFailover(fixture, command)).to.deep.equal(expected);
-        }),
+    (isVariant(command) ? itAtFullSize : it)(`${name} gives the same results as on Redis`, () =>
+      withSharedCluster(async (fixture) => {
+        const expected = await runOnRedis(command, database);
+        expect(await runWithFailover(fixture, command)).to.deep.equal(expected);
+      }),
     );
 });

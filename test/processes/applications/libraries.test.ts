@@ -7,7 +7,7 @@
  * is the hardest for Quorate, because a library's scripts and transactions span shards there.
  */
 import { expect } from 'chai';
-import { chooseSize } from '../../support/cases.js';
+import { chooseSize, isFullSize } from '../../support/cases.js';
 import { leaderOf, startCluster, type RunningCluster } from '../support/fixture.js';
 import { withLoadBalancer } from '../support/load-balancer.js';
 import {
@@ -41,14 +41,20 @@ const allPrograms: Readonly<Record<string, string>> = {
   ...chooseSize({ small: {}, full: failoverPrograms }),
 };
 
-/** At the small size, Sidekiq and RQ are left to `job-queues.test.ts`. */
-const omittedNames: readonly string[] = chooseSize({ small: ['Sidekiq', 'RQ'], full: [] });
+/**
+ * At the small size, BullMQ, Sidekiq and RQ are left to the tests of job queues under faults. The other
+ * omitted libraries are queues, caches and rate limiters, of which another one runs.
+ */
+const omittedNames: readonly string[] = chooseSize({
+  small: ['BullMQ', 'Sidekiq', 'RQ', 'Bull', 'django-redis', 'limits'],
+  full: [],
+});
 const programs = Object.fromEntries(
   Object.entries(allPrograms).filter(([name]) => !omittedNames.includes(name)),
 );
 
 /**
- * At the small size, only these programs also run in the other situations. Between them, they use
+ * At the small size, only these programs also run after a kill. Between them, they use
  * scripts, transactions, blocking commands and scans.
  */
 const repeatedCommands: readonly string[] = chooseSize({
@@ -89,7 +95,7 @@ describe('Redis libraries behind a load balancer', function () {
   describe('with three nodes', () => {
     // Database 0 is spread over all shards, and database 1 is one slot.
     comparePrograms(programs, 0);
-    comparePrograms(repeatedPrograms, 1);
+    if (isFullSize) comparePrograms(repeatedPrograms, 1);
   });
 
   describe('after a leader has been killed', () => {

@@ -215,7 +215,7 @@ export function describeJobQueues(queues: readonly Queue[]): void {
           expect(await sumMetric(fixture.cluster, metric), metric).to.be.above(0);
         }));
 
-    for (const queue of queues)
+    for (const queue of queues.filter(({ onDisconnect }) => isFullSize || onDisconnect !== 'quits'))
       for (const database of chooseSize({ small: [0], full: [0, 1] }))
         it(`${queue.name} runs each job once in database ${database}, while leaders are killed and slots migrate`, () =>
           withSharedCluster((fixture) =>
@@ -226,7 +226,11 @@ export function describeJobQueues(queues: readonly Queue[]): void {
             }),
           ));
 
-    for (const queue of queues.filter(({ onDisconnect }) => onDisconnect !== 'quits'))
+    const reconnecting = chooseSize<readonly Queue['onDisconnect'][]>({
+      small: ['retries lost jobs'],
+      full: ['retries lost jobs', 'reconnects'],
+    });
+    for (const queue of queues.filter(({ onDisconnect }) => reconnecting.includes(onDisconnect)))
       it(`${queue.name} runs all later jobs when one of the three nodes that it is connected to is killed`, () =>
         withSharedCluster(async (fixture) => {
           const faults = [killLeaderAndExcuseJobs];

@@ -16,6 +16,7 @@ import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { freePorts } from '../../../src/testing/ports.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { isInstalled, RealRedis } from '../../resp/support/real-redis.js';
+import { chooseSize } from '../../support/cases.js';
 import { bytes } from '../support/fixture.js';
 import { QuorateCommand } from '../support/quorate-command.js';
 import { warmHosts } from '../support/node-hosts.js';
@@ -53,7 +54,12 @@ describe('edge-case values (empty, binary or of maximum size)', function () {
 
   before(async () => {
     directory = mkdtempSync(join(tmpdir(), 'quorate-values-'));
-    const options = { nodes: 3, shards: 2, basePort: 0, redis: true };
+    const options = {
+      nodes: chooseSize({ small: 1, full: 3 }),
+      shards: 2,
+      basePort: 0,
+      redis: true,
+    };
     cluster = await LocalCluster.start({ launcher: warmHosts, ...options, directory });
     client = new QuorateClient({ endpoints: cluster.endpoints, timeoutMs: 20_000 });
   });

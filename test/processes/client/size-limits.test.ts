@@ -2,6 +2,7 @@
  * Takes keys, values and elements of the largest sizes in docs/reference/limits.md through every tool.
  * The tests share their data, and each leaves it as it found it. At the small size, only the list has
  * an element of the largest size, and the tools get a shorter string, which is still stored in chunks.
+ * DUMP and migrations are then left to `redis/large-values.test.ts`.
  */
 import { Client, credentials } from '@grpc/grpc-js';
 import { expect } from 'chai';
@@ -18,7 +19,7 @@ import { MiB } from '../../../src/runtime/bytes.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import type { LocalNode } from '../../../src/testing/local-cluster.js';
 import { rpc } from '../../../src/wire/rpc.js';
-import { chooseSize } from '../../support/cases.js';
+import { chooseSize, itAtFullSize } from '../../support/cases.js';
 import { DashboardClient } from '../../support/dashboard-client.js';
 import { parse } from '../../support/redis-client.js';
 import { leaderOf, startCluster, type RunningCluster } from '../support/fixture.js';
@@ -331,12 +332,12 @@ describe('data at the size limits', function () {
       },
     };
     for (const [name, call] of Object.entries(calls))
-      it(name, async () => {
+      (['transaction', 'scan'].includes(name) ? itAtFullSize : it)(name, async () => {
         const client = new QuorateClient({ endpoints: [entry.clientAddress], timeoutMs });
         expectStrings(await call(client).finally(() => client.close()));
       });
 
-    it('getMany of connect()', async () => {
+    itAtFullSize('getMany of connect()', async () => {
       const kv = connect({ endpoints: fixture.cluster.endpoints, timeoutMs });
       const found = kv.bytes().getMany([valueName, stringName]);
       expectSame(await found.finally(() => kv.close()), [value, string]);
@@ -420,13 +421,13 @@ describe('data at the size limits', function () {
       expect(summarize(listed)).to.have.members(samples.map(({ key }) => summarize(key)));
     });
 
-    it('passes through DUMP and RESTORE', async () => {
+    itAtFullSize('passes through DUMP and RESTORE', async () => {
       for (const { key } of samples)
         await redis.restore(key, 0, await redis.dumpBuffer(key), 'REPLACE');
       await expectSamples();
     });
 
-    it('passes through kv dump and kv load', async () => {
+    itAtFullSize('passes through kv dump and kv load', async () => {
       await run(argv`kv dump ${toPath('dump')}`);
       await deleteSamples();
       await run(argv`kv load ${toPath('dump')}`);
@@ -451,7 +452,7 @@ describe('data at the size limits', function () {
       await expectSamples();
     });
 
-    it('moves with its slot to another shard', async () => {
+    itAtFullSize('moves with its slot to another shard', async () => {
       const slots = samples.map(({ key }) => slotOf(key));
       const owners = await Promise.all(slots.map((slot) => ownerOf(fixture.client, slot)));
       for (const source of new Set(owners)) {

@@ -10,7 +10,7 @@ import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { bytes, leaderOf, startCluster, type RunningCluster } from '../support/fixture.js';
 import { ended, migrate, ownerOf } from '../support/migrating.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
-import { chooseSize } from '../../support/cases.js';
+import { chooseSize, itAtFullSize } from '../../support/cases.js';
 import { warmHosts } from '../support/node-hosts.js';
 
 /** Values are compared by their hashes, so that a failure does not print megabytes. */
@@ -139,7 +139,7 @@ describe('large values, through a node that does not lead', function () {
     await expectStrings(client);
   });
 
-  it('are restored from a backup, and loaded from a dump', async () => {
+  itAtFullSize('are restored from a backup, and loaded from a dump', async () => {
     const [backups = '', dump = '', directory = ''] = ['backups', 'dump', 'new'].map((name) =>
       join(fixture.directory, name),
     );

@@ -6,7 +6,7 @@ import { RedisConnection } from '../../../src/cli/redis/connection.js';
 import { RedisImport } from '../../../src/cli/redis/import.js';
 import { RedisStore } from '../../../src/cli/redis/store.js';
 import { RealRedis, isInstalled } from '../../resp/support/real-redis.js';
-import { chooseSize } from '../../support/cases.js';
+import { chooseSize, itAtFullSize } from '../../support/cases.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { repeatCall } from './import/support.js';
 import { withCluster } from '../support/fixture.js';
@@ -162,7 +162,7 @@ describe('quorate redis import', function () {
       }),
     ));
 
-  it('copies streams with their groups, and notices each kind of difference', () =>
+  itAtFullSize('copies streams with their groups, and notices each kind of difference', () =>
     withRedis(({ url }) =>
       withCluster({ nodes: 1, redis: true }, async ({ cluster }) => {
         const [{ redisAddress = '', redisPlainAddress = '' } = {}] = cluster.nodes;
@@ -193,52 +193,56 @@ describe('quorate redis import', function () {
         source.close();
         target.close();
       }),
-    ));
+    ),
+  );
 
-  it('copies a Redis cluster, reports what it skips, and overwrites or deletes only when told to', () =>
-    withRedis(
-      ({ url, ask }) =>
-        withCluster({ nodes: 3, shards: 4, replicas: 1, redis: true }, async ({ cluster }) => {
-          const [{ redisAddress = '', redisPlainAddress = '' } = {}] = cluster.nodes;
-          const target = new RedisClient(Number(redisPlainAddress.split(':').at(-1)));
-          const line = `redis import ${url} --to ${redisAddress}`;
-          const quorate = new QuorateCommand();
-          await ask(
-            'SET a 1',
-            'SET b 1',
-            'RPUSH c 1',
-            'XADD stream * f v',
-            'SETRANGE text 70000000 x',
-          );
-          await target.askAll(['SET a mine', 'SET d mine']);
-          const { out } = await quorate.expect(line, 3, /^3 keys copied\n3 keys equal\n/);
-          for (const told of [
-            /^1 key different, --replace copies them: a$/m,
-            /^1 key not copied, too large: text \(it has a string of 70000001 bytes\)$/m,
-            /^1 key only in Quorate, --delete deletes them: d$/m,
-          ])
-            expect(out).to.match(told);
-          expect(await target.askAll(['GET a', 'GET d'])).to.deep.equal(['mine', 'mine']);
+  itAtFullSize(
+    'copies a Redis cluster, reports what it skips, and overwrites or deletes only when told to',
+    () =>
+      withRedis(
+        ({ url, ask }) =>
+          withCluster({ nodes: 3, shards: 4, replicas: 1, redis: true }, async ({ cluster }) => {
+            const [{ redisAddress = '', redisPlainAddress = '' } = {}] = cluster.nodes;
+            const target = new RedisClient(Number(redisPlainAddress.split(':').at(-1)));
+            const line = `redis import ${url} --to ${redisAddress}`;
+            const quorate = new QuorateCommand();
+            await ask(
+              'SET a 1',
+              'SET b 1',
+              'RPUSH c 1',
+              'XADD stream * f v',
+              'SETRANGE text 70000000 x',
+            );
+            await target.askAll(['SET a mine', 'SET d mine']);
+            const { out } = await quorate.expect(line, 3, /^3 keys copied\n3 keys equal\n/);
+            for (const told of [
+              /^1 key different, --replace copies them: a$/m,
+              /^1 key not copied, too large: text \(it has a string of 70000001 bytes\)$/m,
+              /^1 key only in Quorate, --delete deletes them: d$/m,
+            ])
+              expect(out).to.match(told);
+            expect(await target.askAll(['GET a', 'GET d'])).to.deep.equal(['mine', 'mine']);
 
-          await ask('SET b 2', 'DEL c');
-          const some = `${line} --match ?`;
-          await quorate.expect(
-            `${some} --verify-only`,
-            3,
-            /^0 keys equal\n2 keys missing.*: [ab], [ab]$/m,
-          );
-          await quorate.expect(
-            `${some} --replace --delete`,
-            0,
-            /^2 keys copied\n2 keys equal\n2 keys only/,
-          );
-          expect(await target.askAll(['MGET a b', 'EXISTS c d'])).to.deep.equal([['1', '2'], 0]);
-          expect(await quorate.json(`${some} --verify-only`)).to.include({ copied: 0, equal: 2 });
-          await quorate.expect(`${line} --match ab* --delete`, 1, /because the source has none/);
-          target.close();
-        }),
-      { isCluster: true },
-    ));
+            await ask('SET b 2', 'DEL c');
+            const some = `${line} --match ?`;
+            await quorate.expect(
+              `${some} --verify-only`,
+              3,
+              /^0 keys equal\n2 keys missing.*: [ab], [ab]$/m,
+            );
+            await quorate.expect(
+              `${some} --replace --delete`,
+              0,
+              /^2 keys copied\n2 keys equal\n2 keys only/,
+            );
+            expect(await target.askAll(['MGET a b', 'EXISTS c d'])).to.deep.equal([['1', '2'], 0]);
+            expect(await quorate.json(`${some} --verify-only`)).to.include({ copied: 0, equal: 2 });
+            await quorate.expect(`${line} --match ab* --delete`, 1, /because the source has none/);
+            target.close();
+          }),
+        { isCluster: true },
+      ),
+  );
 
   it('copies a key again if the source changed it during the import', () =>
     withRedis((from) =>

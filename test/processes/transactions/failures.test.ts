@@ -240,49 +240,52 @@ describe('a large commit during a migration, a backup, a range and a watch', fun
 describe('a coordinator that stops after the prepare', function () {
   this.timeout(120_000);
 
-  it('D290: leaves the other keys of a locked slot readable, and its leases renewable', () =>
-    withCluster({ shards: 3, replicas: 1, redis: true }, async ({ cluster }) => {
-      const [victim, node] = [await leaderOf(cluster, 1), await leaderOf(cluster, 2)];
-      const entry = await leaderOf(cluster, 3);
-      const [tag, elsewhere] = [prefixOf(hashSlot), prefixOf(16_000)];
-      const client = new QuorateClient({
-        endpoints: [cluster.node(entry).clientAddress],
-        timeoutMs: 20_000,
-      });
-      const [writer, redis] = [connect(cluster, victim), connect(cluster, entry)];
-      const stop = new AbortController();
-      try {
-        await redis.askAll([`SET ${tag}free v`, `HSET ${hash} f v`, `SET ${elsewhere} w`]);
-        const { lease } = await client.grant({ key: bytes(`${tag}lease`), ttlMs: 100_000 });
-        void (async () => {
-          while (!stop.signal.aborted) await writer.ask(`MSET ${first} 1 ${tag}locked 1`);
-        })();
-        await cluster.waitFor('a lock stays', 60_000, async () => {
-          cluster.pause(victim);
-          const [locks] = await listLocks(cluster, [node]);
-          if (locks === undefined) cluster.resume(victim);
-          return (locks?.oldestLockMs ?? 0) > 2000;
+  itAtFullSize(
+    'D290: leaves the other keys of a locked slot readable, and its leases renewable',
+    () =>
+      withCluster({ shards: 3, replicas: 1, redis: true }, async ({ cluster }) => {
+        const [victim, node] = [await leaderOf(cluster, 1), await leaderOf(cluster, 2)];
+        const entry = await leaderOf(cluster, 3);
+        const [tag, elsewhere] = [prefixOf(hashSlot), prefixOf(16_000)];
+        const client = new QuorateClient({
+          endpoints: [cluster.node(entry).clientAddress],
+          timeoutMs: 20_000,
         });
-        for (const level of [ReadLevel.LINEARIZABLE, ReadLevel.LEASE, ReadLevel.STALE])
-          expect(text((await client.get({ key: bytes(`${tag}free`), level })).kv?.value)).to.equal(
-            'v',
-          );
-        for (const [line, reply] of [
-          [`GET ${tag}free`, 'v'],
-          [`HGET ${hash} f`, 'v'],
-          [`MGET ${tag}free ${tag}absent`, ['v', null]],
-          [`MGET ${tag}free ${elsewhere}`, ['v', 'w']],
-          [`EXISTS ${hash} ${elsewhere}`, 2],
-          [`WATCH ${tag}free ${tag}absent`, 'OK'],
-        ] as const)
-          expect(await redis.ask(line), line).to.deep.equal(reply);
-        const { results = [] } = await client.renew({ leases: lease ? [lease] : [] });
-        expect(results[0]?.ttlMs).to.equal(100_000);
-        expect(await listLocks(cluster, [node])).to.have.length(1);
-      } finally {
-        stop.abort();
-        cluster.resume(victim);
-        for (const each of [client, writer, redis]) each.close();
-      }
-    }));
+        const [writer, redis] = [connect(cluster, victim), connect(cluster, entry)];
+        const stop = new AbortController();
+        try {
+          await redis.askAll([`SET ${tag}free v`, `HSET ${hash} f v`, `SET ${elsewhere} w`]);
+          const { lease } = await client.grant({ key: bytes(`${tag}lease`), ttlMs: 100_000 });
+          void (async () => {
+            while (!stop.signal.aborted) await writer.ask(`MSET ${first} 1 ${tag}locked 1`);
+          })();
+          await cluster.waitFor('a lock stays', 60_000, async () => {
+            cluster.pause(victim);
+            const [locks] = await listLocks(cluster, [node]);
+            if (locks === undefined) cluster.resume(victim);
+            return (locks?.oldestLockMs ?? 0) > 2000;
+          });
+          for (const level of [ReadLevel.LINEARIZABLE, ReadLevel.LEASE, ReadLevel.STALE])
+            expect(
+              text((await client.get({ key: bytes(`${tag}free`), level })).kv?.value),
+            ).to.equal('v');
+          for (const [line, reply] of [
+            [`GET ${tag}free`, 'v'],
+            [`HGET ${hash} f`, 'v'],
+            [`MGET ${tag}free ${tag}absent`, ['v', null]],
+            [`MGET ${tag}free ${elsewhere}`, ['v', 'w']],
+            [`EXISTS ${hash} ${elsewhere}`, 2],
+            [`WATCH ${tag}free ${tag}absent`, 'OK'],
+          ] as const)
+            expect(await redis.ask(line), line).to.deep.equal(reply);
+          const { results = [] } = await client.renew({ leases: lease ? [lease] : [] });
+          expect(results[0]?.ttlMs).to.equal(100_000);
+          expect(await listLocks(cluster, [node])).to.have.length(1);
+        } finally {
+          stop.abort();
+          cluster.resume(victim);
+          for (const each of [client, writer, redis]) each.close();
+        }
+      }),
+  );
 });

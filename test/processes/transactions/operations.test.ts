@@ -6,6 +6,7 @@ import { ReadLevel, type KeyValueMessage } from '../../../proto/messages.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { parsePort } from '../../../src/testing/ports.js';
 import { slotOf } from '../../../src/slots/slot.js';
+import { itAtFullSize } from '../../support/cases.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { withLoad, type StepPosition } from '../support/background-load.js';
 import { bytes, startCluster, text, type RunningCluster } from '../support/fixture.js';
@@ -149,7 +150,7 @@ describe('cluster operations under transactions', function () {
     await Promise.all(checks);
   });
 
-  it('T2: a busy key is pinned, moved to another shard and unpinned', () =>
+  itAtFullSize('T2: a busy key is pinned, moved to another shard and unpinned', () =>
     whileTransferring(running, async () => {
       const { client, cluster } = running;
       const pin = { key: Buffer.from('account-1').toString('base64'), isPrefix: false };
@@ -165,7 +166,8 @@ describe('cluster operations under transactions', function () {
         60_000,
         async () => (await client.topology()).pins.length === 0,
       );
-    }));
+    }),
+  );
 
   it('T6: busy slots migrate to a new shard, which is split, and both halves are merged away', async () => {
     const { client } = running;
@@ -186,7 +188,7 @@ describe('cluster operations under transactions', function () {
     await quorate.expect('cluster check', 0, /ok/);
   });
 
-  it('T4: no lock outlasts a forced recovery in the middle of transactions', async () => {
+  itAtFullSize('T4: no lock outlasts a forced recovery in the middle of transactions', async () => {
     const { cluster, client, directory } = running;
     const stop = new AbortController();
     const increments = accounts.map((key) => ({ increment: { key: bytes(key), delta: 0 } }));

@@ -16,7 +16,7 @@ import { ownerOf } from '../support/migrating.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
 import { readRestored } from '../support/restored-cluster.js';
 import { GrpcWatch, type WatchOptions } from './grpc-watch.js';
-import { chooseSize } from '../../support/cases.js';
+import { chooseSize, itAtFullSize } from '../../support/cases.js';
 
 /** The other writes exceed the ring buffer, which holds at most 32 MiB. */
 const otherMib = chooseSize({ small: 64, full: 2048 });
@@ -104,29 +104,32 @@ describe('the watch history of real nodes', function () {
       .and.below(1.1 * otherMib);
   });
 
-  it('rejects a token from before a restore, while a new watch lists the restored keys', async () => {
-    const directory = mkdtempSync(join(tmpdir(), 'quorate-history-'));
-    cleanups.push(() => rmSync(directory, { recursive: true, force: true }));
-    const [folder, key] = [join(directory, 'backups'), bytes('saved/key')];
-    const request = { prefix: 'saved/' };
-    const old = client.watch(request);
-    await old.ready;
-    const { resumeToken = expect.fail('the watch has no token') } = old;
-    old.close();
-    await client.put({ key, value: key });
-    await new QuorateCommand(cluster.endpoints).expect(
-      argv`backup create ${folder}`,
-      0,
-      /is complete/,
-    );
-    await readRestored(folder, join(directory, 'restored'), async (restored) => {
-      const { code } = await errorOf(restored.watch({ ...request, resumeToken }).ready);
-      expect(code).to.equal('KV_TOKEN_MISMATCH');
-      const { value: first } = await restored
-        .watch({ ...request, current: true })
-        [Symbol.asyncIterator]()
-        .next();
-      expect(first).to.have.deep.nested.property('kv.key', key);
-    });
-  });
+  itAtFullSize(
+    'rejects a token from before a restore, while a new watch lists the restored keys',
+    async () => {
+      const directory = mkdtempSync(join(tmpdir(), 'quorate-history-'));
+      cleanups.push(() => rmSync(directory, { recursive: true, force: true }));
+      const [folder, key] = [join(directory, 'backups'), bytes('saved/key')];
+      const request = { prefix: 'saved/' };
+      const old = client.watch(request);
+      await old.ready;
+      const { resumeToken = expect.fail('the watch has no token') } = old;
+      old.close();
+      await client.put({ key, value: key });
+      await new QuorateCommand(cluster.endpoints).expect(
+        argv`backup create ${folder}`,
+        0,
+        /is complete/,
+      );
+      await readRestored(folder, join(directory, 'restored'), async (restored) => {
+        const { code } = await errorOf(restored.watch({ ...request, resumeToken }).ready);
+        expect(code).to.equal('KV_TOKEN_MISMATCH');
+        const { value: first } = await restored
+          .watch({ ...request, current: true })
+          [Symbol.asyncIterator]()
+          .next();
+        expect(first).to.have.deep.nested.property('kv.key', key);
+      });
+    },
+  );
 });

@@ -7,7 +7,7 @@ import { join } from 'node:path';
 import { projectRoot } from '../../../../scripts/project-root.js';
 import { freePorts } from '../../../../src/testing/ports.js';
 import { hasFieldExpiry, laterMs, type SampleServer } from '../../../rdb/samples.js';
-import { chooseSize } from '../../../support/cases.js';
+import { chooseSize, itAtFullSize } from '../../../support/cases.js';
 import { drawCommands } from '../../../resp/support/random-commands.js';
 import { argv, quorate as program } from '../../support/quorate-command.js';
 import {
@@ -143,7 +143,7 @@ describe('quorate redis import --follow', function () {
       await finishAndVerify(running, source.url);
     });
 
-  it('follows a server that has renamed PSYNC', async function () {
+  itAtFullSize('follows a server that has renamed PSYNC', async function () {
     const source = await startServer(this, 'redis-7', argv`--rename-command PSYNC secret-sync`);
     const running = await whileWriting(source, 'redis-7', async () => {
       const started = await startImport(source.url, '--psync-command', 'secret-sync');
@@ -180,29 +180,32 @@ describe('quorate redis import --follow', function () {
     await finishAndVerify(running, source.url);
   });
 
-  it("follows the notifications of selected keys, as the guide's ACL user", async function () {
-    const { run, url } = await startServer(this, 'redis-7', notifying);
-    await run(
-      readAclUsers()[1] ?? 'missing',
-      'SET user:0 1',
-      'SELECT 3',
-      'MSET user:1 1 user:2 1 other 1',
-      'SETEX user:expiring 9000 1',
-    );
-    const { redis } = getTarget();
-    await redis.ask('MSET user:old 1 user:expiring 1 spared 1');
-    const running = await startImport(
-      `${url.replace('//', '//import:password@')}/3`,
-      ...argv`--notifications --match user:* --replace --delete --partial`,
-    );
-    await run('RENAME user:1 user:3', 'RENAME user:2 unselected', 'SELECT 0', 'SET user:4 1');
-    running.pressEnter();
-    await running.expectEnd(
-      0,
-      /1 key only in Quorate, deleted: user:old\n2 keys in database 0 not copied/,
-    );
-    expect(await redis.ask('KEYS *')).to.have.members(['user:3', 'user:expiring', 'spared']);
-  });
+  itAtFullSize(
+    "follows the notifications of selected keys, as the guide's ACL user",
+    async function () {
+      const { run, url } = await startServer(this, 'redis-7', notifying);
+      await run(
+        readAclUsers()[1] ?? 'missing',
+        'SET user:0 1',
+        'SELECT 3',
+        'MSET user:1 1 user:2 1 other 1',
+        'SETEX user:expiring 9000 1',
+      );
+      const { redis } = getTarget();
+      await redis.ask('MSET user:old 1 user:expiring 1 spared 1');
+      const running = await startImport(
+        `${url.replace('//', '//import:password@')}/3`,
+        ...argv`--notifications --match user:* --replace --delete --partial`,
+      );
+      await run('RENAME user:1 user:3', 'RENAME user:2 unselected', 'SELECT 0', 'SET user:4 1');
+      running.pressEnter();
+      await running.expectEnd(
+        0,
+        /1 key only in Quorate, deleted: user:old\n2 keys in database 0 not copied/,
+      );
+      expect(await redis.ask('KEYS *')).to.have.members(['user:3', 'user:expiring', 'spared']);
+    },
+  );
 
   it('names a failover of the source, and starts over with --replace --delete (D463)', async function () {
     const { quorate, to, cluster } = getTarget();
@@ -374,20 +377,23 @@ describe('quorate redis import --follow', function () {
       getTarget = getReplicatedTarget;
     });
 
-    it('follows all primaries of a Redis Cluster, while a node of Quorate is killed', async function () {
-      const { cluster } = getTarget();
-      const { low, push } = await startRedisCluster(this);
-      const running = await startImport(low.url);
-      const writer = setInterval(() => void push(1), writeIntervalMs);
-      try {
-        await running.waitFor(/, [1-9]\d* updates/);
-        await cluster.kill(2);
-      } finally {
-        clearInterval(writer);
-      }
-      await push(1);
-      await finishAndVerify(running, low.url);
-      cluster.startNode(2);
-    });
+    itAtFullSize(
+      'follows all primaries of a Redis Cluster, while a node of Quorate is killed',
+      async function () {
+        const { cluster } = getTarget();
+        const { low, push } = await startRedisCluster(this);
+        const running = await startImport(low.url);
+        const writer = setInterval(() => void push(1), writeIntervalMs);
+        try {
+          await running.waitFor(/, [1-9]\d* updates/);
+          await cluster.kill(2);
+        } finally {
+          clearInterval(writer);
+        }
+        await push(1);
+        await finishAndVerify(running, low.url);
+        cluster.startNode(2);
+      },
+    );
   });
 });

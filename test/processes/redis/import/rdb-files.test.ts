@@ -11,7 +11,7 @@ import {
   locateSample,
   readSample,
 } from '../../../rdb/samples.js';
-import { chooseSize } from '../../../support/cases.js';
+import { chooseSize, itAtFullSize } from '../../../support/cases.js';
 import { argv } from '../../support/quorate-command.js';
 import {
   chooseServers,
@@ -43,7 +43,7 @@ describe('RDB files', function () {
   ];
 
   // At the small size, the encodings of Redis 6 arrive only as payloads, in the next test.
-  for (const server of chooseServers('redis-7', 'redis-8', 'valkey-9'))
+  for (const server of chooseServers('redis-8', 'valkey-9'))
     it(`are imported from and exported to ${describeServer(server)}`, async function () {
       const { quorate, to } = getTarget();
       const { run, url, file } = await startServer(this, server, [
@@ -76,8 +76,8 @@ describe('RDB files', function () {
       await quorate.expect(argv`redis import ${url} ${to} --verify-only`, 0, /^\d+ keys equal\n$/);
     });
 
-  // Payloads have the encodings of files. These two servers have the oldest and the newest ones.
-  for (const server of chooseServers('redis-6', 'redis-8'))
+  // Payloads have the encodings of files. Redis 6 has the oldest ones.
+  for (const server of chooseServers('redis-6'))
     it(`arrive as payloads through MIGRATE of ${describeServer(server)}`, async function () {
       const { quorate, to, plainPort, redis } = getTarget();
       const { run, url } = await startServer(this, server);
@@ -142,29 +142,32 @@ describe('RDB files', function () {
     expect(await redis.ask('KEYS *')).to.have.members(['{a}1', '{a}2', '{b}1', '{b}2']);
   });
 
-  it(`keep the farthest expiry times of ${describeServer('valkey-9')}, as a scan does`, async function () {
-    const { quorate, to, redis } = getTarget();
-    const { run, url, file } = await startServer(this, 'valkey-9');
-    const never = '9223372036854775807';
-    await run(
-      `SET long 1 PXAT ${never}`,
-      `SET safe 1 PX ${Number.MAX_SAFE_INTEGER}`,
-      'HSET hash a 1 b 2',
-      `HPEXPIREAT hash ${never} FIELDS 1 a`,
-      `PEXPIREAT hash ${never}`,
-      repeatCall(2100, `'rpush','list',string.rep('x',10)`),
-      `PEXPIREAT list ${never}`,
-      'SAVE',
-    );
-    for (const [source, other] of [
-      [file, url],
-      [url, file],
-    ]) {
-      await redis.ask('FLUSHALL');
-      await quorate.expect(argv`redis import ${source} ${to}`, 0, /^4 keys copied/);
-      await quorate.expect(argv`redis import ${other} ${to} --verify-only`, 0, /^4 keys equal/);
-    }
-  });
+  itAtFullSize(
+    `keep the farthest expiry times of ${describeServer('valkey-9')}, as a scan does`,
+    async function () {
+      const { quorate, to, redis } = getTarget();
+      const { run, url, file } = await startServer(this, 'valkey-9');
+      const never = '9223372036854775807';
+      await run(
+        `SET long 1 PXAT ${never}`,
+        `SET safe 1 PX ${Number.MAX_SAFE_INTEGER}`,
+        'HSET hash a 1 b 2',
+        `HPEXPIREAT hash ${never} FIELDS 1 a`,
+        `PEXPIREAT hash ${never}`,
+        repeatCall(2100, `'rpush','list',string.rep('x',10)`),
+        `PEXPIREAT list ${never}`,
+        'SAVE',
+      );
+      for (const [source, other] of [
+        [file, url],
+        [url, file],
+      ]) {
+        await redis.ask('FLUSHALL');
+        await quorate.expect(argv`redis import ${source} ${to}`, 0, /^4 keys copied/);
+        await quorate.expect(argv`redis import ${other} ${to} --verify-only`, 0, /^4 keys equal/);
+      }
+    },
+  );
 
   it('overwrite and delete only when told to, and only the selected keys', async () => {
     const { quorate, to, redis } = getTarget();

@@ -10,6 +10,7 @@ import { createSentinel } from 'redis';
 import { startCluster, type TestCluster } from '../../../../src/testing/index.js';
 import { parsePort } from '../../../../src/testing/ports.js';
 import { RawConnection } from '../../../resp/support/raw-connection.js';
+import { itAtFullSize } from '../../../support/cases.js';
 import { RedisClient, type RedisValue } from '../../../support/redis-client.js';
 import { areLibrariesInstalled, database, startWriters, type Writer } from './writers.js';
 
@@ -165,7 +166,7 @@ describe('clients that are configured for Redis Sentinel', function () {
     }
   });
 
-  it('carry on when their node stops, and no write is lost or repeated', async () => {
+  itAtFullSize('carry on when their node stops, and no write is lost or repeated', async () => {
     const [node = 0] = listOthers(await cluster.leaderOf('any'));
     for (const stored of await writeThrough('stop', node, () => cluster.stop(node)))
       expect(stored).to.deep.equal([...new Set(stored)]);
