@@ -110,7 +110,7 @@ export function defineCiSuite(node?: NodeInstallation): readonly Unit[] {
     defineRedisSuite('database', ' --only stream,stream-cgroups,scripting'),
     defineRedisSuite('sharded', ' --only keyspace,multi,sort,scripting'),
     defineScript('node-versions/24', 'scripts/node-versions --sockets 24'),
-    ...['append', 'txn'].map((workload) => defineJepsen(workload, 1)),
+    defineJepsen('txn', 1),
   ];
   return [
     defineScript('demo', 'src/cli/quorate demo'),

@@ -77,7 +77,6 @@ class WaysOut {
 
     await this.checkCluster('a promoted standby', standby);
     await this.checkRestore('backup', argv`${backups}`);
-    await this.checkRestore('point', argv`${sites.location} --point ${point}`);
 
     // The promoted standby is an ordinary cluster, so it serves as the target of the loads.
     const file = join(sites.directory, 'dump.jsonl');
@@ -86,10 +85,6 @@ class WaysOut {
         await run(source, argv`${dump} ${file}`);
         await run(standby, argv`kv load ${file}`);
       });
-    await this.checkLoad('backup cat and kv load', standby, async () => {
-      const lines = await run(source, argv`backup cat ${backups}`, []);
-      await standby.quorate.expect(argv`kv load ${patience}`, 0, /records loaded/, lines);
-    });
     await this.checkLoad('DUMP and RESTORE', standby, () =>
       withConnection(standby, (target) => this.copyByDump(target)),
     );
@@ -99,6 +94,14 @@ class WaysOut {
 
     await this.checkExport('redis export', []);
     await this.checkExport('redis export --scan', ['--scan']);
+    if (state.size !== 'full') return this.failures;
+
+    // These ways only combine readers and writers that the ones above have used.
+    await this.checkRestore('point', argv`${sites.location} --point ${point}`);
+    await this.checkLoad('backup cat and kv load', standby, async () => {
+      const lines = await run(source, argv`backup cat ${backups}`, []);
+      await standby.quorate.expect(argv`kv load ${patience}`, 0, /records loaded/, lines);
+    });
     await this.checkExport('redis export of a backup', argv`--from ${backups}`);
     await this.checkExport(
       'redis export of a point',
