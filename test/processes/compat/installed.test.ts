@@ -226,6 +226,6 @@ describe('an installed package', function () {
       run(join(folder, 'node_modules/quorate'), 'find', '.', '-type', 'f');
     const sorted = (list: string): string[] => list.split('\n').sort();
     expect(sorted(await files(other))).to.deep.equal(sorted(await files(app)));
-    expect(await run(other, 'npx', 'quorate', '--version')).to.match(/^\d+\.\d+\.\d+/);
+    expect(await run(other, 'npx', 'quorate', 'demo')).to.match(/nothing lost/);
   });
 });
