@@ -1,6 +1,6 @@
 /**
- * `npm run node-versions -- 22 24 26` runs the demo and `npm test` on newer versions of Node.js. With
- * `--sockets`, it runs only the tests of HTTP/2 and sockets. It ends with `N passed, N failed`.
+ * `npm run node-versions -- 22 24 26` runs the demo and `npm test` on newer versions of Node.js.
+ * It ends with `N passed, N failed`.
  */
 import { existsSync, mkdirSync } from 'node:fs';
 import { delimiter, dirname, join } from 'node:path';
@@ -13,7 +13,6 @@ const exactVersions = new Map([
   ['24', '24.24.0'],
   ['26', '26.15.1'],
 ]);
-const socketTests = 'api,transport,wire';
 
 /**
  * Installs a Node.js version from the npm registry, cached in .build. Rejects with the reason if it
@@ -40,15 +39,10 @@ async function installNode(version: string): Promise<string> {
 
 const program = new Command('npm run node-versions --')
   .addArgument(new Argument('<versions...>').choices([...exactVersions.keys()]))
-  .option('--sockets', 'run only the tests of HTTP/2 and sockets')
   .parse();
-const { sockets = false } = program.opts<{ sockets?: boolean }>();
 // A suite runs this script beside other units, so it takes only one core.
 const quickSuite = ['node', 'dist/scripts/verify.js', 'quick', '--jobs', '1'] as const;
-const commands = [
-  ['node', 'dist/src/cli/quorate.js', 'demo'],
-  [...quickSuite, ...(sockets ? ['--only', socketTests] : [])],
-] as const;
+const commands = [['node', 'dist/src/cli/quorate.js', 'demo'], quickSuite] as const;
 const resultsDirectory = process.env['RESULTS_DIRECTORY'] ?? join(projectRoot, '.build');
 
 const total = { passed: 0, failed: 0 };

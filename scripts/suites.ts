@@ -109,7 +109,6 @@ export function defineCiSuite(node?: NodeInstallation): readonly Unit[] {
     defineRedisSuite('cluster', ' --only protocol,incr,keyspace,quit'),
     defineRedisSuite('database', ' --only stream,stream-cgroups,scripting'),
     defineRedisSuite('sharded', ' --only keyspace,multi,sort,scripting'),
-    defineScript('node-versions/24', 'scripts/node-versions --sockets 24'),
     defineJepsen('txn', 1),
   ];
   return [

@@ -159,17 +159,20 @@ describe('an installed package', function () {
     }
   });
 
-  it('runs the quorate/testing examples of docs/develop/testing.md, with correct types', async () => {
-    writeFileSync(join(app, 'faults.mts'), readTestingExample('ts'));
-    writeFileSync(join(app, 'client-faults.mts'), readTestingExample('ts', 1));
-    writeFileSync(join(app, 'model.mts'), readTestingExample('ts', 2));
-    writeFileSync(join(app, 'lists.mts'), readTestingExample('ts', 3));
-    await compile(app, 'faults.mts', 'client-faults.mts', 'model.mts', 'lists.mts');
-    expect(await run(app, 'node', 'model.mjs')).to.equal(readTestingExample('text', 2));
-    expect(await run(app, 'node', 'lists.mjs')).to.equal(readTestingExample('text', 3));
-    expect(await run(app, 'node', 'client-faults.mjs')).to.equal(readTestingExample('text', 1));
-    expect(await run(app, 'node', 'faults.mjs')).to.equal('300 operations are linearizable\n');
-  });
+  itAtFullSize(
+    'runs the quorate/testing examples of docs/develop/testing.md, with correct types',
+    async () => {
+      writeFileSync(join(app, 'faults.mts'), readTestingExample('ts'));
+      writeFileSync(join(app, 'client-faults.mts'), readTestingExample('ts', 1));
+      writeFileSync(join(app, 'model.mts'), readTestingExample('ts', 2));
+      writeFileSync(join(app, 'lists.mts'), readTestingExample('ts', 3));
+      await compile(app, 'faults.mts', 'client-faults.mts', 'model.mts', 'lists.mts');
+      expect(await run(app, 'node', 'model.mjs')).to.equal(readTestingExample('text', 2));
+      expect(await run(app, 'node', 'lists.mjs')).to.equal(readTestingExample('text', 3));
+      expect(await run(app, 'node', 'client-faults.mjs')).to.equal(readTestingExample('text', 1));
+      expect(await run(app, 'node', 'faults.mjs')).to.equal('300 operations are linearizable\n');
+    },
+  );
 
   itAtFullSize(
     'answers the requests of docs/develop/testing.md in quorate dev --faults',

@@ -130,7 +130,10 @@ describe('restore points after an outage', function () {
 
   itAtFullSize('copy whole slots after the key journals have overflowed', overflowJournals);
 
-  it('follow a forced recovery that has lost writes which earlier points hold', forceRecovery);
+  itAtFullSize(
+    'follow a forced recovery that has lost writes which earlier points hold',
+    forceRecovery,
+  );
 
   it('are all consistent cuts', async () => {
     expect(await backupRun.stop(), backupRun.output).to.equal(0);

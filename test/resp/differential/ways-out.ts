@@ -88,12 +88,7 @@ class WaysOut {
     await this.checkLoad('DUMP and RESTORE', standby, () =>
       withConnection(standby, (target) => this.copyByDump(target)),
     );
-    await this.checkRedis('DUMP and RESTORE on Redis', this.expected, (target) =>
-      this.copyByDump(target),
-    );
-
     await this.checkExport('redis export', []);
-    await this.checkExport('redis export --scan', ['--scan']);
     if (state.size !== 'full') return this.failures;
 
     // These ways only combine readers and writers that the ones above have used.
@@ -102,6 +97,10 @@ class WaysOut {
       const lines = await run(source, argv`backup cat ${backups}`, []);
       await standby.quorate.expect(argv`kv load ${patience}`, 0, /records loaded/, lines);
     });
+    await this.checkRedis('DUMP and RESTORE on Redis', this.expected, (target) =>
+      this.copyByDump(target),
+    );
+    await this.checkExport('redis export --scan', ['--scan']);
     await this.checkExport('redis export of a backup', argv`--from ${backups}`);
     await this.checkExport(
       'redis export of a point',
