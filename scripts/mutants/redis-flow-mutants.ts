@@ -54,8 +54,8 @@ export const redisFlowMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'publish-precedes-its-record',
     breaks: 'PUBLISH replies before a restart would report its loss (D1011)',
     file: 'src/resp/pubsub/relay.ts',
-    find: 'openStreams.isSaved || openStreams.waitUntilSaved(clock)',
-    replace: 'job === undefined || openStreams.waitUntilSaved(clock)',
+    find: 'lease === undefined && openStreams.isSaved',
+    replace: 'job === undefined || openStreams.isSaved',
     checks: [tests('resp/pubsub/relay-faults', 'D1011')],
   },
   {

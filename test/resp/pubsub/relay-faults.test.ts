@@ -183,7 +183,9 @@ describe('pub/sub among three voters and a read replica', () => {
 
   it('D1110: disconnects if a removed node answers once, and crashes before it can report its gap', async () => {
     const listener = await subscribe(2);
-    cluster.cut(1, 2);
+    // As the only voter of a shard, the node publishes although no other node knows of its open stream.
+    cluster.groups = [[1], [2, 3]];
+    cluster.isolate(1);
     void cluster.publish(1, 'a');
     await cluster.advance(300);
     cluster.cuts.clear();
