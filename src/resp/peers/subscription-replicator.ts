@@ -53,8 +53,8 @@ const checksAfterRemoval = relayTimeoutMs / checkIntervalMs + 2;
 const removedSilenceMs = silentChecksMax * silenceCheckIntervalMs;
 
 /**
- * Gossip about a removed node is passed on for this long, and counts only on a node that started at most this long
- * before the notice. An older node has watched the removal itself, and must ignore one that returns and sees it late.
+ * Nodes gossip for this long that a removed node has stopped answering, for those that have started since the
+ * removal. A node that has run for longer has probed the removed node itself, and ignores that gossip.
  */
 const removalGossipMs = 30_000;
 
@@ -79,7 +79,7 @@ export class SubscriptionReplicator {
   private announcement: Promise<unknown> | undefined;
   private wasMember = false;
   private startedAtMs = 0;
-  /** This counts the seconds for which this node has had subscribers, and no sign that it is a member. */
+  /** The number of consecutive seconds in which this node has had subscribers, but has reached no quorum. */
   private isolatedChecks = 0;
 
   constructor(calls: PeerCalls, broker: PubSubBroker) {
@@ -200,11 +200,11 @@ export class SubscriptionReplicator {
       for (const { sender } of this.peers.values()) sender.sendIdleFlag();
   }
 
-  /** A node that is cut off may have been removed, and then no other node will ever tell it of its gaps. */
+  /** Disconnects the subscribers after 10 s without a quorum. If this node was removed, they would miss all messages unnoticed. */
   private countIsolatedCheck(): void {
     const { broker, peers } = this;
     const answers = (node: number): boolean => peers.get(node)?.hasFailedCheck === false;
-    if (!broker.hasSubscribers || broker.relay.isMembershipShown(answers)) this.isolatedChecks = 0;
+    if (!broker.hasSubscribers || broker.relay.reachesQuorum(answers)) this.isolatedChecks = 0;
     else if (++this.isolatedChecks % silentChecksMax === 0) broker.reportLoss(0);
   }
 

@@ -61,8 +61,8 @@ export interface RelayWaits {
   endJob(job: symbol): void;
   /** Returns true if the cluster level lets nodes announce an orderly stop, and report a crash. */
   reportsCrashes(): boolean;
-  /** Returns true if the answers of these other nodes show that this one is still a member. */
-  isMembershipShown(hasAnswered: (node: number) => boolean): boolean;
+  /** Returns true if this node is a member, and a quorum of at least one Raft group has answered it. */
+  reachesQuorum(hasAnswered: (node: number) => boolean): boolean;
   /** Resolves when the node has been told of the messages that were skipped or dropped, or cannot be reached. */
   reportGap(node: number): Promise<void> | undefined;
   /** Opens the streams that are needed without a message. Called every second, and after a topology change. */
@@ -76,7 +76,7 @@ export const noRelay: RelayWaits = {
   prepare: () => undefined,
   endJob: () => undefined,
   reportsCrashes: () => false,
-  isMembershipShown: () => true,
+  reachesQuorum: () => true,
   reportGap: () => undefined,
   updateStreams: () => undefined,
 };

@@ -1,24 +1,23 @@
 /**
- * Decides whether a node may publish. It must stop when the others can no longer learn of its lost messages.
+ * A lease on the right to publish. It stops a partitioned node from acknowledging messages that no subscriber
+ * gets: if that node is removed from the cluster, nobody ever learns that they were lost.
  *
- * A member reports its gaps when it can be reached again, and the others report its removal. But a node
- * that is cut off cannot tell whether it is still a member. So it needs recent answers from the majority
- * of one Raft group. Only force can remove such a majority at once, so it would have told this node of its
- * removal. A node that knows of its removal needs answers from all members, each of which then notices if
- * its open stream falls silent (relay-watchdog.ts).
+ * A member holds the lease while a quorum of any one Raft group has recently acknowledged its relay RPCs.
+ * Those nodes would have told it of its removal. A node that knows of its removal needs acknowledgements from
+ * all members, which disconnect their subscribers if its heartbeats then stop (relay-watchdog.ts).
  */
 import type { Clock } from '../../runtime/clock.js';
 import { notAppliedError, type KvError } from '../../runtime/errors.js';
 import { withTimeout } from '../../runtime/waits.js';
 
 /**
- * An answer counts for this long after its batch was sent. The watchdog notices a silence at least 9 s after
- * that batch, and the gossip about it assumes that no message was published in the last 5 s.
+ * An acknowledgement counts for this long after its RPC was sent. Peers suspect a crash 9 s after that RPC at
+ * the earliest, and assume that the sender has published nothing in the last 5 s.
  */
 export const relayLeaseMs = 4000;
 /** A publisher waits as long as other commands wait for a leader. */
 const waitMsMax = 10_000;
-/** A command this soon after a refusal is refused at once, so that each one of a pipeline does not wait again. */
+/** For this long after a refusal, PUBLISH fails without waiting. Otherwise each command of a pipeline would wait 10 s. */
 const refusalMs = 1000;
 
 /** What a node's topology says of that node. Without a topology, it is `unknown`. */
@@ -54,18 +53,18 @@ export class RelayLease {
     this.options = options;
   }
 
-  /** Called when a node has acknowledged a batch that keeps its stream open for messages. */
+  /** Records that a peer has acknowledged a relay RPC, and now expects heartbeats from this node. */
   renew(node: number, sentAtMs: number): void {
     this.expiriesByNode.set(node, sentAtMs + relayLeaseMs);
     this.wakePublishers();
   }
 
-  /** Called after each change that may grant the lease. */
+  /** Resumes the commands that wait in `acquire`, if the lease is held now. */
   wakePublishers(): void {
     if (this.wake !== undefined && this.isHeld()) this.wake();
   }
 
-  /** Called before a batch tells a node that it need not expect messages. */
+  /** Discards a peer's acknowledgement, before this node tells that peer that it has stopped publishing. */
   release(node: number): void {
     this.expiriesByNode.delete(node);
   }
@@ -84,8 +83,8 @@ export class RelayLease {
     this.wake?.();
   }
 
-  /** Returns true if the answers of these other nodes show that this one is still a member. */
-  isMembershipShown(hasAnswered: (node: number) => boolean): boolean {
+  /** Returns true if this node is a member, and a quorum of at least one Raft group has answered it. */
+  reachesQuorum(hasAnswered: (node: number) => boolean): boolean {
     const { node: ownNode, listGroups, getMembership } = this.options;
     if (getMembership() !== 'member') return false;
     for (const voters of listGroups()) {
@@ -107,7 +106,7 @@ export class RelayLease {
     const nowMs = clock.monotonicMs();
     const hasAnswered = (node: number): boolean =>
       nowMs < (this.expiriesByNode.get(node) ?? -Infinity);
-    if (this.isMembershipShown(hasAnswered)) return true;
+    if (this.reachesQuorum(hasAnswered)) return true;
     return getMembership() === 'removed' && listPeers().every(hasAnswered);
   }
 
