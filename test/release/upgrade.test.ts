@@ -5,6 +5,7 @@ import {
   defaultServerEntryPoint as today,
   type LocalCluster,
 } from '../../src/testing/local-cluster.js';
+import { parsePort } from '../../src/testing/ports.js';
 import { type BackgroundLoad } from '../processes/support/background-load.js';
 import {
   bytes,
@@ -15,6 +16,7 @@ import {
 import { SeedNodes } from '../processes/support/seed-nodes.js';
 import { isFullSize, itAtFullSize } from '../support/cases.js';
 import { DashboardClient } from '../support/dashboard-client.js';
+import { RedisClient } from '../support/redis-client.js';
 import { startCounting } from './counting.js';
 import { MixedFeatures } from './mixed-features.js';
 import { expectLockClientsExcludeEachOther, whileCoordinating } from './mixed-locks.js';
@@ -173,6 +175,36 @@ describe(`a rolling upgrade from ${previousVersion}`, function () {
       );
     });
   });
+
+  itAtFullSize("D1011: disconnects the release's subscribers when a publisher has crashed", () =>
+    withCluster({ program: released.server, redis: true }, async ({ cluster }) => {
+      const restartOnToday = async (stop: 'terminate' | 'kill'): Promise<void> => {
+        await cluster[stop](3);
+        cluster.program = today;
+        cluster.startNode(3);
+        await cluster.waitUntilReady(60_000);
+      };
+      const connect = (node: number): RedisClient =>
+        new RedisClient(parsePort(cluster.node(node).redisAddress ?? ''));
+      await restartOnToday('terminate');
+      const [subscriber, publisher] = [connect(1), connect(3)];
+      try {
+        await subscriber.ask('SUBSCRIBE news');
+        // The stream is open at the crash, however slow the machine is.
+        const publishing = (async () => {
+          while (typeof (await publisher.ask('PUBLISH news text')) === 'number');
+        })();
+        expect(await subscriber.reply()).to.deep.equal(['message', 'news', 'text']);
+        await restartOnToday('kill');
+        await publishing;
+        await cluster.waitFor('the disconnect', 60_000, () =>
+          Promise.resolve(subscriber.socket.readableEnded),
+        );
+      } finally {
+        for (const each of [subscriber, publisher]) each.close();
+      }
+    }),
+  );
 
   itAtFullSize('admits a node with --seeds, which the release can then run', () =>
     withCluster({ nodes: 1, program: released.server }, async ({ cluster, client: admin }) => {

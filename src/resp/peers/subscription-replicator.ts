@@ -250,8 +250,7 @@ export class SubscriptionReplicator {
     const { clock } = calls.options;
     // Without this node's id, the check asks for no copy of the counts.
     const request = { nodeId: 0, heldStream: 0 };
-    const isWatching = (): boolean =>
-      this.checks.isStarted && broker.relay.reportsCrashes() && !broker.senders.hasStopped(node);
+    const isWatching = (): boolean => this.checks.isStarted && !broker.senders.hasStopped(node);
     broker.senders.forget(node);
     let answers = calls.isResponsive(node);
     for (let count = 0; count < checksAfterRemoval && answers && isWatching(); count++) {

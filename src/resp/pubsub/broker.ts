@@ -59,8 +59,6 @@ export interface RelayWaits {
    */
   prepare(job?: symbol): Promise<void> | undefined;
   endJob(job: symbol): void;
-  /** Returns true if the cluster level lets nodes announce an orderly stop, and report a crash. */
-  reportsCrashes(): boolean;
   /** Returns true if this node is a member, and a quorum of at least one Raft group has answered it. */
   reachesQuorum(hasAnswered: (node: number) => boolean): boolean;
   /** Resolves when the node has been told of the messages that were skipped or dropped, or cannot be reached. */
@@ -75,7 +73,6 @@ export const noRelay: RelayWaits = {
   waitUntilDelivered: () => undefined,
   prepare: () => undefined,
   endJob: () => undefined,
-  reportsCrashes: () => false,
   reachesQuorum: () => true,
   reportGap: () => undefined,
   updateStreams: () => undefined,

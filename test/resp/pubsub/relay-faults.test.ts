@@ -9,7 +9,7 @@ const settleMs = 16_000;
 
 async function startCluster(level = 9): Promise<RelayCluster> {
   const cluster = new RelayCluster();
-  for (const id of cluster.members) cluster.levels.set(id, level);
+  cluster.level = level;
   for (const id of cluster.members) cluster.start(id);
   await cluster.advance(1000);
   return cluster;
@@ -216,16 +216,6 @@ describe('pub/sub among three voters and a read replica', () => {
     expect(listener.isConnected).to.equal(true);
   });
 
-  it('D1110: disconnects nobody at a removal below level 9, where an orderly stop is not announced', async () => {
-    cluster = await startCluster(8);
-    const listener = await subscribe(2);
-    await cluster.stop(3);
-    await cluster.advance(4000);
-    cluster.members.delete(3);
-    await cluster.advance(2000);
-    expect(listener.isConnected).to.equal(true);
-  });
-
   it('D1086: disconnects nobody at an orderly stop after a job that has not committed here', async () => {
     const listener = await subscribe(2);
     void cluster.get(1).relay.prepare(Symbol());
@@ -329,8 +319,7 @@ async function runRandomHistory(pick: (count: number) => number, label: string):
     else if (action < 16) cluster.isolate(node);
     else if (action < 17) cluster.cuts.add(`${node}>${1 + pick(4)}`);
     else if (action < 18) cluster.cuts.clear();
-    // Below level 9 a node writes no record, so its crash is not covered.
-    else if (cluster.levels.get(node) === 9 && cluster.disks.has(node)) cluster.crash(node);
+    else cluster.crash(node);
   }
   cluster.cuts.clear();
   for (const id of cluster.members) if (!cluster.isRunning(id)) cluster.start(id);

@@ -15,8 +15,9 @@ class History {
   private readonly owed: (readonly [Listener, string])[] = [];
   private count = 0;
 
-  static async start(): Promise<History> {
+  static async start(level: number): Promise<History> {
     const history = new History();
+    history.cluster.level = level;
     for (const id of history.cluster.members) history.cluster.start(id);
     await history.cluster.advance(1000);
     return history;
@@ -65,228 +66,229 @@ class History {
   }
 }
 
-describe('pub/sub while nodes join and leave', () => {
-  let history: History;
-  let cluster: RelayCluster;
-  beforeEach(async () => {
-    history = await History.start();
-    ({ cluster } = history);
-  });
+for (const level of [8, 9])
+  describe(`pub/sub while nodes join and leave at cluster level ${level}`, () => {
+    let history: History;
+    let cluster: RelayCluster;
+    beforeEach(async () => {
+      history = await History.start(level);
+      ({ cluster } = history);
+    });
 
-  function cutOff(node: number): void {
-    cluster.isolate(node);
-    cluster.freezeView(node);
-  }
-
-  function join(node: number): void {
-    cluster.members.add(node);
-    cluster.start(node);
-  }
-
-  it('D1130: a node that is removed while it is cut off stops acknowledging messages', async () => {
-    await history.run(2000, 1, 2);
-    cutOff(1);
-    cluster.members.delete(1);
-    await history.run(40_000, 1, 2);
-    await history.expectNoSilentLoss();
-    expect(history.errors[0]).to.contain('a majority of neither');
-  });
-
-  it('D1130: refuses the first message of a quiet node that was cut off and removed long ago', async () => {
-    cutOff(1);
-    cluster.members.delete(1);
-    await cluster.advance(settleMs);
-    const local = await history.subscribe(1);
-    history.publish(1);
-    await cluster.advance(11_000);
-    expect(history.errors).to.have.length(1);
-    expect(local.heard).to.deep.equal([]);
-  });
-
-  it('D1130: does not count the answers of a minority that was cut off together', async () => {
-    for (const node of [1, cluster.reader]) {
-      for (const other of [2, 3]) cluster.cut(node, other);
+    function cutOff(node: number): void {
+      cluster.isolate(node);
       cluster.freezeView(node);
     }
-    await history.run(12_000, 1);
-    expect(history.acknowledged).to.deep.equal([]);
-  });
 
-  it('D1130: publishes with the majority of a shard while the metadata group has none', async () => {
-    join(5);
-    cluster.groups = [
-      [3, 5, 2],
-      [1, 2, 3],
-    ];
-    for (const node of [3, 5]) cluster.crash(node);
-    const listener = await history.subscribe(2);
-    await history.run(20_000, 1);
-    expect(listener.heard).to.have.length(40);
-  });
+    function join(node: number): void {
+      cluster.members.add(node);
+      cluster.start(node);
+    }
 
-  it('D1130: waits through a short partition, and refuses at once only while a long one lasts', async () => {
-    cluster.isolate(1);
-    history.publish(1);
-    await cluster.advance(5000);
-    cluster.cuts.clear();
-    await cluster.advance(settleMs);
-    expect(history.acknowledged).to.deep.equal(['m0']);
-    cluster.isolate(1);
-    await history.run(11_000, 1);
-    expect(history.errors).to.have.length(22);
-    cluster.cuts.clear();
-    await history.run(5000, 1);
-    expect(history.acknowledged.at(-1)).to.equal('m32');
-  });
-
-  it('D1130: a removed node that reaches all members keeps publishing, also to a node that was idle', async () => {
-    cluster.members.delete(1);
-    await history.run(15_000, 1);
-    const listener = await history.subscribe(2);
-    await history.run(5000, 1);
-    await history.expectNoSilentLoss();
-    expect(history.errors).to.deep.equal([]);
-    expect(listener.isConnected).to.equal(true);
-    expect(listener.heard).to.have.length(10);
-  });
-
-  for (const knows of [true, false])
-    it(`D1130: a removed node that reaches only a majority stops, if it ${knows ? 'knows' : 'must learn'} of its removal`, async () => {
-      cluster.cut(1, 2);
-      if (!knows) cluster.freezeView(1);
+    it('D1130: a node that is removed while it is cut off stops acknowledging messages', async () => {
+      await history.run(2000, 1, 2);
+      cutOff(1);
       cluster.members.delete(1);
       await history.run(40_000, 1, 2);
       await history.expectNoSilentLoss();
-      expect(history.errors[0]).to.contain('was removed from the cluster');
+      expect(history.errors[0]).to.contain('a majority of neither');
     });
 
-  it('D1130: a removed node does not rely on a stream that it has ended', async () => {
-    cluster.members.delete(1);
-    await cluster.advance(settleMs);
-    await history.subscribe(2);
-    history.publish(1);
-    await cluster.advance(6500);
-    cluster.isolate(1);
-    history.publish(1);
-    await history.expectNoSilentLoss();
-    expect(history.acknowledged).to.deep.equal(['m0']);
-  });
+    it('D1130: refuses the first message of a quiet node that was cut off and removed long ago', async () => {
+      cutOff(1);
+      cluster.members.delete(1);
+      await cluster.advance(settleMs);
+      const local = await history.subscribe(1);
+      history.publish(1);
+      await cluster.advance(11_000);
+      expect(history.errors).to.have.length(1);
+      expect(local.heard).to.deep.equal([]);
+    });
 
-  for (const restarts of [false, true])
-    it(`D1133: disconnects the subscribers of a removed node that ${restarts ? 'has restarted' : 'is cut off'}, again and again`, async () => {
-      if (restarts) cluster.crash(2);
-      else cutOff(2);
-      cluster.members.delete(2);
-      if (restarts) cluster.start(2);
-      await history.run(40_000, 1, 2);
+    it('D1130: does not count the answers of a minority that was cut off together', async () => {
+      for (const node of [1, cluster.reader]) {
+        for (const other of [2, 3]) cluster.cut(node, other);
+        cluster.freezeView(node);
+      }
+      await history.run(12_000, 1);
+      expect(history.acknowledged).to.deep.equal([]);
+    });
+
+    it('D1130: publishes with the majority of a shard while the metadata group has none', async () => {
+      join(5);
+      cluster.groups = [
+        [3, 5, 2],
+        [1, 2, 3],
+      ];
+      for (const node of [3, 5]) cluster.crash(node);
+      const listener = await history.subscribe(2);
+      await history.run(20_000, 1);
+      expect(listener.heard).to.have.length(40);
+    });
+
+    it('D1130: waits through a short partition, and refuses at once only while a long one lasts', async () => {
+      cluster.isolate(1);
+      history.publish(1);
+      await cluster.advance(5000);
+      cluster.cuts.clear();
+      await cluster.advance(settleMs);
+      expect(history.acknowledged).to.deep.equal(['m0']);
+      cluster.isolate(1);
+      await history.run(11_000, 1);
+      expect(history.errors).to.have.length(22);
+      cluster.cuts.clear();
+      await history.run(5000, 1);
+      expect(history.acknowledged.at(-1)).to.equal('m32');
+    });
+
+    it('D1130: a removed node that reaches all members keeps publishing, also to a node that was idle', async () => {
+      cluster.members.delete(1);
+      await history.run(15_000, 1);
+      const listener = await history.subscribe(2);
+      await history.run(5000, 1);
       await history.expectNoSilentLoss();
-      expect(history.acknowledged).to.have.length(80);
+      expect(history.errors).to.deep.equal([]);
+      expect(listener.isConnected).to.equal(true);
+      expect(listener.heard).to.have.length(10);
     });
 
-  it('D1133: keeps the subscribers of a node that is cut off briefly, or only from a minority', async () => {
-    const listener = await history.subscribe(2);
-    cluster.isolate(2);
-    await cluster.advance(7000);
-    cluster.cuts.clear();
-    cluster.cut(2, 3);
-    await cluster.advance(settleMs);
-    expect(listener.isConnected).to.equal(true);
-  });
+    for (const knows of [true, false])
+      it(`D1130: a removed node that reaches only a majority stops, if it ${knows ? 'knows' : 'must learn'} of its removal`, async () => {
+        cluster.cut(1, 2);
+        if (!knows) cluster.freezeView(1);
+        cluster.members.delete(1);
+        await history.run(40_000, 1, 2);
+        await history.expectNoSilentLoss();
+        expect(history.errors[0]).to.contain('was removed from the cluster');
+      });
 
-  function startWithoutTopology(node: number): void {
-    cluster.staleViews.set(node, []);
-    cluster.levels.set(node, 8);
-    cluster.start(node);
-  }
+    it('D1130: a removed node does not rely on a stream that it has ended', async () => {
+      cluster.members.delete(1);
+      await cluster.advance(settleMs);
+      await history.subscribe(2);
+      history.publish(1);
+      await cluster.advance(6500);
+      cluster.isolate(1);
+      history.publish(1);
+      await history.expectNoSilentLoss();
+      expect(history.acknowledged).to.deep.equal(['m0']);
+    });
 
-  it('D1130, D1133: a node without a topology refuses messages, and disconnects its subscribers', async () => {
-    startWithoutTopology(5);
-    const listener = await history.subscribe(5);
-    history.publish(5);
-    await cluster.advance(12_000);
-    expect(history.errors.join()).to.contain('has not joined a cluster');
-    expect(listener).to.deep.include({ heard: [], isConnected: false });
-  });
+    for (const restarts of [false, true])
+      it(`D1133: disconnects the subscribers of a removed node that ${restarts ? 'has restarted' : 'is cut off'}, again and again`, async () => {
+        if (restarts) cluster.crash(2);
+        else cutOff(2);
+        cluster.members.delete(2);
+        if (restarts) cluster.start(2);
+        await history.run(40_000, 1, 2);
+        await history.expectNoSilentLoss();
+        expect(history.acknowledged).to.have.length(80);
+      });
 
-  it('D1130: a node that joins holds a message back until it knows the members', async () => {
-    const listener = await history.subscribe(2);
-    startWithoutTopology(5);
-    history.publish(5);
-    await cluster.advance(3000);
-    cluster.members.add(5);
-    cluster.staleViews.clear();
-    cluster.levels.clear();
-    await cluster.advance(settleMs);
-    expect(listener).to.deep.include({ heard: ['m0'], isConnected: true });
-  });
+    it('D1133: keeps the subscribers of a node that is cut off briefly, or only from a minority', async () => {
+      const listener = await history.subscribe(2);
+      cluster.isolate(2);
+      await cluster.advance(7000);
+      cluster.cuts.clear();
+      cluster.cut(2, 3);
+      await cluster.advance(settleMs);
+      expect(listener.isConnected).to.equal(true);
+    });
 
-  it('D1130: refuses at once when it has begun to stop', async () => {
-    cluster.isolate(1);
-    history.publish(1);
-    void cluster.get(1).relay.close();
-    await cluster.advance(2000);
-    history.publish(1);
-    await cluster.advance(200);
-    expect(history.errors.filter((each) => each.includes('shutting down'))).to.have.length(2);
-  });
+    function startWithoutTopology(node: number): void {
+      cluster.staleViews.set(node, []);
+      cluster.levels.set(node, 8);
+      cluster.start(node);
+    }
 
-  it('D1131: ignores a node that returns, and finds a node gone that was removed long ago', async () => {
-    join(5);
-    cluster.freezeView(cluster.reader);
-    cluster.crash(cluster.reader);
-    cluster.members.delete(5);
-    await cluster.advance(settleMs);
-    cluster.crash(5);
-    const listener = await history.subscribe(1);
-    cluster.start(cluster.reader);
-    await cluster.advance(500);
-    cluster.staleViews.clear();
-    await cluster.advance(settleMs);
-    expect(listener.isConnected).to.equal(true);
-  });
+    it('D1130, D1133: a node without a topology refuses messages, and disconnects its subscribers', async () => {
+      startWithoutTopology(5);
+      const listener = await history.subscribe(5);
+      history.publish(5);
+      await cluster.advance(12_000);
+      expect(history.errors.join()).to.contain('has not joined a cluster');
+      expect(listener).to.deep.include({ heard: [], isConnected: false });
+    });
 
-  it('D1131: disconnects on a node that has joined just after the removal of a publisher', async () => {
-    await history.run(1000, 1);
-    cutOff(1);
-    cluster.members.delete(1);
-    join(5);
-    const listener = await history.subscribe(5);
-    await history.run(2000, 1);
-    await history.expectNoSilentLoss();
-    expect(listener.isConnected).to.equal(false);
-  });
+    it('D1130: a node that joins holds a message back until it knows the members', async () => {
+      const listener = await history.subscribe(2);
+      startWithoutTopology(5);
+      history.publish(5);
+      await cluster.advance(3000);
+      cluster.members.add(5);
+      cluster.staleViews.clear();
+      cluster.levels.clear();
+      await cluster.advance(settleMs);
+      expect(listener).to.deep.include({ heard: ['m0'], isConnected: true });
+    });
 
-  for (const crashes of [false, true])
-    it(`D1132: tells a new node of the messages from before the publisher knew it${crashes ? ', even after a crash' : ''}`, async () => {
+    it('D1130: refuses at once when it has begun to stop', async () => {
+      cluster.isolate(1);
+      history.publish(1);
+      void cluster.get(1).relay.close();
+      await cluster.advance(2000);
+      history.publish(1);
+      await cluster.advance(200);
+      expect(history.errors.filter((each) => each.includes('shutting down'))).to.have.length(2);
+    });
+
+    it('D1131: ignores a node that returns, and finds a node gone that was removed long ago', async () => {
+      join(5);
+      cluster.freezeView(cluster.reader);
+      cluster.crash(cluster.reader);
+      cluster.members.delete(5);
+      await cluster.advance(settleMs);
+      cluster.crash(5);
+      const listener = await history.subscribe(1);
+      cluster.start(cluster.reader);
+      await cluster.advance(500);
+      cluster.staleViews.clear();
+      await cluster.advance(settleMs);
+      expect(listener.isConnected).to.equal(true);
+    });
+
+    it('D1131: disconnects on a node that has joined just after the removal of a publisher', async () => {
       await history.run(1000, 1);
       cutOff(1);
+      cluster.members.delete(1);
       join(5);
       const listener = await history.subscribe(5);
-      await history.run(1000, 1);
-      if (crashes) {
-        cluster.crash(1);
-        cluster.start(1);
-      }
-      cluster.cuts.clear();
+      await history.run(2000, 1);
       await history.expectNoSilentLoss();
       expect(listener.isConnected).to.equal(false);
     });
 
-  it('D1132: disconnects nobody on a node that joins after the last message', async () => {
-    await history.run(1000, 1);
-    await cluster.advance(settleMs);
-    cluster.freezeView(1);
-    join(5);
-    const listener = await history.subscribe(5);
-    cluster.staleViews.clear();
-    await history.expectNoSilentLoss();
-    expect(listener.isConnected).to.equal(true);
+    for (const crashes of [false, true])
+      it(`D1132: tells a new node of the messages from before the publisher knew it${crashes ? ', even after a crash' : ''}`, async () => {
+        await history.run(1000, 1);
+        cutOff(1);
+        join(5);
+        const listener = await history.subscribe(5);
+        await history.run(1000, 1);
+        if (crashes) {
+          cluster.crash(1);
+          cluster.start(1);
+        }
+        cluster.cuts.clear();
+        await history.expectNoSilentLoss();
+        expect(listener.isConnected).to.equal(false);
+      });
+
+    it('D1132: disconnects nobody on a node that joins after the last message', async () => {
+      await history.run(1000, 1);
+      await cluster.advance(settleMs);
+      cluster.freezeView(1);
+      join(5);
+      const listener = await history.subscribe(5);
+      cluster.staleViews.clear();
+      await history.expectNoSilentLoss();
+      expect(listener.isConnected).to.equal(true);
+    });
   });
-});
 
 /** The nodes 1 to 3 vote and stay. The others join and are removed, and stay cut off if they are at the end. */
 async function runRandomHistory(pick: (count: number) => number, label: string): Promise<number> {
-  const history = await History.start();
+  const history = await History.start(8 + pick(2));
   const { cluster } = history;
   let lastNode = cluster.reader;
   for (let step = 0; step < 30; step++) {

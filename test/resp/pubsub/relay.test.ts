@@ -36,7 +36,7 @@ import { seededBytes } from '../../support/seeded-random.js';
 
 const queuedBytesMax = 128 * KiB;
 
-/** These options leave out what level 9 adds, which relay-faults.test.ts covers. */
+/** With these options, a node always holds its lease and skips nobody. relay-faults.test.ts covers the rest. */
 const createLevel8Options = (): Pick<
   PubSubRelayOptions,
   | 'node'
@@ -49,13 +49,9 @@ const createLevel8Options = (): Pick<
 > => ({
   node: 1,
   features: ClusterFeatures.at(8),
-  openStreams: new OpenStreams(
-    { read: () => [], write: () => expect.fail('a write') },
-    silentLog,
-    [],
-  ),
+  openStreams: new OpenStreams({ read: () => [], write: () => Promise.resolve() }, silentLog, []),
   mayNotify: () => false,
-  listGroups: () => [],
+  listGroups: () => [[{ node: 1 }]],
   getMembership: () => 'member',
   onMapVersion: () => undefined,
 });
@@ -172,9 +168,14 @@ describe('pub/sub messages to another node', () => {
     return replies;
   }
 
-  /** Waits until a batch is in flight, and another client has written the publisher's key since. */
+  /** Waits until a message is in flight, and another client has written the publisher's key since. */
   async function waitForBatch(): Promise<void> {
     await waitUntil('an RPC', () => held.length > 0);
+    // A job opens the stream with an empty batch before it commits.
+    if (held.some(({ request }) => !rpc.command.request.decode(request).commands?.length)) {
+      await carry('deliver');
+      return waitForBatch();
+    }
     expect(await here.client().ask('INCR k')).to.be.a('number');
   }
 

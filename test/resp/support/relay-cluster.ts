@@ -45,6 +45,8 @@ export class RelayCluster {
   /** The voters of the Raft groups. */
   groups = [[1, 2, 3]];
   readonly reader = 4;
+  level = 9;
+  /** The level according to the nodes that disagree. */
   readonly levels = new Map<number, number>();
   hasNotifications = false;
   /** The directions that lose all calls or replies, such as "1>2". A sender waits for its deadline. */
@@ -93,7 +95,7 @@ export class RelayCluster {
     const relay = new PubSubRelay({
       ...shared,
       calls,
-      features: new ClusterFeatures(() => this.levels.get(id) ?? 9),
+      features: new ClusterFeatures(() => this.levels.get(id) ?? this.level),
       openStreams: new OpenStreams(file, silentLog, listPeers()),
       mayNotify: () => this.hasNotifications && !isReader(id),
       listPeers,
