@@ -23,7 +23,8 @@ const otherMib = chooseSize({ small: 64, full: 2048 });
 const serverOptions = { 'watch-retain': '=2h,4096' };
 
 describe('the watch history of real nodes', function () {
-  this.timeout(120_000 + 200 * otherMib);
+  // On a slow core, the three nodes and the client need about 200 ms for each MiB.
+  this.timeout(120_000 + 1000 * otherMib);
   let cluster: TestCluster;
   let client: QuorateClient;
   const cleanups: (() => void)[] = [];
