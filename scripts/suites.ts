@@ -139,8 +139,7 @@ function defineSimulations(seed: number): readonly Unit[] {
 const mutantSlices = 20;
 /**
  * At their full size, these files run alone, because their scripts write 50,000 keys. On slow cores that
- * other units share, such a script can exceed a node's time limits: 5 s without the commands that it
- * calls, 30 s with them, and 45 s with its waits and its commit.
+ * other units share, such a script can exceed a node's time limits, although the files slow its clock.
  */
 const filesWithLargeScripts = new Set([
   'processes/applications/backlogs',

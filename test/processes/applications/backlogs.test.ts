@@ -5,7 +5,12 @@
  */
 import { expect } from 'chai';
 import { prepareProgram } from '../../../scripts/application-programs.js';
-import { leaderOf, startCluster, type RunningCluster } from '../support/fixture.js';
+import {
+  leaderOf,
+  slowClockOptions,
+  startCluster,
+  type RunningCluster,
+} from '../support/fixture.js';
 import { withLoadBalancer } from '../support/load-balancer.js';
 import { killNode } from './node-kill.js';
 import { areProgramsInstalled, RunningProgram } from './running-program.js';
@@ -41,7 +46,8 @@ describe(`a backlog of ${jobCount} jobs`, function () {
 
   before(async function () {
     if (!areProgramsInstalled()) this.skip();
-    quorate = await startCluster({ shards: 4, redis: true, hasDefaultTimers: true });
+    const clock = isFullSize ? slowClockOptions() : { hasDefaultTimers: true };
+    quorate = await startCluster({ shards: 4, redis: true, ...clock });
     stopCluster = () => quorate.stop();
   });
   after(() => stopCluster?.());

@@ -43,6 +43,15 @@ export interface ClusterOptions {
   readonly network?: Network;
 }
 
+/** Returns the options of a cluster whose time runs five times slower, so that a script may take 150 s instead of 30. */
+export function slowClockOptions(): ClusterOptions {
+  const preload = new URL(`slow-clock.js?origin=${Date.now()}`, import.meta.url);
+  return {
+    hasDefaultTimers: true,
+    nodeEnvironment: () => ({ NODE_OPTIONS: `--import=${preload.href}` }),
+  };
+}
+
 export interface RunningCluster extends Fixture {
   /** Stops the cluster and removes its data. */
   stop(): Promise<void>;

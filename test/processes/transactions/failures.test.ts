@@ -10,6 +10,7 @@ import { parse, RedisClient } from '../../support/redis-client.js';
 import {
   bytes,
   leaderOf,
+  slowClockOptions,
   startCluster,
   text,
   withCluster,
@@ -18,10 +19,12 @@ import {
 import { ended, migrate, ownerOf, prefixOf } from '../support/migrating.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
 import { readRestored } from '../support/restored-cluster.js';
-import { chooseSize, itAtFullSize } from '../../support/cases.js';
+import { chooseSize, isFullSize, itAtFullSize } from '../../support/cases.js';
 
 /** The default size takes over 25 pieces, and stays far below the time limit of a job on busy cores. */
 const keyCount = chooseSize({ small: 1500, full: 50_000 });
+/** At the full size, the nodes' clocks are slowed, and a commit may take 225 s. */
+const waitMsMax = chooseSize({ small: 60_000, full: 300_000 });
 const fieldCount = 2 * keyCount;
 /** The first key of a transaction makes shard 1 its coordinator. */
 const first = `${prefixOf(0)}first`;
@@ -56,7 +59,7 @@ async function readKeys(client: QuorateClient): Promise<Map<string, string | und
   const values = new Map<string, string | undefined>();
   for await (const { kvs = [] } of client.range(
     { prefix: 'big:', shardSnapshots: true },
-    { timeoutMs: 60_000 },
+    { timeoutMs: waitMsMax },
   ))
     for (const { key, value } of kvs) values.set(text(key) ?? '', text(value));
   expect(values.size).to.equal(keyCount);
@@ -75,7 +78,7 @@ async function readVersion(client: QuorateClient): Promise<number> {
 }
 
 describe('a large commit during a migration, a backup, a range and a watch', function () {
-  this.timeout(240_000);
+  this.timeout(4 * waitMsMax);
   let running: RunningCluster;
   let folder: string;
   let quorate: QuorateCommand;
@@ -114,6 +117,7 @@ describe('a large commit during a migration, a backup, a range and a watch', fun
       shards: 3,
       redis: true,
       flags: { 'redis-flush': 'true' },
+      ...(isFullSize && slowClockOptions()),
     });
     folder = join(running.directory, 'backup');
     quorate = new QuorateCommand(running.cluster.endpoints);
@@ -152,7 +156,7 @@ describe('a large commit during a migration, a backup, a range and a watch', fun
         const reach = (field: typeof sign): Promise<void> =>
           cluster.waitFor(
             field,
-            60_000,
+            waitMsMax,
             async () => isAnswered || (await listLocks(cluster)).some((each) => each[field] > 0),
           );
         await reach('lockedSlots');
@@ -171,10 +175,10 @@ describe('a large commit during a migration, a backup, a range and a watch', fun
         };
         await Promise.all([killAndRestart(), readRanges(), watchCommit(watch)]);
         expect((await ended(running, migration)).state).to.equal('done');
-        await cluster.waitUntilReady(60_000);
+        await cluster.waitUntilReady(waitMsMax);
         await cluster.waitFor(
           'no lock is left',
-          30_000,
+          waitMsMax,
           async () => (await listLocks(cluster)).length === 0,
         );
         expect(await readVersion(client)).to.equal(version);
@@ -204,7 +208,7 @@ describe('a large commit during a migration, a backup, a range and a watch', fun
     const askDuringCommit = async (line: string): Promise<unknown> => {
       await cluster.waitFor(
         'no lock is left',
-        30_000,
+        waitMsMax,
         async () => (await listLocks(cluster)).length === 0,
       );
       version++;
@@ -212,7 +216,7 @@ describe('a large commit during a migration, a backup, a range and a watch', fun
       const committing = commit(2).finally(() => (isAnswered = true));
       await cluster.waitFor(
         'a lock',
-        60_000,
+        waitMsMax,
         async () => isAnswered || (await listLocks(cluster)).length > 0,
       );
       const reply = await redis.ask(line);
