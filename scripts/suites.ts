@@ -138,11 +138,12 @@ function defineSimulations(seed: number): readonly Unit[] {
 
 const mutantSlices = 20;
 /**
- * At their full size, these files run alone, because their scripts write 50,000 keys. On slow cores that
- * other units share, such a script can exceed a node's time limits, although the files slow its clock.
+ * At their full size, these files run alone, because slow cores that other units share can exceed a time limit:
+ * that of a node for a script of 50,000 keys, or the 30 s for which BullMQ locks a job while all slots migrate.
  */
-const filesWithLargeScripts = new Set([
+const filesWithTimeLimits = new Set([
   'processes/applications/backlogs',
+  'processes/applications/bullmq',
   'processes/transactions/failures',
 ]);
 
@@ -170,7 +171,7 @@ export function defineReleaseSuite(seed: number): readonly Unit[] {
       .filter((file) => !needsSystem(file))
       .map((file) => ({
         ...defineTests(file, environment),
-        needsWholeMachine: filesWithLargeScripts.has(file),
+        needsWholeMachine: filesWithTimeLimits.has(file),
       })),
     ...['cluster', 'database', 'sharded'].map((mode) => defineRedisSuite(mode)),
     ...[...smokeFaults.keys()].map((workload) => defineJepsen(workload, seed)),

@@ -58,7 +58,7 @@ describe('the test suites', () => {
     ]);
   });
 
-  it('run a file alone only at its full size, and only if its scripts come near their time limit', () => {
+  it('run a file alone only at its full size, and only if it comes near a time limit', () => {
     const listAloneFiles = (units: readonly Unit[]): readonly string[] =>
       units
         .filter((unit) => unit.kind === 'tests' && unit.needsWholeMachine)
@@ -66,6 +66,7 @@ describe('the test suites', () => {
     expect(listAloneFiles(ci)).to.deep.equal([]);
     expect(listAloneFiles(release)).to.deep.equal([
       'processes/applications/backlogs',
+      'processes/applications/bullmq',
       'processes/transactions/failures',
     ]);
   });
