@@ -123,13 +123,9 @@ export const shownCommands: readonly string[] = [
   'node weight 1 100',
   'node priority 1 50',
   'node label 1 zone=a',
-  'node drain 2',
-  'node undrain 2',
   'node remove 1',
   'shard list',
   'shard show 1',
-  'shard create --replicas 1',
-  'shard remove 3',
   'slot map',
   'slot show 5',
   'slot show --key b',
@@ -165,4 +161,10 @@ export const shownCommands: readonly string[] = [
   'backup verify backups',
   'cluster check --deep',
   'shard repair 1',
+  // These come last because they create and move replicas in the background, and a command that
+  // reports the cluster's health would then exit with another code.
+  'shard create --replicas 1',
+  'shard remove 3',
+  'node drain 2',
+  'node undrain 2',
 ];

@@ -36,9 +36,10 @@ function expectRecordedLines(kinds: string, lines: readonly string[]): void {
   const today = new Set(lines);
   const recorded = recordedLines.filter(isOfKinds);
   expect(recorded).to.not.deep.equal([]);
+  const missing = recorded.filter((line) => !today.has(line));
   expect(
-    recorded.filter((line) => !today.has(line)),
-    `programs and scripts rely on these lines of ${recordFile}`,
+    missing,
+    `programs rely on these lines of ${recordFile}: ${missing.join('; ')}`,
   ).to.deep.equal(intendedBreaks.filter(isOfKinds).sort());
 }
 

@@ -199,8 +199,13 @@ export async function clusterLines(program: string, server: string): Promise<rea
       await cluster.admin.transferLeader({ groupId: 0, toReplica: 0 });
     const commands = shownCommands.map((line) => [...line.split(' '), '-o', 'json']);
     const ran = await run(program, commands, cluster.endpoints.join(','), directory);
-    const response = await fetch(`http://${cluster.node(1).httpAddress}/metrics`);
-    const metrics = metricLines(await response.text());
+    let page = '';
+    // A scrape does not wait for slow nodes, so the first one may lack the cluster's problems.
+    await cluster.waitFor('node 1 reports the metric of problems', 30_000, async () => {
+      page = await (await fetch(`http://${cluster.node(1).httpAddress}/metrics`)).text();
+      return page.includes('\nquorate_problems{');
+    });
+    const metrics = metricLines(page);
     const names = (await withRedis(cluster, (redis) => redis.call('COMMAND', 'LIST'))) as string[];
     return [...ran.flatMap(outputLines), ...metrics, ...names.map((name) => `redis ${name}`)];
   } finally {
