@@ -183,7 +183,7 @@ const transactions: readonly Row[] = [
     `${tooLargeOrErr}. LTRIM and LPOP remove any number if few remain`,
   ],
   [
-    'execution of a transaction or Redis command',
+    'one attempt to execute a transaction or Redis command',
     duration(jobBudget.milliseconds),
     'It is aborted without effect',
   ],
