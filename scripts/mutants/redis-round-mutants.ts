@@ -72,7 +72,7 @@ export const redisRoundMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/transactions/coordinator/coordinator-reader.ts',
     find: "purpose === 'prefetch' ? reply.catch(ignoreTooLarge) : reply",
     replace: "purpose === 'heads' ? reply.catch(ignoreTooLarge) : reply",
-    checks: [tests('resp/execution/many-keys', 'D186')],
+    checks: [tests('shard/transactions/prefetch', 'D186')],
   },
   {
     name: 'failed-job-restarts-in-round',
