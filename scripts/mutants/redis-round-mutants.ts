@@ -92,11 +92,10 @@ export const redisRoundMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'inquiry-chooses-first-key',
-    breaks: 'An inquiry after an upgrade looks for the receipt in another slot',
+    breaks: 'An inquiry looks for the receipt in another slot',
     file: 'src/resp/execution/send-job.ts',
     find: 'sendsHashes, firstKey })',
-    replace:
-      "sendsHashes, firstKey: context.features.level === 6 ? ('choose' as const) : firstKey })",
+    replace: 'sendsHashes, firstKey: session?.isInquiry === true ? undefined : firstKey })',
     checks: [tests('resp/execution/heavy-jobs', 'D286')],
   },
   {
