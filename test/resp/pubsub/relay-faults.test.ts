@@ -52,10 +52,12 @@ describe('pub/sub among three voters and a read replica', () => {
   });
 
   it('D1010: disconnects a subscriber that was skipped because it came during a partition', async () => {
-    cluster.isolate(2);
+    // Node 2 still reaches a quorum, so only the gap can disconnect its subscriber.
+    cluster.cut(1, 2);
     const listener = await subscribe(2);
     await publish(1, 'a');
     await cluster.advance(settleMs);
+    expect(listener.isConnected).to.equal(true);
     cluster.cuts.clear();
     await cluster.advance(4000);
     expect(listener).to.deep.include({ heard: [], isConnected: false });
