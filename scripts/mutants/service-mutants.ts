@@ -83,9 +83,9 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'kept-expiry-below-its-level',
     breaks: 'A leader logs a put that nodes of the previous release cannot apply (D886)',
-    file: 'src/shard/writes/shard-writes.ts',
-    find: "if (this.options.features.has('keptExpiry')) return writes;",
-    replace: 'if (writes.length > 0) return writes;',
+    file: 'src/shard/writes/round-only-writes.ts',
+    find: 'keepsExpiry(each) || ',
+    replace: '(keepsExpiry(each) && writes.length < 0) || ',
     checks: [tests('shard/expiry/expiry')],
   },
 

@@ -19,6 +19,7 @@ import { DashboardClient } from '../support/dashboard-client.js';
 import { RedisClient } from '../support/redis-client.js';
 import { startCounting } from './counting.js';
 import { MixedFeatures } from './mixed-features.js';
+import { expectKeptLeases } from './mixed-leases.js';
 import { expectLockClientsExcludeEachOther, whileCoordinating } from './mixed-locks.js';
 import { migrateBothWays } from './mixed-migrations.js';
 import { expectHistory, historyFlags, writeHistory } from './recorded-history.js';
@@ -139,6 +140,11 @@ describe(`a rolling upgrade from ${previousVersion}`, function () {
         await switchNode(3, today);
         await migrateBothWays(cluster, [1, 3], expectService);
       }));
+
+    it('D916: keeps keys on their leases in a way that the release understands', async () => {
+      await switchNode(3, today);
+      await expectKeptLeases(cluster, { today: 3, released: 1 });
+    });
 
     it('can be rolled back node by node, also after kill -9, which leaves zero padding at the end of the Raft log', () =>
       runStep(async () => {

@@ -26,6 +26,6 @@ export async function keepLifetime(
       'KV_EXPIRED',
       `${describeKeys([key])} has expired during its update: to create it again, pass ttlMs`,
     );
-  // The TTL applies if the key has vanished, and below cluster level 9.
+  // The TTL applies if the key has vanished, and where the cluster cannot keep an expiry yet.
   return { ttlMs: Math.max(1, remainingMs), keepExpiry: true };
 }

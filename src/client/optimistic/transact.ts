@@ -215,7 +215,7 @@ class TransactCall<V, T> {
       const isBelowLevel = isUnapplied(error) && error.code === 'KV_UNIMPLEMENTED';
       if (!isBelowLevel || !then.some(({ put }) => put?.keepExpiry === true))
         return recoverWriteResult(error).succeeded;
-      // Below cluster level 9, only the remaining TTL can be kept, as in `update`.
+      // Below cluster level 9, a transaction can keep only the remaining TTL.
       const withTtls = then.map((each) =>
         each.put ? { put: { ...each.put, keepExpiry: false } } : each,
       );

@@ -284,7 +284,7 @@ export class KvStore<V> extends StoreView<V> {
   /**
    * Replaces the value atomically with a compare-and-swap loop, and returns the new value. `compute` runs again after
    * each conflict, so it should have no side effects; it can throw to abort the update. Unless `ttlMs` or `lease` is given,
-   * the key keeps its lease or its expiry (exactly from level 9). If that passes during the call,
+   * the key keeps its lease or its exact expiry. If that passes during the call,
    * the update fails with KV_EXPIRED instead of creating a permanent key. The updates of one connection
    * take turns on a key. To delete the key or leave it unchanged, use `transact`.
    *

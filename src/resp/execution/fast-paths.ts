@@ -6,7 +6,7 @@
  */
 import { KvError } from '../../runtime/errors.js';
 import { countLookup } from '../../observe/keyspace-counts.js';
-import type { WriteOutcome } from '../../router/messages/outcomes.js';
+import { roundNeeded, type WriteOutcome } from '../../router/messages/outcomes.js';
 import type { KeyOperation } from '../../shard/apply/command.js';
 import { findStaleLevel } from '../clients/staleness.js';
 import type { CommandContext } from '../definition/command.js';
@@ -57,6 +57,7 @@ export function runLogWrite(operation: KeyOperation, attempt: Attempt): void {
   store.write(operation, (result) => {
     endWrite?.(result instanceof KvError ? [] : [findOwnChange(result)]);
     if (!(result instanceof KvError)) attempt.settle(toWriteReply(result));
+    else if (result === roundNeeded.error) attempt.settle(undefined);
     else if (result.outcome === 'notApplied' && counterErrorCodes.has(result.code))
       attempt.settle(undefined);
     else attempt.settle(result);

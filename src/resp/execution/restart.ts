@@ -30,8 +30,8 @@ export type Restart =
    */
   | { readonly kind: 'roundNeeded' }
   /**
-   * The job is too large for one log entry, or its keys keep expiring before it commits. On any
-   * port, it moves to a round of its own, where this reason does not arise.
+   * The job is too large for one log entry, its keys keep expiring before it commits, or it keeps a lease
+   * below cluster level 9. On any port, it moves to a round of its own, where this reason does not arise.
    */
   | { readonly kind: 'heavy' }
   /**

@@ -191,7 +191,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   private readonly summaryKey: Uint8Array;
   private readonly rounds: StoredRounds;
   private readonly roundListeners = new Set<(event: RoundEvent) => void>();
-  private readonly sessionBuffer: SessionBuffer;
+  readonly sessionBuffer: SessionBuffer;
   private slotJournal: SlotJournal;
   private summary: ShardSummary = emptySummary;
   /** The slots assigned at bootstrap. An entry in `slots` overrides this initial state. */

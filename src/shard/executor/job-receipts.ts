@@ -30,7 +30,7 @@ export function createSessionReader(machine: ShardMachine): SessionReader {
     readSession(machine, machine.findSlot(keys[0] ?? noKey), sessionId);
 }
 
-/** Reads a session's record in a slot, or its buffered receipt if that is of a later job. */
+/** Reads a session's record in a slot, together with its buffered results or its buffered receipt. */
 export function readSession(
   machine: ShardMachine,
   slot: Slot,
@@ -38,8 +38,11 @@ export function readSession(
 ): Awaitable<Uint8Array | undefined> {
   const { instance } = machine.live.slotState(slot);
   const key = slotKey(machine.prefix, { slot, instance }, KeyKind.session, sessionId);
-  return mapAwaitable(machine.engine.getManyWithinBytes([key], Infinity), ([stored]) =>
-    pickLatestRecord(stored ?? undefined, machine.receiptBuffer.find(sessionId)),
+  return mapAwaitable(
+    machine.engine.getManyWithinBytes([key], Infinity),
+    ([stored]) =>
+      machine.sessionBuffer.find(sessionId)?.mergeInto(slot, stored ?? undefined) ??
+      pickLatestRecord(stored ?? undefined, machine.receiptBuffer.find(sessionId)),
   );
 }
 

@@ -7,6 +7,7 @@ import {
   encodeWrites,
   type Command,
 } from '../../../src/shard/apply/codecs/command-codec.js';
+import { spansSlots } from '../../../src/shard/apply/commands/write-slot.js';
 import { bytes, increment, put, remove, session, text, write } from '../support/command-texts.js';
 import { HookedEngine } from '../support/hooked-engine.js';
 import { entryOf, Replica } from '../support/replica.js';
@@ -124,17 +125,16 @@ describe('a put that keeps the expiry', () => {
     expect(retry).to.deep.equal(first).and.include({ applied: true });
   });
 
-  it('D886: is logged as an ordinary put with its TTL below cluster level 9', async () => {
+  it('D886: is not logged below cluster level 9, where it needs a round', async () => {
     for (const level of [8, 9]) {
       const served = ServedShard.leading();
       served.level = level;
-      await served.written(write(keep));
+      const { results } = await served.written(write(keep));
+      expect(spansSlots(results[0])).to.equal(level === 8);
       const logged = served.group.proposed
         .map(decodeCommand)
         .flatMap((each) => (each.kind === 'writes' ? each.writes : []));
-      expect(logged.map(({ operation }) => operation)).to.deep.equal([
-        level === 9 ? keep : put('k', 'w', { ttlMs: 500 }),
-      ]);
+      expect(logged.map(({ operation }) => operation)).to.deep.equal(level === 9 ? [keep] : []);
     }
   });
 });

@@ -66,6 +66,10 @@ export function isElementMutation(mutation: Mutation): mutation is ElementMutati
   return mutation.kind === 'put' || mutation.kind === 'take';
 }
 
+export function keepsLease(mutation: Mutation): boolean {
+  return mutation.kind === 'store' && mutation.isLeaseKept === true;
+}
+
 /** Records the result of a job in its session, so that the job takes effect at most once. */
 export interface Receipt {
   readonly kind: 'receipt';

@@ -139,16 +139,22 @@ export function listWriteKeys(operation: WriteOperation | Transaction): readonly
   return leaseKeys.length === 0 ? keys : keys.concat(leaseKeys);
 }
 
+/** Lists the operations of a write. For a transaction, those are both branches. */
+export function listOperations(
+  operation: Write['operation'],
+): readonly (Operation | WriteOperation)[] {
+  return operation.kind === 'transaction' ? [...operation.then, ...operation.else] : [operation];
+}
+
 export function keepsExpiry(operation: Operation | Write['operation']): boolean {
   return operation.kind === 'put' && operation.keepsExpiry === true;
 }
 
 /** Lists the keys whose old values a write may compare, compute with or return. */
 export function listValueKeys(operation: Write['operation']): readonly Uint8Array[] {
-  const isTransaction = operation.kind === 'transaction';
-  const compares = isTransaction ? operation.compare : [];
+  const compares = operation.kind === 'transaction' ? operation.compare : [];
   const keys = compares.filter(({ kind }) => kind === 'value').map(({ key }) => key);
-  for (const each of isTransaction ? [...operation.then, ...operation.else] : [operation]) {
+  for (const each of listOperations(operation)) {
     const replaces = each.kind === 'put' || each.kind === 'delete';
     if (!replaces || each.condition.kind !== 'none' || each.returnPrevious || keepsExpiry(each))
       keys.push(each.key);
@@ -177,7 +183,7 @@ export function readsLeaseMembers(operation: Operation | Write['operation']): bo
   return operation.kind === 'revoke' || findLease(operation) !== undefined;
 }
 
-/** Returns whether a write needs only the record of its own key. Such a write never runs in a round. */
+/** Returns whether a write needs only the record of its own key. */
 export function isSingleKey(operation: Write['operation']): boolean {
   return operation.kind !== 'transaction' && !readsLeaseMembers(operation);
 }

@@ -23,7 +23,11 @@ import type { Session, WriteResult } from '../command.js';
 import { readMachineRecords } from '../codecs/machine-records.js';
 import { encodeResult, readResult, writeResult } from '../codecs/result-codec.js';
 import { mergeSessions, sessionEntriesMax, type Fingerprint } from './sessions.js';
-import type { SessionRecord } from '../codecs/value-codec.js';
+import {
+  decodeSessionRecord,
+  encodeSessionRecord,
+  type SessionRecord,
+} from '../codecs/value-codec.js';
 import { bufferedSessionsMax, bufferedResultsMax } from '../fixed-limits.js';
 
 const formatVersion = 1;
@@ -97,6 +101,12 @@ export class BufferedSession {
     const isOwn = (each: { readonly sequence: number }): boolean => each.sequence === sequence;
     const ownRecord = record && { ...record, entries: stored.filter(isOwn) };
     return mergeSessions(this.toRecord(slot, buffered.filter(isOwn)), ownRecord, 0);
+  }
+
+  /** Returns the encoded union of this session and a slot's encoded record. */
+  mergeInto(slot: Slot, stored: Uint8Array | undefined): Uint8Array {
+    const record = stored && decodeSessionRecord(stored);
+    return encodeSessionRecord(mergeSessions(this.toRecord(slot), record, record?.change ?? 0));
   }
 
   /** Returns the session as a record of one slot. */

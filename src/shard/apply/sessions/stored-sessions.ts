@@ -76,7 +76,7 @@ export class SessionWrite {
 
   private tryToBuffer(result: WriteResult): boolean {
     const { state, slot, session, write } = this;
-    // A transaction or lease write may be retried in a round, which reads only the slots' records.
+    // A transaction or lease write may be retried in a round, which in 0.6.0 reads only the slots' records.
     if (!isSingleKey(write.operation)) return false;
     if ('previous' in result && result.previous !== undefined) return false;
     if (!usesBuffer(state.slot(slot))) return false;

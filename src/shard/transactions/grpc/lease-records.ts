@@ -1,7 +1,12 @@
 /** Loads the records of leases into a round. A lease's keys are known only once it has been read. */
 import { KeyKind } from '../../../../storage/index.js';
 import type { LeaseId, Write } from '../../apply/command.js';
-import { findLeaseIn, groupKeysByLease, mayOverflow } from '../../apply/leases/lease-applier.js';
+import {
+  findLeaseIn,
+  groupKeysByLease,
+  mayOverflow,
+  type LeasedKeys,
+} from '../../apply/leases/lease-applier.js';
 import {
   decodeBucket,
   encodeBucketKey,
@@ -34,13 +39,20 @@ export async function loadLeases(
   if (operation.kind !== 'transaction' && operation.kind !== 'put') return;
   const operations =
     operation.kind === 'put' ? [operation] : [...operation.then, ...operation.else];
-  for (const { id, keys } of groupKeysByLease(operations)) {
-    const lease = findLeaseIn(records.read(id.key), id.revision);
-    if (lease === undefined) continue;
-    const buckets = new Set(Array.from(keys, (key) => findBucket(Buffer.from(key, 'latin1'))));
-    await loadBuckets(records, id.key, lease, [...buckets]);
-    if (mayOverflow(lease, keys)) await loadMembers(records, id.key, lease, job);
-  }
+  for (const leased of groupKeysByLease(operations)) await loadForAttach(records, leased, job);
+}
+
+/** Loads the records of a lease that attaching these keys may read. */
+export async function loadForAttach(
+  records: WorkingSet,
+  { id, keys }: LeasedKeys,
+  job: RoundJob,
+): Promise<void> {
+  const lease = findLeaseIn(records.read(id.key), id.revision);
+  if (lease === undefined) return;
+  const buckets = new Set(Array.from(keys, (key) => findBucket(Buffer.from(key, 'latin1'))));
+  await loadBuckets(records, id.key, lease, [...buckets]);
+  if (mayOverflow(lease, keys)) await loadMembers(records, id.key, lease, job);
 }
 
 export function countMembers(records: WorkingSet, { key, revision }: LeaseId): number {

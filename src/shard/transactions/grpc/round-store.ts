@@ -20,7 +20,10 @@ import { joinChunks } from '../../values/string/chunk-codec.js';
 
 export class RoundStore implements WriteStore {
   readonly namesLeases = true;
-  readonly keepsLeases: boolean;
+  readonly keepsLeases = true;
+  /** The keys that have kept their leases without a mark, and must be attached again (kept-leases.ts). */
+  readonly unmarkedKeys = new Map<string, Uint8Array>();
+  private readonly marksKeptLeases: boolean;
   private readonly records: WorkingSet;
   private readonly changes = new Map<Slot, { readonly key: Uint8Array; change: SlotChange }>();
   /** The index of each lease record and bucket in its write set. */
@@ -28,7 +31,7 @@ export class RoundStore implements WriteStore {
   private nextOrdinal = 0;
 
   constructor(records: WorkingSet, { keepsLeases = false }: LeaseFlags) {
-    this.keepsLeases = keepsLeases;
+    this.marksKeptLeases = keepsLeases;
     this.records = records;
   }
 
@@ -86,7 +89,10 @@ export class RoundStore implements WriteStore {
     return this.nextOrdinal++;
   }
 
-  storeValue(key: Uint8Array, value: StoredValue, cause: StoreCause): void {
+  storeValue(key: Uint8Array, given: StoredValue, cause: StoreCause): void {
+    const isUnmarked = given.isLeaseKept === true && !this.marksKeptLeases;
+    if (isUnmarked) this.unmarkedKeys.set(toMapKey(key), key);
+    const value = isUnmarked ? { ...given, isLeaseKept: false } : given;
     this.records.write(key, value);
     this.ensureChange(key).writeSet.push(toStoreMutation(key, value, cause));
   }

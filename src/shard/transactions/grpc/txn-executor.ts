@@ -48,7 +48,7 @@ import {
 import { WorkingSet } from './working-set.js';
 import { RoundStore } from './round-store.js';
 import { hasUnjoinedString, joinResultStrings } from '../../apply/commands/join-results.js';
-import { isReadStep, type ApplySteps } from '../../apply/apply-steps.js';
+import { attachAgain } from './kept-leases.js';
 
 /** Reports a job's result, once its round is validated. */
 type Deliver = (position: RoundPosition | undefined) => void;
@@ -63,10 +63,8 @@ interface TxnJob extends RoundJob {
 
 /** A round takes no further job once the leases that it revokes or shows have this many keys in total. */
 const leaseMembersMax = 1000;
-const stepsPerPause = 256;
 
 const txnExecutor: RoundExecutor<TxnJob> = {
-  needsWholeChanges: true,
   async execute(queued, reader) {
     const records = new WorkingSet(reader);
     const jobs: TxnJob[] = [];
@@ -80,7 +78,7 @@ const txnExecutor: RoundExecutor<TxnJob> = {
     await Promise.all(jobs.map((job) => job.load(records)));
     const finished = new Map<TxnJob, Deliver>();
     for (const job of jobs) finished.set(job, await job.execute(records));
-    return { parts: records.listParts(), finished };
+    return { parts: records.listParts(), finished, needsWholeChanges: true };
   },
 };
 
@@ -112,7 +110,10 @@ export function writeInRound(
       const bytesBefore = budget?.bytes ?? 0;
       const reserveBytes: ReserveBytes = (bytes) => tryReserve(budget, bytes);
       const store = new RoundStore(records, write);
-      const result = await executeWrite({ records, store, reserveBytes }, { operation, session });
+      const result = await executeWrite(
+        { records, store, reserveBytes, job },
+        { operation, session },
+      );
       if (result instanceof KvError)
         return () => {
           reject(result);
@@ -120,7 +121,7 @@ export function writeInRound(
       const returned = omitIfOverBudget(result, reserveBytes);
       const results = [
         hasUnjoinedString(returned)
-          ? await runSteps(records, joinResultStrings(store, returned))
+          ? await records.runSteps(joinResultStrings(store, returned))
           : returned,
       ];
       return (position) => {
@@ -164,6 +165,7 @@ interface WriteContext {
   readonly records: WorkingSet;
   readonly store: RoundStore;
   readonly reserveBytes: ReserveBytes;
+  readonly job: RoundJob;
 }
 
 /** Answers a retry from its session record, or else evaluates the write and records its result. */
@@ -181,7 +183,11 @@ async function executeWrite(context: WriteContext, write: Write): Promise<WriteR
 
   const record = records.getSession(key, session.clientId);
   const writer = new ByteWriter();
-  encodeOperation(writer, operation);
+  // As in `apply`, the flag is no part of the fingerprint, because the previous release drops it.
+  encodeOperation(
+    writer,
+    operation.kind === 'put' ? { ...operation, keepsExpiry: false } : operation,
+  );
   const fingerprint = computeFingerprint(writer.finish());
   const verdict = classifyWrite(record, session, fingerprint, logMs);
   if (verdict.kind === 'refused') return refused(verdict.refusal);
@@ -202,19 +208,13 @@ async function executeWrite(context: WriteContext, write: Write): Promise<WriteR
   return result;
 }
 
-function evaluate(
-  { records, store, reserveBytes }: WriteContext,
+async function evaluate(
+  context: WriteContext,
   operation: Write['operation'],
 ): Promise<WriteResult> {
-  return runSteps(records, evaluateWrite(store, operation, reserveBytes));
-}
-
-/** Runs the steps without loading their keys, because those are already in memory. */
-async function runSteps(records: WorkingSet, steps: ApplySteps<WriteResult>): Promise<WriteResult> {
-  for (let count = 1; ; count++) {
-    if (count % stepsPerPause === 0) await records.reader.pause();
-    const step = steps.next();
-    if (step.done === true) return step.value;
-    if (isReadStep(step.value)) await step.value.finished;
-  }
+  const { records, store, reserveBytes, job } = context;
+  const result = await records.runSteps(evaluateWrite(store, operation, reserveBytes));
+  if (store.unmarkedKeys.size > 0)
+    await attachAgain(context, [...store.unmarkedKeys.values()], job);
+  return result;
 }

@@ -5,6 +5,7 @@
 import { KeyKind } from '../../../../storage/index.js';
 import { toMapKey } from '../../../runtime/bytes.js';
 import type { Slot } from '../../../slots/slot.js';
+import { isReadStep, type ApplySteps } from '../../apply/apply-steps.js';
 import { isExpired } from '../../apply/state/stored-values.js';
 import type { Part, PartMutation, SessionResult } from '../../apply/transactions/part.js';
 import {
@@ -15,6 +16,8 @@ import {
 } from '../../apply/codecs/value-codec.js';
 import type { SlotPosition } from '../../reads/slot-position.js';
 import type { LoadedKey, RoundJob, RoundReader, SlotSnapshot } from '../job.js';
+
+const stepsPerPause = 256;
 
 /** What one write changes in one slot. */
 export interface SlotChange {
@@ -164,6 +167,16 @@ export class WorkingSet {
       readSet,
       changes,
     }));
+  }
+
+  /** Runs the steps without loading their keys, because those are already in memory. */
+  async runSteps<T>(steps: ApplySteps<T>): Promise<T> {
+    for (let count = 1; ; count++) {
+      if (count % stepsPerPause === 0) await this.reader.pause();
+      const step = steps.next();
+      if (step.done === true) return step.value;
+      if (isReadStep(step.value)) await step.value.finished;
+    }
   }
 
   private find(key: Uint8Array): LoadedKey {

@@ -10,7 +10,8 @@ import { KeyKind } from '../../../../storage/index.js';
 import { asError } from '../../../runtime/errors.js';
 import { nextTick } from '../../../runtime/waits.js';
 import { noKey, type Slot } from '../../../slots/slot.js';
-import type { Part } from '../../apply/transactions/part.js';
+import { keepsLease } from '../../apply/commands/optimistic-commit.js';
+import { listMutations, type Part } from '../../apply/transactions/part.js';
 import { hasExpiryBy } from '../../apply/state/stored-values.js';
 import { abandonedError, diskFullError } from '../../base/shard-errors.js';
 import {
@@ -22,6 +23,7 @@ import {
 } from '../job.js';
 import { JobReceipts } from '../../executor/job-receipts.js';
 import type { Job } from '../../executor/job.js';
+import { attachAgainInParts } from '../grpc/kept-leases.js';
 import { IsolatedListings } from './isolated-listings.js';
 import { PredictionDue, predictKeys } from './reconnaissance.js';
 import type { RoundEntry } from './round-entry.js';
@@ -113,7 +115,7 @@ export class RedisRoundExecutor implements RoundExecutor<RedisRoundJob> {
           checkSize: batch.results.size > 1 ? sizeChecks.batch : sizeChecks.budget,
           areWritesBlind: failure === undefined && batch.areWritesBlind,
         });
-        return { parts, finished: batch.listDeliveries(parts, failure) };
+        return await batch.finish(parts, reader, failure);
       } catch (cause) {
         const [job, second] = batch.results.keys();
         if (cause instanceof RoundInterrupted || job === undefined) throw cause;
@@ -212,7 +214,22 @@ class Batch {
       .map((receipt) => [keyBySession.get(receipt.sessionId) ?? noKey, receipt]);
   }
 
-  listDeliveries(
+  /** Rejects if a job must attach keys to their leases again, and is not alone or cannot do that. */
+  async finish(
+    built: readonly Part[],
+    reader: RoundReader,
+    failure: Failure | undefined,
+  ): Promise<Execution<RedisRoundJob>> {
+    if (this.keyspace.marksKeptLeases || !listMutations(built).some(keepsLease))
+      return { parts: built, finished: this.listDeliveries(built, failure) };
+    // An unavailable lease must fail only the job that needs it.
+    const [job, second] = this.results.keys();
+    if (job === undefined || second !== undefined) throw new Error('the batch must be halved');
+    const parts = await attachAgainInParts(built, reader, job);
+    return { parts, finished: this.listDeliveries(parts, failure), needsWholeChanges: true };
+  }
+
+  private listDeliveries(
     parts: readonly Part[],
     failure: Failure | undefined,
   ): ReadonlyMap<RedisRoundJob, Delivery> {

@@ -1,0 +1,85 @@
+/**
+ * Keeps keys on their leases below cluster level 9, where no value can be marked as having kept its lease.
+ * The round attaches each such key again at its new revision, as a put with that lease would. For example,
+ * an increment of `k` at revision 8 also rewrites the lease's list, which had `k` at revision 5.
+ */
+import { oneEntryLimits } from '../../../config/job-budget.js';
+import { ClusterFeatures, servingClusterLevel } from '../../../config/level.js';
+import { toMapKey } from '../../../runtime/bytes.js';
+import { keepsLease } from '../../apply/commands/optimistic-commit.js';
+import { findLeaseIn, LeaseApplier } from '../../apply/leases/lease-applier.js';
+import { listMutations, type Part, type PartMutation } from '../../apply/transactions/part.js';
+import { arePartsWithin } from '../coordinator/pieces.js';
+import type { RoundJob, RoundReader } from '../job.js';
+import { loadForAttach } from './lease-records.js';
+import { RoundStore } from './round-store.js';
+import { WorkingSet } from './working-set.js';
+
+/** Attaches each key to the lease that its value names, as part of the changes of `store`. */
+export async function attachAgain(
+  { records, store }: { readonly records: WorkingSet; readonly store: RoundStore },
+  keys: readonly Uint8Array[],
+  job: RoundJob,
+): Promise<void> {
+  const leased = keys.flatMap((key) => {
+    const id = records.read(key)?.lease;
+    return id === undefined ? [] : [{ key, id }];
+  });
+  const leaseKeys = leased.map(({ id }) => id.key);
+  await records.reader.load(leaseKeys, job);
+  for (const { key, id } of leased) {
+    if (findLeaseIn(records.read(id.key), id.revision) === undefined) continue;
+    await loadForAttach(records, { id, keys: new Set([toMapKey(key)]) }, job);
+    await records.runSteps(new LeaseApplier(store).attach(id, key));
+  }
+}
+
+/**
+ * Does the same for the parts of one Redis job, which have at most one change each. The result's changes
+ * must stay whole, because the leases list their numbers. Rejects with KvError if that cannot be.
+ */
+export async function attachAgainInParts(
+  parts: readonly Part[],
+  reader: RoundReader,
+  job: RoundJob,
+): Promise<readonly Part[]> {
+  const isWhole = arePartsWithin(
+    parts,
+    { ...oneEntryLimits, records: oneEntryLimits.keys },
+    reader,
+  );
+  if (!isWhole) requireMark('a large write that changes a leased key');
+  const records = new WorkingSet(reader);
+  const unmark = (mutation: PartMutation, revision: number): PartMutation => {
+    if (mutation.kind !== 'store' || mutation.isLeaseKept !== true) return mutation;
+    // The previous release cannot decode a string in chunks that names a lease.
+    if (mutation.isExpanded === true) requireMark('a leased string of this size');
+    records.write(mutation.key, { ...mutation, bytes: mutation.value, revision, ordinal: 0 });
+    return { ...mutation, isLeaseKept: false, ordinal: 0 };
+  };
+  const partsBySlot = new Map<number, Part>();
+  for (const part of parts) {
+    const changes = part.changes.map((change) => ({
+      ...change,
+      writeSet: change.writeSet.map((mutation) => unmark(mutation, part.change + 1)),
+    }));
+    partsBySlot.set(part.slot, { ...part, changes });
+  }
+  const keys = listMutations(parts)
+    .filter(keepsLease)
+    .map(({ key }) => key);
+  await attachAgain({ records, store: new RoundStore(records, {}) }, keys, job);
+  for (const added of records.listParts()) {
+    const { readSet = [], changes = [] } = partsBySlot.get(added.slot) ?? {};
+    partsBySlot.set(added.slot, {
+      ...added,
+      readSet: [...readSet, ...added.readSet],
+      changes: [...changes, ...added.changes],
+    });
+  }
+  return [...partsBySlot.values()];
+}
+
+function requireMark(what: string): void {
+  ClusterFeatures.at(servingClusterLevel).require('keptLease', what);
+}
