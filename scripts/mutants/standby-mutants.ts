@@ -8,7 +8,7 @@ export const standbyMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/meta/commands/standby-commands.ts',
     find: "  if (standby.state !== 'following') return standby;\n",
     replace: '',
-    checks: [tests('sim/standby/standby-sim', 'exactly one point')],
+    checks: [tests('meta/standby-commands', 'D720')],
   },
   {
     name: 'standby-promotes-incomplete-target',
