@@ -22,6 +22,13 @@ export class HeavyJobError extends KvError {
   }
 }
 
+/** Stops a job that keeps a lease below cluster level 9, so that `JobRouter` restarts it in a light round. */
+export class KeptLeaseError extends KvError {
+  constructor() {
+    super('only a round can keep a lease', { code: 'KV_UNIMPLEMENTED', outcome: 'notApplied' });
+  }
+}
+
 export function requireLightRecords(count: number): void {
   if (count > lightJob.records) throw new HeavyJobError();
 }

@@ -201,7 +201,7 @@ export function mayOverflow(lease: Lease, keys: ReadonlySet<string>): boolean {
   return !fits(lease.memberCount + keys.size, lease.memberBytes + sumLengths(keys));
 }
 
-export interface LeasedKeys {
+interface LeasedKeys {
   readonly id: LeaseId;
   /** The keys that are put with this lease, as map keys. */
   readonly keys: Set<string>;

@@ -5,13 +5,12 @@
  */
 import { oneEntryLimits } from '../../../config/job-budget.js';
 import { ClusterFeatures, servingClusterLevel } from '../../../config/level.js';
-import { toMapKey } from '../../../runtime/bytes.js';
 import { keepsLease } from '../../apply/commands/optimistic-commit.js';
-import { findLeaseIn, LeaseApplier } from '../../apply/leases/lease-applier.js';
+import { LeaseApplier } from '../../apply/leases/lease-applier.js';
 import { listMutations, type Part, type PartMutation } from '../../apply/transactions/part.js';
 import { arePartsWithin } from '../coordinator/pieces.js';
 import type { RoundJob, RoundReader } from '../job.js';
-import { loadForAttach } from './lease-records.js';
+import { loadListing } from './lease-records.js';
 import { RoundStore } from './round-store.js';
 import { WorkingSet } from './working-set.js';
 
@@ -27,11 +26,9 @@ export async function attachAgain(
   });
   const leaseKeys = leased.map(({ id }) => id.key);
   await records.reader.load(leaseKeys, job);
-  for (const { key, id } of leased) {
-    if (findLeaseIn(records.read(id.key), id.revision) === undefined) continue;
-    await loadForAttach(records, { id, keys: new Set([toMapKey(key)]) }, job);
-    await records.runSteps(new LeaseApplier(store).attach(id, key));
-  }
+  for (const { key, id } of leased)
+    if (await loadListing(records, id, key))
+      await records.runSteps(new LeaseApplier(store).attach(id, key));
 }
 
 /**

@@ -1,12 +1,7 @@
 /** Loads the records of leases into a round. A lease's keys are known only once it has been read. */
 import { KeyKind } from '../../../../storage/index.js';
 import type { LeaseId, Write } from '../../apply/command.js';
-import {
-  findLeaseIn,
-  groupKeysByLease,
-  mayOverflow,
-  type LeasedKeys,
-} from '../../apply/leases/lease-applier.js';
+import { findLeaseIn, groupKeysByLease, mayOverflow } from '../../apply/leases/lease-applier.js';
 import {
   decodeBucket,
   encodeBucketKey,
@@ -39,20 +34,25 @@ export async function loadLeases(
   if (operation.kind !== 'transaction' && operation.kind !== 'put') return;
   const operations =
     operation.kind === 'put' ? [operation] : [...operation.then, ...operation.else];
-  for (const leased of groupKeysByLease(operations)) await loadForAttach(records, leased, job);
+  for (const { id, keys } of groupKeysByLease(operations)) {
+    const lease = findLeaseIn(records.read(id.key), id.revision);
+    if (lease === undefined) continue;
+    const buckets = new Set(Array.from(keys, (key) => findBucket(Buffer.from(key, 'latin1'))));
+    await loadBuckets(records, id.key, lease, [...buckets]);
+    if (mayOverflow(lease, keys)) await loadMembers(records, id.key, lease, job);
+  }
 }
 
-/** Loads the records of a lease that attaching these keys may read. */
-export async function loadForAttach(
+/** Loads the one bucket that would list a key. Resolves to false if it does not, or the lease has ended. */
+export async function loadListing(
   records: WorkingSet,
-  { id, keys }: LeasedKeys,
-  job: RoundJob,
-): Promise<void> {
+  id: LeaseId,
+  key: Uint8Array,
+): Promise<boolean> {
   const lease = findLeaseIn(records.read(id.key), id.revision);
-  if (lease === undefined) return;
-  const buckets = new Set(Array.from(keys, (key) => findBucket(Buffer.from(key, 'latin1'))));
-  await loadBuckets(records, id.key, lease, [...buckets]);
-  if (mayOverflow(lease, keys)) await loadMembers(records, id.key, lease, job);
+  if (lease === undefined) return false;
+  const members = await readBuckets(records, id.key, lease, [findBucket(key)]);
+  return members.some((member) => Buffer.compare(member.key, key) === 0);
 }
 
 export function countMembers(records: WorkingSet, { key, revision }: LeaseId): number {
@@ -82,13 +82,20 @@ async function loadMembers(
   lease: Lease,
   job: RoundJob,
 ): Promise<readonly Member[]> {
-  const bucketKeys = await loadBuckets(records, leaseKey, lease, listUsedBuckets(lease));
-  const members = bucketKeys.flatMap((key) =>
-    decodeBucket(records.getRecord(leaseKey, KeyKind.element, key)),
-  );
+  const members = await readBuckets(records, leaseKey, lease, listUsedBuckets(lease));
   const keys = members.map(({ key }) => key);
   await records.loadHeads(keys, job);
   return members;
+}
+
+async function readBuckets(
+  records: WorkingSet,
+  leaseKey: Uint8Array,
+  lease: Lease,
+  buckets: readonly number[],
+): Promise<readonly Member[]> {
+  const keys = await loadBuckets(records, leaseKey, lease, buckets);
+  return keys.flatMap((key) => decodeBucket(records.getRecord(leaseKey, KeyKind.element, key)));
 }
 
 /** Loads the buckets, and returns their keys. */

@@ -2,13 +2,16 @@
 import { expect } from 'chai';
 import type { WriteOutcome, WriteResults } from '../../../../src/router/messages/outcomes.js';
 import { routeWrite } from '../../../../src/router/round-writes.js';
+import { decodeCommand } from '../../../../src/shard/apply/codecs/command-codec.js';
 import { decodeValue } from '../../../../src/shard/apply/codecs/value-codec.js';
 import type { LeaseId, Write } from '../../../../src/shard/apply/command.js';
 import { listWriteKeys, spansSlots } from '../../../../src/shard/apply/commands/write-slot.js';
+import { leaseKeysMax } from '../../../../src/shard/apply/fixed-limits.js';
+import { isHeavyRound } from '../../../../src/shard/apply/transactions/part.js';
 import { noKey } from '../../../../src/slots/slot.js';
 import { ShardRedis } from '../../../resp/support/shard-redis.js';
 import { bytes, increment, put, session, transaction, write } from '../../support/command-texts.js';
-import { grant, revoke, toLeaseId } from '../../support/leases.js';
+import { grant, numberKeys, revoke, toLeaseId } from '../../support/leases.js';
 import { RecordedCall } from '../../support/served-shard.js';
 
 /** A gRPC write, or Redis commands that are separated by commas. */
@@ -163,6 +166,21 @@ describe('a key on a lease', () => {
       await Promise.all([...clients, change(write(increment(key, 1)))]);
       const values = await redis.client().askAll([`GET ${key}`, 'GET {a}other']);
       expect([...values, await outlives(lease)]).to.deep.equal(['5', '3', false]);
+    });
+
+    it('needs neither the heavy lane nor the other keys of a full lease', async () => {
+      const lease = await attachKey();
+      const others = numberKeys('{z}', leaseKeysMax - 1).map((name) => put(name, '1', { lease }));
+      await change(write(transaction([], others)));
+      const { proposed } = redis.served.group;
+      const start = proposed.length;
+      await change(`APPEND ${key} 0`);
+      const commits = proposed
+        .slice(start)
+        .map((entry) => decodeCommand(entry))
+        .flatMap((each) => (each.kind === 'commit' ? [each.commit] : []))
+        .map(({ round, parts }) => ({ isHeavy: isHeavyRound(round), slots: parts.length }));
+      expect(commits).to.deep.equal([{ isHeavy: false, slots: 1 }]);
     });
 
     it('D1140: logs only the increments of keys that have no lease, and get none before', async () => {
