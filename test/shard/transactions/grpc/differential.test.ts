@@ -35,12 +35,15 @@ class Side {
   private readonly ring = new HistoryRing(4 * MiB);
   private readonly prefix: string;
   private readonly inRounds: boolean;
+  private readonly marksLeases: boolean;
   private readonly revisionNames = new Map<string, string>();
   private readonly latestRevisions = new Map<string, number>();
   private readonly grants = new Map<string, number>();
   private readonly sent: Write[] = [];
 
-  constructor(prefix: string, inRounds: boolean) {
+  /** Without `marksLeases`, rounds keep leases as below cluster level 9. */
+  constructor(prefix: string, inRounds: boolean, marksLeases = true) {
+    this.marksLeases = marksLeases;
     this.prefix = prefix;
     this.inRounds = inRounds;
     this.replica = Replica.fresh(
@@ -73,8 +76,10 @@ class Side {
         [...operation.then, ...operation.else].every(({ kind }) => kind === 'get');
       const under =
         hasSession && !isRead ? session(1, this.sent.length + 1, { notAfterMs: 9000 }) : undefined;
-      this.sent.push(earlier ?? { operation, session: under });
-      return earlier ?? { operation, session: under };
+      const flags = { namesLeases: true, keepsLeases: this.marksLeases };
+      const sent = earlier ?? { operation, session: under, ...flags };
+      this.sent.push(sent);
+      return sent;
     });
     const target = this.inRounds ? new ReplicaRounds(this.replica) : this.replica;
     const results = await target.write(writes, logTimeMs);
@@ -220,11 +225,11 @@ describe('gRPC writes in rounds', function () {
       minLength: 4,
       maxLength: 10,
     });
-    const property = fc.asyncProperty(batches, async (all) => {
+    const property = fc.asyncProperty(batches, fc.boolean(), async (all, marksLeases) => {
       const [direct, joined, spread] = [
         new Side('{t}', false),
-        new Side('{t}', true),
-        new Side('', true),
+        new Side('{t}', true, marksLeases),
+        new Side('', true, marksLeases),
       ];
       const readAll: Step = {
         build: (side) =>

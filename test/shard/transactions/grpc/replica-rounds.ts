@@ -64,7 +64,10 @@ export class ReplicaRounds implements RoundRunner {
       time,
       isFull: false,
       find: (key) => declared.get(text(key)),
-      load: () => Promise.reject(new Error('gRPC writes declare the keys whose values they read')),
+      load: async (keys) => {
+        for (const key of keys) declared.set(text(key), await this.load(key, time));
+        return 'leader' as const;
+      },
       prefetch: () => Promise.resolve(),
       signal: new AbortController().signal,
       beginJob: () => undefined,
