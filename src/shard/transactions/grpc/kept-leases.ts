@@ -14,6 +14,8 @@ import { loadListing } from './lease-records.js';
 import { RoundStore } from './round-store.js';
 import { WorkingSet } from './working-set.js';
 
+const sizeMax = { bytes: oneEntryLimits.bytes, records: oneEntryLimits.keys };
+
 /** Attaches each key to the lease that its value names, as part of the changes of `store`. */
 export async function attachAgain(
   { records, store }: { readonly records: WorkingSet; readonly store: RoundStore },
@@ -40,17 +42,12 @@ export async function attachAgainInParts(
   reader: RoundReader,
   job: RoundJob,
 ): Promise<readonly Part[]> {
-  const isWhole = arePartsWithin(
-    parts,
-    { ...oneEntryLimits, records: oneEntryLimits.keys },
-    reader,
-  );
-  if (!isWhole) requireMark('a large write that changes a leased key');
+  if (!arePartsWithin(parts, sizeMax, reader)) refuseLargeWrite();
   const records = new WorkingSet(reader);
   const unmark = (mutation: PartMutation, revision: number): PartMutation => {
     if (mutation.kind !== 'store' || mutation.isLeaseKept !== true) return mutation;
     // The previous release cannot decode a string in chunks that names a lease.
-    if (mutation.isExpanded === true) requireMark('a leased string of this size');
+    if (mutation.isExpanded === true) refuseLargeWrite();
     records.write(mutation.key, { ...mutation, bytes: mutation.value, revision, ordinal: 0 });
     return { ...mutation, isLeaseKept: false, ordinal: 0 };
   };
@@ -77,6 +74,7 @@ export async function attachAgainInParts(
   return [...partsBySlot.values()];
 }
 
-function requireMark(what: string): void {
+function refuseLargeWrite(): void {
+  const what = `keeping a key's lease in a write of over ${sizeMax.bytes} bytes or ${sizeMax.records} records`;
   ClusterFeatures.at(servingClusterLevel).require('keptLease', what);
 }

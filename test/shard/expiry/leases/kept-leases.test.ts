@@ -149,7 +149,9 @@ describe('a key on a lease', () => {
       it(`D916: refuses ${name} without an effect`, async () => {
         const lease = await attachKey();
         const [error, ...rest] = await redis.client().askAll([line, `GET ${key}`, 'EXISTS {a}1']);
-        expect(error).to.match(/needs cluster level 9.*quorate cluster upgrade/);
+        expect(error).to.match(
+          /4194304 bytes or 10000 records needs cluster level 9.*quorate cluster upgrade/,
+        );
         expect([...rest, await outlives(lease)]).to.deep.equal(['1', 0, false]);
       });
 
