@@ -22,7 +22,7 @@ export class HeavyJobError extends KvError {
   }
 }
 
-/** Stops a job that keeps a lease below cluster level 9, so that `JobRouter` restarts it in a light round. */
+/** During an upgrade, restarts a command on a leased key as a transaction, which can also update the lease. */
 export class KeptLeaseError extends KvError {
   constructor() {
     super('only a round can keep a lease', { code: 'KV_UNIMPLEMENTED', outcome: 'notApplied' });

@@ -1,6 +1,6 @@
 /**
- * Finds the writes that must run in a round below cluster level 9, where `apply` keeps neither the lease
- * of a counter nor the expiry of a put (see transactions/grpc/kept-leases.ts). Other increments stay fast.
+ * Finds the writes that must run as a transaction (a round) during an upgrade. The log entries of 0.6.0 cannot
+ * keep a counter's lease or a put's expiry (transactions/grpc/kept-leases.ts). Other increments stay fast.
  *
  * Invariant: no increment is logged for a key that may have a lease when the entry is applied. For example,
  * an increment needs a round while a put with a lease is in flight, although the stored value has none yet.
@@ -35,7 +35,7 @@ export class RoundOnlyWrites {
     }
   }
 
-  /** Counts the keys that these writes attach as leased, until the returned function is called. */
+  /** Treats the keys of puts with a lease as leased while those are in flight. Call the result once they are answered. */
   beginAttaches(writes: readonly Write[]): () => void {
     const names = writes
       .flatMap(({ operation }) => listOperations(operation))
@@ -54,7 +54,7 @@ export class RoundOnlyWrites {
   private mayHaveLease(key: Uint8Array): boolean {
     const { machine } = this;
     const slot = machine.findSlot(key);
-    // The entries that import a slot may be in flight too.
+    // A slot that is migrating here may bring a leased key that is not stored yet.
     if (this.attachCounts.has(toMapKey(key)) || !isServing(machine.live.slotState(slot)))
       return true;
     const found = machine.engine.getManyWithinBytes([machine.valueKey(slot, key)], Infinity);

@@ -103,7 +103,7 @@ export class BufferedSession {
     return mergeSessions(this.toRecord(slot, buffered.filter(isOwn)), ownRecord, 0);
   }
 
-  /** Returns the encoded union of this session and a slot's encoded record. */
+  /** Adds this client's buffered results to its stored session record, so that a retry finds all of them. */
   mergeInto(slot: Slot, stored: Uint8Array | undefined): Uint8Array {
     const record = stored && decodeSessionRecord(stored);
     return encodeSessionRecord(mergeSessions(this.toRecord(slot), record, record?.change ?? 0));

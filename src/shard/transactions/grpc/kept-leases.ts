@@ -1,7 +1,9 @@
 /**
- * Keeps keys on their leases below cluster level 9, where no value can be marked as having kept its lease.
- * The round attaches each such key again at its new revision, as a put with that lease would. For example,
- * an increment of `k` at revision 8 also rewrites the lease's list, which had `k` at revision 5.
+ * Keeps a key on its lease when INCR, APPEND or a similar write changes it during an upgrade (cluster level 8).
+ *
+ * A lease lists each of its keys with a revision, and deletes only those that still have it. From level 9, a
+ * flag in the value exempts it from that check. Nodes of 0.6.0 cannot read the flag, so the write's transaction
+ * updates the list instead. For example, an increment that takes `k` from revision 5 to 8 also stores 8 there.
  */
 import { oneEntryLimits } from '../../../config/job-budget.js';
 import { ClusterFeatures, servingClusterLevel } from '../../../config/level.js';
@@ -16,7 +18,7 @@ import { WorkingSet } from './working-set.js';
 
 const sizeMax = { bytes: oneEntryLimits.bytes, records: oneEntryLimits.keys };
 
-/** Attaches each key to the lease that its value names, as part of the changes of `store`. */
+/** Records the new revision of each key in its lease's list of keys, within the same transaction. */
 export async function attachAgain(
   { records, store }: { readonly records: WorkingSet; readonly store: RoundStore },
   keys: readonly Uint8Array[],
@@ -34,8 +36,8 @@ export async function attachAgain(
 }
 
 /**
- * Does the same for the parts of one Redis job, which have at most one change each. The result's changes
- * must stay whole, because the leases list their numbers. Rejects with KvError if that cannot be.
+ * Adds those updates to the writes of one Redis command or script. Each slot's writes must then be applied
+ * together, or their keys would get other revisions than listed. Rejects with KvError if they are too large for that.
  */
 export async function attachAgainInParts(
   parts: readonly Part[],
@@ -46,7 +48,7 @@ export async function attachAgainInParts(
   const records = new WorkingSet(reader);
   const unmark = (mutation: PartMutation, revision: number): PartMutation => {
     if (mutation.kind !== 'store' || mutation.isLeaseKept !== true) return mutation;
-    // The previous release cannot decode a string in chunks that names a lease.
+    // The previous release cannot decode a chunked string that carries a lease id.
     if (mutation.isExpanded === true) refuseLargeWrite();
     records.write(mutation.key, { ...mutation, bytes: mutation.value, revision, ordinal: 0 });
     return { ...mutation, isLeaseKept: false, ordinal: 0 };

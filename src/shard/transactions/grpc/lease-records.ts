@@ -43,7 +43,7 @@ export async function loadLeases(
   }
 }
 
-/** Loads the one bucket that would list a key. Resolves to false if it does not, or the lease has ended. */
+/** Resolves to whether the lease exists and lists the key. It loads only the key's hash bucket of that list. */
 export async function loadListing(
   records: WorkingSet,
   id: LeaseId,

@@ -21,7 +21,7 @@ import { joinChunks } from '../../values/string/chunk-codec.js';
 export class RoundStore implements WriteStore {
   readonly namesLeases = true;
   readonly keepsLeases = true;
-  /** The keys that have kept their leases without a mark, and must be attached again (kept-leases.ts). */
+  /** During an upgrade, the changed keys whose leases must be told their new revisions (kept-leases.ts). */
   readonly unmarkedKeys = new Map<string, Uint8Array>();
   private readonly marksKeptLeases: boolean;
   private readonly records: WorkingSet;

@@ -183,7 +183,7 @@ async function executeWrite(context: WriteContext, write: Write): Promise<WriteR
 
   const record = records.getSession(key, session.clientId);
   const writer = new ByteWriter();
-  // As in `apply`, the flag is no part of the fingerprint, because the previous release drops it.
+  // A leader of 0.6.0 drops `keepsExpiry`, so a retry must match with or without it, as in `apply`.
   encodeOperation(
     writer,
     operation.kind === 'put' ? { ...operation, keepsExpiry: false } : operation,

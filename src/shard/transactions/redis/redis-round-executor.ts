@@ -214,7 +214,7 @@ class Batch {
       .map((receipt) => [keyBySession.get(receipt.sessionId) ?? noKey, receipt]);
   }
 
-  /** Rejects if a job must attach keys to their leases again, and is not alone or cannot do that. */
+  /** Builds the result. During an upgrade, this adds updates of the leases of changed keys (kept-leases.ts). */
   async finish(
     built: readonly Part[],
     reader: RoundReader,
@@ -222,7 +222,7 @@ class Batch {
   ): Promise<Execution<RedisRoundJob>> {
     if (this.keyspace.marksKeptLeases || !listMutations(built).some(keepsLease))
       return { parts: built, finished: this.listDeliveries(built, failure) };
-    // An unavailable lease must fail only the job that needs it.
+    // The lease's shard may be down, which must not fail other jobs. So the caller retries with fewer.
     const [job, second] = this.results.keys();
     if (job === undefined || second !== undefined) throw new Error('the batch must be halved');
     const parts = await attachAgainInParts(built, reader, job);
