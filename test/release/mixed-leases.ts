@@ -1,4 +1,4 @@
-/** Checks that a release reads and ends the leases that today's version has kept below its own level. */
+/** Checks that a release honours the leases and expiries that today's version has kept below its own level. */
 import { expect } from 'chai';
 import { slotOf } from '../../src/client/index.js';
 import type { LocalCluster } from '../../src/testing/local-cluster.js';
@@ -41,7 +41,17 @@ export async function expectKeptLeases(
     }
   }
 
+  const expiring = { key: bytes('{a}expiring'), value: bytes('1') };
+  await client.put({ ...expiring, ttlMs: 3_600_000 });
+  const readExpiry = async (): Promise<number | undefined> =>
+    (await client.get({ key: expiring.key })).kv?.expiresAtMs;
+  const expiresAtMs = await readExpiry();
+  await client.txn({ then: [{ put: { ...expiring, ttlMs: 1, keepExpiry: true } }] });
+
   await leadFrom('a', nodes.released);
+  expect(await readExpiry())
+    .to.equal(expiresAtMs)
+    .and.be.above(0);
   const readAll = (): Promise<(string | undefined)[]> =>
     Promise.all(
       names.map(async (name) => text((await client.get({ key: bytes(name) })).kv?.value)?.at(-1)),

@@ -26,6 +26,6 @@ export async function keepLifetime(
       'KV_EXPIRED',
       `${describeKeys([key])} has expired during its update: to create it again, pass ttlMs`,
     );
-  // The TTL applies if the key has vanished, and where the cluster cannot keep an expiry yet.
+  // The TTL applies if the key has vanished, and on a node of 0.6.0, which ignores `keepExpiry`.
   return { ttlMs: Math.max(1, remainingMs), keepExpiry: true };
 }

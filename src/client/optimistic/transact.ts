@@ -212,14 +212,7 @@ class TransactCall<V, T> {
     try {
       return (await this.scope.client.txn({ compare, then }, this.createOptions())).succeeded;
     } catch (error) {
-      const isBelowLevel = isUnapplied(error) && error.code === 'KV_UNIMPLEMENTED';
-      if (!isBelowLevel || !then.some(({ put }) => put?.keepExpiry === true))
-        return recoverWriteResult(error).succeeded;
-      // Below cluster level 9, a transaction can keep only the remaining TTL.
-      const withTtls = then.map((each) =>
-        each.put ? { put: { ...each.put, keepExpiry: false } } : each,
-      );
-      return this.sendWrites(compare, withTtls);
+      return recoverWriteResult(error).succeeded;
     }
   }
 

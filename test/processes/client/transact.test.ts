@@ -10,7 +10,6 @@ import {
   type KvConnection,
   type TransactionView,
 } from '../../../src/client/index.js';
-import { notAppliedError } from '../../../src/runtime/errors.js';
 import { startCluster, type TestCluster } from '../../../src/testing/index.js';
 import { patientTimers } from '../support/fixture.js';
 import { migrate, migrationOf } from '../support/migrating.js';
@@ -286,19 +285,6 @@ function testLifetimes(): void {
     } while (error instanceof RangeError);
     expect(error).to.include({ code: 'KV_EXPIRED', outcome: 'notApplied' });
     expect(await kv.get('expiring')).to.equal(undefined);
-  });
-
-  it('keeps the remaining TTL if the cluster level is too low for the exact expiry', async () => {
-    using old = connect({ endpoints: cluster.endpoints, timeoutMs });
-    const txn = old.client.txn.bind(old.client);
-    old.client.txn = (request, options) =>
-      request.then?.some(({ put }) => put?.keepExpiry) === true
-        ? Promise.reject(notAppliedError('KV_UNIMPLEMENTED', 'needs level 9'))
-        : txn(request, options);
-    await old.put('level', 'a', { ttlMs: hourMs });
-    await old.transact((tx) => tx.put('level', 'b', { keepExpiry: true }));
-    expect(await kv.get('level')).to.equal('b');
-    expect(await readExpiry('level')).to.be.closeTo(Date.now() + hourMs, hourMs / 2);
   });
 }
 

@@ -51,7 +51,7 @@ describe('ranges of expanded strings', () => {
   });
 
   it('do not count the string of a RangePage against that call', async () => {
-    const router = { requireFeature: () => undefined } as unknown as Router;
+    const router = {} as Router;
     const { clock, entry: views, memory } = nodes;
     const node = { mapVersion: () => 1 };
     const handle = createRangeMethods({ ...node, router, clock, views, limits }).get(

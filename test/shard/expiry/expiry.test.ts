@@ -8,7 +8,16 @@ import {
   type Command,
 } from '../../../src/shard/apply/codecs/command-codec.js';
 import { spansSlots } from '../../../src/shard/apply/commands/write-slot.js';
-import { bytes, increment, put, remove, session, text, write } from '../support/command-texts.js';
+import {
+  bytes,
+  increment,
+  put,
+  remove,
+  session,
+  text,
+  transaction,
+  write,
+} from '../support/command-texts.js';
 import { HookedEngine } from '../support/hooked-engine.js';
 import { entryOf, Replica } from '../support/replica.js';
 import { ServedShard } from '../support/served-shard.js';
@@ -118,11 +127,15 @@ describe('a put that keeps the expiry', () => {
   });
 
   it('D886: is applied once if it is retried after the upgrade', async () => {
-    const [first, retry] = await Replica.fresh().write([
-      write(put('k', 'w', { ttlMs: 500 }), session(1, 1)),
+    const plain = put('k', 'w', { ttlMs: 500 });
+    const [first, retry, firstTxn, retriedTxn] = await Replica.fresh().write([
+      write(plain, session(1, 1)),
       write(keep, session(1, 1)),
+      write(transaction([], [plain], [plain]), session(2, 1)),
+      write(transaction([], [keep], [keep]), session(2, 1)),
     ]);
     expect(retry).to.deep.equal(first).and.include({ applied: true });
+    expect(retriedTxn).to.deep.equal(firstTxn).and.include({ succeeded: true });
   });
 
   it('D886: is not logged below cluster level 9, where it needs a round', async () => {

@@ -76,7 +76,7 @@ import {
 } from './condition-codec.js';
 import { UnknownCommand } from './unknown-command.js';
 import { decodeLeaseId, encodeLeaseId } from './value-codec.js';
-import { findReceiptKey, isOnePhase, keepsExpiry } from '../commands/write-slot.js';
+import { findReceiptKey, isOnePhase, keepsAnyExpiry, keepsExpiry } from '../commands/write-slot.js';
 
 export const formatVersion = 1;
 export const commandKind = {
@@ -483,7 +483,11 @@ function decodeWrite(reader: ByteReader): DecodedWrite {
   const from = reader.position;
   const operation = decodeOperation(reader);
   if (operation.kind === 'get') throw new RangeError('a get is no write');
-  const operationBytes = session === undefined ? noBytes : reader.bytesSince(from);
+  let operationBytes: Uint8Array = noBytes;
+  if (session !== undefined)
+    operationBytes = keepsAnyExpiry(operation)
+      ? encodeForFingerprint(operation)
+      : reader.bytesSince(from);
   return {
     session,
     operation,
@@ -491,9 +495,22 @@ function decodeWrite(reader: ByteReader): DecodedWrite {
     keepsLargeResult: kind === sessionKind.keepsLargeResult,
     namesLeases: code >= namesLeasesFlag,
     keepsLeases: (code & keepsLeasesFlag) !== 0,
-    // A put may be logged without this prefix below level 9, and its retry with it.
-    operationBytes: keepsExpiry(operation) ? operationBytes.subarray(1) : operationBytes,
+    operationBytes,
   };
+}
+
+/** Encodes a write without `keepsExpiry`. A node of 0.6.0 drops that field, and a retry on a newer node must match. */
+export function encodeForFingerprint(operation: Write['operation']): Uint8Array {
+  const strip = <T extends Operation | Write['operation']>(each: T): T =>
+    keepsExpiry(each) ? { ...each, keepsExpiry: false } : each;
+  const writer = new ByteWriter();
+  encodeOperation(
+    writer,
+    operation.kind === 'transaction'
+      ? { ...operation, then: operation.then.map(strip), else: operation.else.map(strip) }
+      : strip(operation),
+  );
+  return writer.finish();
 }
 
 function decodeChange(reader: ByteReader): CheckpointChange {

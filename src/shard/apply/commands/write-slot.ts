@@ -150,6 +150,11 @@ export function keepsExpiry(operation: Operation | Write['operation']): boolean 
   return operation.kind === 'put' && operation.keepsExpiry === true;
 }
 
+export function keepsAnyExpiry(operation: Write['operation']): boolean {
+  if (operation.kind !== 'transaction') return keepsExpiry(operation);
+  return operation.then.some(keepsExpiry) || operation.else.some(keepsExpiry);
+}
+
 /** Lists the keys whose old values a write may compare, compute with or return. */
 export function listValueKeys(operation: Write['operation']): readonly Uint8Array[] {
   const compares = operation.kind === 'transaction' ? operation.compare : [];

@@ -7,10 +7,9 @@
  * joined the keys.
  */
 import { KeyKind } from '../../../../storage/index.js';
-import { ByteWriter } from '../../../runtime/bytes.js';
 import { KvError } from '../../../runtime/errors.js';
 import { noKey } from '../../../slots/slot.js';
-import { encodeOperation } from '../../apply/codecs/command-codec.js';
+import { encodeForFingerprint } from '../../apply/codecs/command-codec.js';
 import type { LeaseId, Write, WriteResult } from '../../apply/command.js';
 import { encodeResult } from '../../apply/codecs/result-codec.js';
 import {
@@ -182,13 +181,7 @@ async function executeWrite(context: WriteContext, write: Write): Promise<WriteR
   if (session === undefined) return evaluate(context, operation);
 
   const record = records.getSession(key, session.clientId);
-  const writer = new ByteWriter();
-  // A leader of 0.6.0 drops `keepsExpiry`, so a retry must match with or without it, as in `apply`.
-  encodeOperation(
-    writer,
-    operation.kind === 'put' ? { ...operation, keepsExpiry: false } : operation,
-  );
-  const fingerprint = computeFingerprint(writer.finish());
+  const fingerprint = computeFingerprint(encodeForFingerprint(operation));
   const verdict = classifyWrite(record, session, fingerprint, logMs);
   if (verdict.kind === 'refused') return refused(verdict.refusal);
   if (verdict.kind === 'repeated') return answerRetry(operation, verdict.result);

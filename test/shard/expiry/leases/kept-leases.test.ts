@@ -25,6 +25,9 @@ const keeping: Readonly<Record<string, Change>> = {
     transaction([], [increment(key, 1), increment('{b}other', 1), increment(key, 1)]),
   ),
   'a put that keeps the expiry': write(put(key, '2', { ttlMs: 60_000, keepsExpiry: true })),
+  'a transaction that keeps the expiry': write(
+    transaction([], [put(key, '2', { ttlMs: 60_000, keepsExpiry: true })]),
+  ),
   INCR: `INCR ${key}`,
   DECRBY: `DECRBY ${key} 2`,
   INCRBYFLOAT: `INCRBYFLOAT ${key} 0.5`,
@@ -224,14 +227,15 @@ describe('a key on a lease', () => {
       expect(await redis.client().ask(`GET ${key}`)).to.equal('2');
     });
 
-    it('D886: keeps an expiry exactly, in a put whose retry is recognised after the upgrade', async () => {
-      await change(write(put(key, '1', { ttlMs: 9000 })));
-      const { expiresAtMs } = await readRecord();
-      const keep = once(put(key, '2', { ttlMs: 60_000, keepsExpiry: true }));
-      const first = await send(keep);
-      expect(await readRecord()).to.deep.include({ expiresAtMs, bytes: bytes('2') });
-      redis.served.level = 9;
-      expect(await send(keep)).to.deep.equal(first);
-    });
+    const keep = put(key, '2', { ttlMs: 60_000, keepsExpiry: true });
+    for (const operation of [keep, transaction([], [keep])])
+      it(`D886: keeps an expiry exactly, in a ${operation.kind} whose retry is recognised after the upgrade`, async () => {
+        await change(write(put(key, '1', { ttlMs: 9000 })));
+        const { expiresAtMs } = await readRecord();
+        const first = await send(once(operation));
+        expect(await readRecord()).to.deep.include({ expiresAtMs, bytes: bytes('2') });
+        redis.served.level = 9;
+        expect(await send(once(operation))).to.deep.equal(first);
+      });
   });
 });
