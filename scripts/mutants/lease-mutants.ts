@@ -91,8 +91,16 @@ export const leaseMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'increment-overtakes-its-lease',
     breaks: 'At level 8, an increment detaches a key whose put is still in flight (D1140)',
     file: 'src/shard/writes/shard-writes.ts',
-    find: 'roundOnly?.beginAttaches(writes)',
-    replace: 'roundOnly?.beginAttaches([])',
+    find: 'roundOnly?.beginPuts(writes)',
+    replace: 'roundOnly?.beginPuts([])',
+    checks: [tests('shard/expiry/leases/kept-leases', 'D1140')],
+  },
+  {
+    name: 'increment-overtakes-negative-zero',
+    breaks: 'At level 8, an increment accepts a `-0` that a job is still committing (D1140)',
+    file: 'src/shard/writes/round-only-writes.ts',
+    find: 'negativeZero.equals(mutation.value)',
+    replace: 'mutation.value.length < 0',
     checks: [tests('shard/expiry/leases/kept-leases', 'D1140')],
   },
   {

@@ -11,7 +11,7 @@
  */
 import { ReplyMemoryError } from '../../router/memory/reply-memory.js';
 import { KvError } from '../../runtime/errors.js';
-import { HeavyJobError, KeptLeaseError } from '../../shard/executor/job-size.js';
+import { HeavyJobError, RoundOnlyError } from '../../shard/executor/job-size.js';
 import { FieldsDueError } from '../../shard/values/field-expiry/expire-fields.js';
 import { SlotNeededError } from '../../shard/values/key-source.js';
 import type { Reply } from '../protocol/reply.js';
@@ -25,8 +25,8 @@ import { ListingStalled } from './round-listing.js';
 /** Each reason states why it cannot recur forever. Besides, no job restarts once its call has ended. */
 export type Restart =
   /**
-   * The job needs a key of another slot, keeps a lease below cluster level 9, or has large values that
-   * only a round can leave unread. It moves to a round, where this reason does not arise.
+   * The job needs a key of another slot, keeps a lease or stores `-0` below cluster level 9, or has large
+   * values that only a round can leave unread. It moves to a round, where this reason does not arise.
    */
   | { readonly kind: 'roundNeeded' }
   /**
@@ -97,7 +97,7 @@ export function findRestart(
   if (error.cause instanceof SlotNeededError) return { kind: 'slotNeeded', key: error.cause.key };
   if (path !== 'slot') return undefined;
   if (error instanceof HeavyJobError) return { kind: 'heavy' };
-  if (error instanceof KeptLeaseError) return { kind: 'roundNeeded' };
+  if (error instanceof RoundOnlyError) return { kind: 'roundNeeded' };
   const mayLeave = request.reach !== 'oneSlot';
   return mayLeave && needsRound(request.job, error) ? { kind: 'roundNeeded' } : undefined;
 }

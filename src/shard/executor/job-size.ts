@@ -22,10 +22,10 @@ export class HeavyJobError extends KvError {
   }
 }
 
-/** During an upgrade, restarts a command on a leased key as a transaction, which can also update the lease. */
-export class KeptLeaseError extends KvError {
+/** During an upgrade, restarts a command as a transaction, for example to update its key's lease too (round-only-writes.ts). */
+export class RoundOnlyError extends KvError {
   constructor() {
-    super('only a round can keep a lease', { code: 'KV_UNIMPLEMENTED', outcome: 'notApplied' });
+    super('only a round can make this write', { code: 'KV_UNIMPLEMENTED', outcome: 'notApplied' });
   }
 }
 

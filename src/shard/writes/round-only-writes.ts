@@ -1,21 +1,35 @@
 /**
  * Finds the writes that must run as a transaction (a round) during an upgrade. The log entries of 0.6.0 cannot
- * keep a counter's lease or a put's expiry (transactions/grpc/kept-leases.ts). Other increments stay fast.
+ * keep a counter's lease or a put's expiry (transactions/grpc/kept-leases.ts), and their increments accept
+ * the value `-0`. Other increments stay fast.
  *
- * Invariant: no increment is logged for a key that may have a lease when the entry is applied. For example,
- * an increment needs a round while a put with a lease is in flight, although the stored value has none yet.
+ * Invariant: no increment is logged for a key that may have a lease, or hold `-0`, when the entry is applied. For
+ * example, an increment needs a round while a put with a lease is in flight, although the stored value has none yet.
  */
 import { toMapKey } from '../../runtime/bytes.js';
 import { decodeValue } from '../apply/codecs/value-codec.js';
-import type { Write } from '../apply/command.js';
-import { findLease, keepsExpiry, listOperations } from '../apply/commands/write-slot.js';
+import type { LeaseId, Write } from '../apply/command.js';
+import { keepsLease, type Mutation } from '../apply/commands/optimistic-commit.js';
+import { keepsExpiry, listOperations } from '../apply/commands/write-slot.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { isServing } from '../migration/slot-state.js';
 
+const negativeZero = Buffer.from('-0');
+
+/** Returns true for a Redis job's mutation that needs a round. Increments wait for a round, and then see what it stored. */
+export function isRoundOnly(mutation: Mutation): boolean {
+  return keepsLease(mutation) || (mutation.kind === 'store' && negativeZero.equals(mutation.value));
+}
+
+/** Returns true if a logged increment of this value would have a wrong effect. */
+function isUnsafeCounter(bytes: Uint8Array, lease: LeaseId | undefined): boolean {
+  return lease !== undefined || negativeZero.equals(bytes);
+}
+
 export class RoundOnlyWrites {
   private readonly machine: ShardMachine;
-  /** The number of unanswered puts that attach each key to a lease. */
-  private readonly attachCounts = new Map<string, number>();
+  /** For each key, the number of unanswered puts that make it an unsafe counter. */
+  private readonly unsafePutCounts = new Map<string, number>();
 
   constructor(machine: ShardMachine) {
     this.machine = machine;
@@ -23,43 +37,47 @@ export class RoundOnlyWrites {
 
   /** Returns for each write of a request whether it needs a round. */
   classify(writes: readonly Write[]): readonly boolean[] {
-    const endAttaches = this.beginAttaches(writes);
+    const endPuts = this.beginPuts(writes);
     try {
       return writes.map(({ operation }) =>
         listOperations(operation).some(
-          (each) => keepsExpiry(each) || (each.kind === 'increment' && this.mayHaveLease(each.key)),
+          (each) => keepsExpiry(each) || (each.kind === 'increment' && this.mayBeUnsafe(each.key)),
         ),
       );
     } finally {
-      endAttaches();
+      endPuts();
     }
   }
 
-  /** Treats the keys of puts with a lease as leased while those are in flight. Call the result once they are answered. */
-  beginAttaches(writes: readonly Write[]): () => void {
+  /** Remembers the puts that make a counter unsafe while they are in flight. Call the result once they are answered. */
+  beginPuts(writes: readonly Write[]): () => void {
     const names = writes
       .flatMap(({ operation }) => listOperations(operation))
-      .flatMap((each) => (findLease(each) === undefined ? [] : [toMapKey(each.key)]));
+      .flatMap((each) =>
+        each.kind === 'put' && isUnsafeCounter(each.value, each.lease) ? [toMapKey(each.key)] : [],
+      );
     const add = (delta: number): void => {
       for (const name of names) {
-        const count = (this.attachCounts.get(name) ?? 0) + delta;
-        if (count === 0) this.attachCounts.delete(name);
-        else this.attachCounts.set(name, count);
+        const count = (this.unsafePutCounts.get(name) ?? 0) + delta;
+        if (count === 0) this.unsafePutCounts.delete(name);
+        else this.unsafePutCounts.set(name, count);
       }
     };
     add(1);
     return () => add(-1);
   }
 
-  private mayHaveLease(key: Uint8Array): boolean {
+  private mayBeUnsafe(key: Uint8Array): boolean {
     const { machine } = this;
     const slot = machine.findSlot(key);
-    // A slot that is migrating here may bring a leased key that is not stored yet.
-    if (this.attachCounts.has(toMapKey(key)) || !isServing(machine.live.slotState(slot)))
+    // A slot that is migrating here may bring a key that is not stored yet.
+    if (this.unsafePutCounts.has(toMapKey(key)) || !isServing(machine.live.slotState(slot)))
       return true;
     const found = machine.engine.getManyWithinBytes([machine.valueKey(slot, key)], Infinity);
-    if (!(found instanceof Promise))
-      return found[0] instanceof Uint8Array && decodeValue(found[0]).lease !== undefined;
+    if (!(found instanceof Promise)) {
+      const stored = found[0] instanceof Uint8Array ? decodeValue(found[0]) : undefined;
+      return stored !== undefined && isUnsafeCounter(stored.bytes, stored.lease);
+    }
     // The disk is slow or has failed. The round reads the key again, and reports any error.
     found.catch(() => undefined);
     return true;

@@ -209,6 +209,24 @@ describe('a key on a lease', () => {
       expect((await served.written(add('{a}earlier'))).results[0]).to.include({ value: 2 });
     });
 
+    for (const line of [`SET ${key} -0`, `GETSET ${key} -0`, `MSET ${key} -0 {b}other 1`])
+      it(`D1140: refuses to increment -0 after ${line}, also while that is in flight`, async () => {
+        const { served } = redis;
+        const { proposed } = served.group;
+        const start = proposed.length;
+        served.group.atOnce = false;
+        const stored = redis.client().ask(line);
+        await served.until('the proposal', () => proposed.length > start);
+        const early = send(write(increment(key, 1)));
+        await served.settle();
+        served.group.atOnce = true;
+        await served.group.applyWaiting();
+        expect(await early).to.nested.include({ 'error.code': 'KV_NOT_INTEGER' });
+        await stored;
+        const replies = await redis.client().askAll([`INCR ${key}`, `GET ${key}`]);
+        expect(replies).to.deep.equal(['-ERR value is not an integer or out of range', '-0']);
+      });
+
     it('D1141: answers a retry in a round from the session buffer', async () => {
       const { served } = redis;
       const writes = [1, 2, 3, 4].map((sequence) => once(increment(key, 1), sequence));
