@@ -35,6 +35,12 @@ describe('the command that starts a new node', () => {
       );
   });
 
+  it("repeats the other nodes' plain Redis port if their distance to the client port does not fit", () => {
+    const peer = { clientAddress: 'q1:17400', redisPlainAddress: 'q1:6379' };
+    expect(format({}, peer)).to.contain('--redis-plain-address q9:6379');
+    expect(() => format({ host: 'q1', port: 8400 }, peer)).to.throw('the address q1:6379');
+  });
+
   it('refuses every port that another node uses on that host, and Redis ports that cannot exist', () => {
     const peer = {
       httpAddress: '127.0.0.1:7402',
@@ -52,7 +58,7 @@ describe('the command that starts a new node', () => {
         `node 1 already has the address q1:${taken}`,
       );
     expect(format({ host: 'q1', port: 7410 }, peer)).to.contain('q1:7410');
-    expect(() => format({ port: 1000 }, peer)).to.throw('a Redis port at -21');
+    expect(() => format({ port: 20 }, peer)).to.throw('a Redis port at -1');
   });
 
   it('keeps the Redis port closed if it is closed on the serving node', () => {
