@@ -1,4 +1,4 @@
-/** Binary encoding of the conditions of writes and the compares of transactions; see command-codec.ts. */
+/** Binary encoding of the conditions of writes and the compares of transactions; see operation-codec.ts. */
 import type { ByteReader, ByteWriter } from '../../../runtime/bytes.js';
 import type { Compare, Condition } from '../command.js';
 import { UnknownCommand } from './unknown-command.js';

@@ -9,7 +9,7 @@
 import { KeyKind } from '../../../../storage/index.js';
 import { KvError } from '../../../runtime/errors.js';
 import { noKey } from '../../../slots/slot.js';
-import { encodeForFingerprint } from '../../apply/codecs/command-codec.js';
+import { encodeForFingerprint } from '../../apply/codecs/operation-codec.js';
 import type { LeaseId, Write, WriteResult } from '../../apply/command.js';
 import { encodeResult } from '../../apply/codecs/result-codec.js';
 import {
