@@ -1,4 +1,4 @@
-/** Checks that a release honours the leases and expiries that today's version has kept below its own level. */
+/** Checks that the previous release honours the leases and expiries of keys that a newer node has changed during an upgrade. */
 import { expect } from 'chai';
 import { slotOf } from '../../src/client/index.js';
 import type { LocalCluster } from '../../src/testing/local-cluster.js';

@@ -22,7 +22,7 @@ export class HeavyJobError extends KvError {
   }
 }
 
-/** During an upgrade, restarts a command as a transaction, for example to update its key's lease too (round-only-writes.ts). */
+/** Thrown during an upgrade to rerun a Redis command as a transaction, because it keeps a lease or stores `-0`. */
 export class RoundOnlyError extends KvError {
   constructor() {
     super('only a round can make this write', { code: 'KV_UNIMPLEMENTED', outcome: 'notApplied' });

@@ -16,19 +16,22 @@ import { isServing } from '../migration/slot-state.js';
 
 const negativeZero = Buffer.from('-0');
 
-/** Returns true for a Redis job's mutation that needs a round. Increments wait for a round, and then see what it stored. */
+/**
+ * Returns true if a Redis command must make this change in a transaction: it keeps a lease, or stores `-0`.
+ * A transaction blocks its slot, so a concurrent INCR waits, and then finds the `-0` and refuses it.
+ */
 export function isRoundOnly(mutation: Mutation): boolean {
   return keepsLease(mutation) || (mutation.kind === 'store' && negativeZero.equals(mutation.value));
 }
 
-/** Returns true if a logged increment of this value would have a wrong effect. */
+/** Returns true if an increment in the log format of 0.6.0 would drop this value's lease, or read `-0` as 0. */
 function isUnsafeCounter(bytes: Uint8Array, lease: LeaseId | undefined): boolean {
   return lease !== undefined || negativeZero.equals(bytes);
 }
 
 export class RoundOnlyWrites {
   private readonly machine: ShardMachine;
-  /** For each key, the number of unanswered puts that make it an unsafe counter. */
+  /** For each key, the number of puts in flight that attach it to a lease or store `-0`. */
   private readonly unsafePutCounts = new Map<string, number>();
 
   constructor(machine: ShardMachine) {
@@ -49,7 +52,10 @@ export class RoundOnlyWrites {
     }
   }
 
-  /** Remembers the puts that make a counter unsafe while they are in flight. Call the result once they are answered. */
+  /**
+   * Tracks the puts that attach a lease or store `-0`, because storage does not show them until they are applied.
+   * Call the returned function once they are answered.
+   */
   beginPuts(writes: readonly Write[]): () => void {
     const names = writes
       .flatMap(({ operation }) => listOperations(operation))

@@ -98,7 +98,10 @@ export function encodeOperation(
   }
 }
 
-/** Encodes a write without `keepsExpiry`. A node of 0.6.0 drops that field, and a retry on a newer node must match. */
+/**
+ * Returns the bytes whose hash identifies a write when its client retries it. They omit `keepsExpiry`, because
+ * a node of 0.6.0 drops that field, and a newer node must still recognise the retry.
+ */
 export function encodeForFingerprint(operation: Write['operation']): Uint8Array {
   const strip = <T extends Operation | Write['operation']>(each: T): T =>
     keepsExpiry(each) ? { ...each, keepsExpiry: false } : each;

@@ -21,7 +21,7 @@ import { joinChunks } from '../../values/string/chunk-codec.js';
 export class RoundStore implements WriteStore {
   readonly namesLeases = true;
   readonly keepsLeases = true;
-  /** During an upgrade, the changed keys whose leases must be told their new revisions (kept-leases.ts). */
+  /** The leased keys that this write has changed during an upgrade. Their leases must list the new revisions (kept-leases.ts). */
   readonly unmarkedKeys = new Map<string, Uint8Array>();
   private readonly marksKeptLeases: boolean;
   private readonly records: WorkingSet;
